@@ -207,7 +207,7 @@ impl Receipts {
 }
 
 /// What became of an input.
-struct Taken {
+struct InputSummary {
     /// Events handed to the producer.
     count: u64,
     interrupted: bool,
@@ -275,8 +275,8 @@ async fn take(
     receipts: &mut Receipts,
     progress: &ProgressBar,
     output: &mut Output,
-) -> Result<Taken, Failure> {
-    let mut taken = Taken { count: 0, interrupted: false, bad: None };
+) -> Result<InputSummary, Failure> {
+    let mut taken = InputSummary { count: 0, interrupted: false, bad: None };
     let stop = tokio::signal::ctrl_c();
     tokio::pin!(stop);
     loop {

@@ -5,6 +5,7 @@
 pub mod access;
 pub mod caller;
 pub mod clock;
+pub mod connection_health;
 pub mod connections;
 pub mod decisions;
 pub mod delivery;

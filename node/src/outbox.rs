@@ -60,12 +60,12 @@ impl Metrics {
 /// Empties the outboxes of this node's shards for as long as the node runs.
 pub(crate) fn start(shards: Shards, forward: Forward, registry: Registry, name: &str, tasks: &Tasks) -> Metrics {
     let metrics = Metrics::default();
-    let outbox = Outbox { shards, forward, registry, caller: Caller::node(name), metrics: metrics.clone() };
+    let outbox = OutboxRelay { shards, forward, registry, caller: Caller::node(name), metrics: metrics.clone() };
     tasks.spawn("outbox", outbox.run());
     metrics
 }
 
-struct Outbox {
+struct OutboxRelay {
     shards: Shards,
     forward: Forward,
     registry: Registry,
@@ -73,7 +73,7 @@ struct Outbox {
     metrics: Metrics,
 }
 
-impl Outbox {
+impl OutboxRelay {
     async fn run(self) {
         let mut changed = self.shards.outboxes();
         loop {

@@ -29,7 +29,7 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let bytes = file["size"].as_u64().unwrap_or_default();
     let place = Place::of(out, &name, &id)?;
     let progress = progress(output.json, Some(bytes));
-    let mut taken = Taken { to: place.open().await?, hash: Sha256::new(), bytes: 0 };
+    let mut taken = Download { to: place.open().await?, hash: Sha256::new(), bytes: 0 };
     let fetched = fetch(&mut nodes, &id, bytes, &mut taken, &progress).await;
     progress.finish_and_clear();
     let whole = fetched.and_then(|()| {
@@ -108,7 +108,7 @@ impl Place {
 }
 
 /// What has come of a file.
-struct Taken {
+struct Download {
     to: Box<dyn AsyncWrite + Send + Unpin>,
     hash: Sha256,
     bytes: u64,
@@ -119,7 +119,7 @@ async fn fetch(
     nodes: &mut Nodes,
     id: &str,
     size: u64,
-    taken: &mut Taken,
+    taken: &mut Download,
     progress: &ProgressBar,
 ) -> Result<(), Failure> {
     while taken.bytes < size {
@@ -136,7 +136,7 @@ async fn fetch(
 }
 
 /// Takes what one node gives of what is missing.
-async fn part(nodes: &mut Nodes, id: &str, taken: &mut Taken, progress: &ProgressBar) -> Result<(), Failure> {
+async fn part(nodes: &mut Nodes, id: &str, taken: &mut Download, progress: &ProgressBar) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/files/{}", encoded(id)));
     let request = request.header("range", format!("bytes={}-", taken.bytes)).body(Body::empty());
     let response = nodes.ask(request.map_err(unwritable)?).await?;

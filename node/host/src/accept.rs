@@ -58,7 +58,7 @@ impl AcceptMetrics {
 
 /// How many connections a door may have.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct ConnectionLimits {
     /// All together.
     pub connections_max: u32,
     /// Of these, those whose clients have not made their handshake.
@@ -75,15 +75,15 @@ pub struct Acceptor {
 
 /// The places of a door.
 struct Places {
-    room: Room,
+    room: ConnectionLimits,
     metrics: AcceptMetrics,
-    taken: Mutex<Taken>,
+    taken: Mutex<Occupancy>,
     /// There may be room for whoever waits.
     freed: Notify,
 }
 
 #[derive(Default)]
-struct Taken {
+struct Occupancy {
     connections: u32,
     /// Places given so far.
     given: u64,
@@ -149,7 +149,7 @@ impl Places {
 
     /// Takes a place. Without one the oldest handshake has to go, or is the next to go at the time that is returned.
     fn take(self: &Arc<Places>, now: Instant) -> Result<Place, Option<Instant>> {
-        let Room { connections_max, handshakes_max } = self.room;
+        let ConnectionLimits { connections_max, handshakes_max } = self.room;
         let mut taken = self.taken.lock();
         if taken.connections < connections_max && taken.handshakes.len() < handshakes_max as usize {
             taken.connections += 1;
@@ -178,7 +178,7 @@ impl Acceptor {
     pub fn new(
         door: &'static str,
         listener: Box<dyn Listener>,
-        room: Room,
+        room: ConnectionLimits,
         metrics: AcceptMetrics,
         stop: CancellationToken,
     ) -> Acceptor {
@@ -252,7 +252,7 @@ mod tests {
         let refused = || Err(io::Error::other("too many open files"));
         let script = Script([refused(), Ok(()), Ok(()), Ok(())].into());
         let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
-        let room = Room { connections_max: 2, handshakes_max: 2 };
+        let room = ConnectionLimits { connections_max: 2, handshakes_max: 2 };
         let mut door = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop.clone());
         let (_, first) = door.next().await.expect("one after the refusal");
         let (_, second) = door.next().await.expect("another");
@@ -275,7 +275,10 @@ mod tests {
     async fn the_oldest_handshake_makes_room_for_a_newer_client() {
         const LONG: Duration = Duration::from_secs(60);
         // Either limit may be reached.
-        for room in [Room { connections_max: 9, handshakes_max: 2 }, Room { connections_max: 3, handshakes_max: 9 }] {
+        for room in [
+            ConnectionLimits { connections_max: 9, handshakes_max: 2 },
+            ConnectionLimits { connections_max: 3, handshakes_max: 9 },
+        ] {
             let script = Script((0..4).map(|_| Ok(())).collect());
             let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
             let mut door = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop);

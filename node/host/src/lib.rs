@@ -23,7 +23,7 @@ pub mod testing;
 mod turn;
 mod volatile;
 
-pub use accept::{AcceptMetrics, Acceptor, Place, Room};
+pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, Place};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
 pub use tasks::Tasks;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, NodeId};
 use weft_host::BoxFuture;
 
-use super::{Manifest, StateMachine, Taken};
+use super::{Manifest, PinnedSnapshot, StateMachine};
 
 /// Something that a state machine has made.
 pub(super) type Made = Box<dyn Any + Send>;
@@ -21,7 +21,7 @@ pub trait AnyMachine: Send {
     fn note(&mut self, at: LogPosition, membership: Option<Bytes>);
     fn publish(&mut self);
     fn write(&self) -> Option<BoxFuture<'static, io::Result<()>>>;
-    fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>>;
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>>;
     fn stage(
         &self,
         from: NodeId,
@@ -57,7 +57,7 @@ impl<M: StateMachine> AnyMachine for M {
         StateMachine::write(self)
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>> {
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
         StateMachine::snapshot(self)
     }
 

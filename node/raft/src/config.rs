@@ -12,7 +12,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Times and limits of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupConfig {
+pub struct RaftGroupConfig {
     /// Time between two heartbeats of the leader.
     pub heartbeat: Duration,
     /// The group elects a new leader by itself after one to two times this silence.
@@ -25,7 +25,7 @@ pub struct GroupConfig {
     pub commit_linger: Duration,
 }
 
-impl GroupConfig {
+impl RaftGroupConfig {
     /// Refuses times that do not fit.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ const CAUGHT_UP_ENTRIES: u64 = 64;
 
 /// One replica of a group on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Group {
+pub struct RaftReplica {
     pub(super) inner: Arc<Inner>,
 }
 
@@ -82,14 +82,14 @@ pub struct End {
     pub replica: u64,
 }
 
-impl Group {
+impl RaftReplica {
     /// Starts the replica whose log and state machine are given.
     pub(super) async fn start(
         groups: &groups::Inner,
         id: RaftGroup,
         log: GroupLog,
         machine: Box<dyn AnyMachine>,
-    ) -> io::Result<Group> {
+    ) -> io::Result<RaftReplica> {
         let replica = ReplicaId(log.replica());
         let config = groups.machines.config(id);
         let of_openraft = Arc::new(config.of_openraft(id).map_err(io::Error::other)?);
@@ -109,7 +109,7 @@ impl Group {
         let built = Raft::build(replica.0, of_openraft, network.clone(), log, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
         machine.started();
-        let group = Group {
+        let group = RaftReplica {
             inner: Arc::new(Inner {
                 id,
                 replica,

@@ -15,18 +15,18 @@ use weft_link::{Links, Parts as Frame};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
 use super::metrics::Fenced;
-use super::{AnyMachine, Group, GroupConfig, Metrics, serve, types};
+use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, serve, types};
 
 /// How long all replicas together may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Told of a replica once it runs.
-pub type Started = Box<dyn FnOnce(&Group) + Send>;
+pub type Started = Box<dyn FnOnce(&RaftReplica) + Send>;
 
 /// What the groups are for. It makes their state machines, and is all that this crate knows of them.
 pub trait Machines: Send + Sync + 'static {
     /// Times and limits of a group.
-    fn config(&self, id: RaftGroup) -> GroupConfig;
+    fn config(&self, id: RaftGroup) -> RaftGroupConfig;
 
     /// The state machine of a group, from its last checkpoint or new.
     ///
@@ -60,7 +60,7 @@ pub struct Parts {
 
 /// The replicas that run on this node, by group. Cheap to clone.
 #[derive(Clone)]
-pub struct Groups(pub(super) Arc<Inner>);
+pub struct RaftGroups(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) host: Arc<dyn Host>,
@@ -71,19 +71,19 @@ pub(super) struct Inner {
     pub(super) machines: Arc<dyn Machines>,
     /// Bumped on every change of a leadership on this node.
     pub(super) leaderships: watch::Sender<u64>,
-    running: Mutex<BTreeMap<RaftGroup, Group>>,
+    running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
     /// Replicas that lack what they have acknowledged: they are to be fenced, and serve nothing until then.
     forgetful: Mutex<BTreeMap<RaftGroup, String>>,
     pub(super) fenced: Fenced,
     pub(super) metrics: Metrics,
 }
 
-impl Groups {
+impl RaftGroups {
     /// No replica runs yet.
-    pub fn new(parts: Parts) -> Groups {
+    pub fn new(parts: Parts) -> RaftGroups {
         types::seed(parts.host.as_ref());
         let metrics = Metrics::default();
-        Groups(Arc::new(Inner {
+        RaftGroups(Arc::new(Inner {
             host: parts.host,
             tasks: parts.tasks,
             storage: parts.storage,
@@ -99,12 +99,12 @@ impl Groups {
     }
 
     /// A replica that runs here.
-    pub fn get(&self, id: RaftGroup) -> Option<Group> {
+    pub fn get(&self, id: RaftGroup) -> Option<RaftReplica> {
         self.running().get(&id).cloned()
     }
 
     /// All replicas that run here.
-    pub fn all(&self) -> Vec<Group> {
+    pub fn all(&self) -> Vec<RaftReplica> {
         self.running().values().cloned().collect()
     }
 
@@ -154,7 +154,7 @@ impl Groups {
     ///
     /// # Errors
     /// Another replica of the group is here, or it cannot be started.
-    pub async fn create(&self, id: RaftGroup, replica: u64) -> io::Result<Group> {
+    pub async fn create(&self, id: RaftGroup, replica: u64) -> io::Result<RaftReplica> {
         let log = match self.0.storage.log(id) {
             Some(log) if log.replica() == replica => log,
             Some(log) => return Err(io::Error::other(format!("{id} is here as r{}, not r{replica}", log.replica()))),
@@ -228,10 +228,10 @@ impl Groups {
         id: RaftGroup,
         log: GroupLog,
         checkpoint: Option<(LogPosition, Bytes)>,
-    ) -> BoxFuture<'_, io::Result<Group>> {
+    ) -> BoxFuture<'_, io::Result<RaftReplica>> {
         Box::pin(async move {
             let (machine, started) = self.0.machines.open(id, checkpoint)?;
-            match Group::start(&self.0, id, log, machine).await {
+            match RaftReplica::start(&self.0, id, log, machine).await {
                 Ok(group) => {
                     started(&group);
                     self.running().insert(id, group.clone());
@@ -254,7 +254,7 @@ impl Groups {
         }
     }
 
-    fn running(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, Group>> {
+    fn running(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RaftGroup, RaftReplica>> {
         self.0.running.lock()
     }
 

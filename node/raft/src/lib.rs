@@ -25,9 +25,9 @@ mod transfer;
 mod types;
 
 pub use any::AnyMachine;
-pub use config::{GroupConfig, LOG_FILTER};
-pub use group::{End, Group};
-pub use groups::{Groups, Machines, Parts, Started};
+pub use config::{LOG_FILTER, RaftGroupConfig};
+pub use group::{End, RaftReplica};
+pub use groups::{Machines, Parts, RaftGroups, Started};
 pub use metrics::Metrics;
 
 /// A snapshot as it travels: small. Files that it names are fetched over bulk streams.
@@ -38,7 +38,7 @@ pub struct Manifest {
 }
 
 /// A snapshot at its sender: its position, what is sent, and what keeps its files.
-pub type Taken = (LogPosition, Manifest, Box<dyn Send + Sync>);
+pub type PinnedSnapshot = (LogPosition, Manifest, Box<dyn Send + Sync>);
 
 /// The state of one group, driven by its log. One owner task calls it, in order. None of its calls touches the disk; what
 /// has to is in the futures that they return.
@@ -65,7 +65,7 @@ pub trait StateMachine: Send + 'static {
     }
     /// The present state for a replica that is too far behind; its files stay pinned while the last part lives. Taken at
     /// the call; the future waits for the disk.
-    fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>>;
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>>;
     /// Checks a snapshot from `from` and fetches the files that are missing here. The state stays as it is, and
     /// the log goes on meanwhile. All that can go wrong with a snapshot must go wrong here.
     fn stage(

@@ -309,7 +309,7 @@ mod tests {
     use weft_cluster::ids::LogPosition;
 
     use super::*;
-    use crate::{StateMachine, Taken};
+    use crate::{PinnedSnapshot, StateMachine};
     use weft_host::testing::{MemoryDisk, TestHost};
 
     /// Has something to write after each run of applies, and a disk that is full while it is told so.
@@ -336,7 +336,7 @@ mod tests {
                 if full.load(Ordering::Relaxed) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
             }))
         }
-        fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>> {
+        fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
             Box::pin(async { Err(io::ErrorKind::StorageFull.into()) })
         }
         fn stage(&self, _: NodeId, _: LogPosition, _: Bytes, _: Manifest) -> BoxFuture<'static, io::Result<()>> {

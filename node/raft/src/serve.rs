@@ -14,11 +14,11 @@ use weft_proto::internal::v1::raft_response::Response;
 
 use super::convert;
 use super::types::TypeConfig;
-use super::{Group, Groups, Manifest};
+use super::{Manifest, RaftGroups, RaftReplica};
 use weft_link::Parts;
 
 /// Serves one request. `Err` is a frame that no node of ours sends.
-pub(super) async fn request(groups: &Groups, from: NodeId, body: Bytes) -> Result<Parts, String> {
+pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = wire::RaftRequest::decode(body).map_err(|error| format!("a bad raft frame: {error}"))?;
     let response = match serve(groups, from, request).await {
         Ok(response) => response,
@@ -27,7 +27,7 @@ pub(super) async fn request(groups: &Groups, from: NodeId, body: Bytes) -> Resul
     Ok(vec![wire::RaftResponse { response: Some(response) }.encode_to_vec().into()])
 }
 
-async fn serve(groups: &Groups, from: NodeId, request: wire::RaftRequest) -> Result<Response, String> {
+async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) -> Result<Response, String> {
     let id = RaftGroup(request.group);
     let group = groups.get(id).ok_or_else(|| format!("{id} is not here"))?;
     if group.replica().0 != request.to {
@@ -97,7 +97,7 @@ async fn serve(groups: &Groups, from: NodeId, request: wire::RaftRequest) -> Res
 ///
 /// # Errors
 /// It is so.
-fn has_what_it_acked(groups: &Groups, id: RaftGroup, term: u64, acked: u64) -> Result<(), String> {
+fn has_what_it_acked(groups: &RaftGroups, id: RaftGroup, term: u64, acked: u64) -> Result<(), String> {
     let log = groups.0.storage.log(id).map(|log| log.state()).unwrap_or_default();
     let last = log.last.map(|last| last.index);
     if last >= Some(acked) || log.vote.is_some_and(|vote| vote.term > term) {
@@ -115,7 +115,7 @@ fn has_what_it_acked(groups: &Groups, id: RaftGroup, term: u64, acked: u64) -> R
 ///
 /// # Errors
 /// It is so.
-fn agrees(groups: &Groups, group: &Group, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+fn agrees(groups: &RaftGroups, group: &RaftReplica, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
     let log = groups.0.storage.log(group.id());
     let committed = log.as_ref().and_then(|log| log.state().committed).max(group.applied());
     let Some(committed) = committed else { return Ok(()) };
@@ -143,7 +143,7 @@ fn agrees(groups: &Groups, group: &Group, append: &AppendEntriesRequest<TypeConf
 /// vote, and after a start knows of none until an append comes, however long the entry has been on the disk. A leader
 /// that hands over sends no heartbeat, so one is made of what its request says: its vote, and where its log ends.
 async fn inherit(
-    group: &Group,
+    group: &RaftReplica,
     transfer: TransferLeaderRequest<TypeConfig>,
 ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
     let raft = &group.inner.raft;
@@ -163,7 +163,7 @@ async fn inherit(
 }
 
 /// Another snapshot is welcome when it drops.
-struct Receiving<'a>(&'a Group);
+struct Receiving<'a>(&'a RaftReplica);
 
 impl Drop for Receiving<'_> {
     fn drop(&mut self) {
@@ -174,7 +174,11 @@ impl Drop for Receiving<'_> {
 /// Receives a snapshot whole, which may fail and be tried again, and then gives it to openraft, which could not go
 /// on after a failure. Votes and appends come and go meanwhile; openraft decides by what they left, and what it
 /// refuses has changed nothing.
-async fn install(group: &Group, from: NodeId, request: wire::SnapshotRequest) -> io::Result<wire::SnapshotResponse> {
+async fn install(
+    group: &RaftReplica,
+    from: NodeId,
+    request: wire::SnapshotRequest,
+) -> io::Result<wire::SnapshotResponse> {
     let vote = convert::vote_from_wire(request.vote)?;
     let meta = request.meta.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no snapshot metadata"))?;
     let meta = convert::meta_from_wire(meta)?;

@@ -16,7 +16,7 @@ use weft_cluster::ids::{Epoch, NodeId};
 use super::group::stopped;
 use super::network::Client;
 use super::types::LogId;
-use super::{Group, ProposeError};
+use super::{ProposeError, RaftReplica};
 
 /// How long a successor may take to answer before anything waits for it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const GATE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// How long the successor may take to show that it leads, once the old leader has been deposed.
 const SHOW_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Group {
+impl RaftReplica {
     /// Hands leadership to a node that holds a voter, and waits until it leads. If it does not take over, or nobody waits
     /// here any more, this replica leads on, in the same epoch.
     ///

@@ -14,7 +14,7 @@ use crate::endpoint::Endpoint;
 use crate::telemetry::Counted;
 
 /// How many calls may be on their way to an instance at a time; others wait.
-pub(super) struct Room {
+pub(super) struct ConcurrencyLimit {
     /// The key of the configuration that says so.
     limit: &'static str,
     max: usize,
@@ -22,10 +22,10 @@ pub(super) struct Room {
     waiting: AtomicUsize,
 }
 
-impl Room {
+impl ConcurrencyLimit {
     /// Room for `max` calls, as `limit` says.
-    pub(super) fn new(limit: &'static str, max: usize) -> Room {
-        Room { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
+    pub(super) fn new(limit: &'static str, max: usize) -> ConcurrencyLimit {
+        ConcurrencyLimit { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
     }
 
     /// Calls that have a place.
@@ -71,7 +71,7 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
-    fn enter<'a>(room: &'a Room, shared: &Shared) -> Waiting<'a> {
+    fn enter<'a>(room: &'a ConcurrencyLimit, shared: &Shared) -> Waiting<'a> {
         room.waiting.fetch_add(1, Ordering::Relaxed);
         Waiting { waiting: &room.waiting, _queued: Counted::new(shared.metrics.queued.clone()) }
     }

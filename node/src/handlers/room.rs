@@ -41,7 +41,7 @@ pub(super) struct Callee {
 }
 
 /// Room that a call has.
-pub(super) struct Taken {
+pub(super) struct CallPermit {
     callee: Arc<Callee>,
     part: Part,
     bytes: u64,
@@ -74,7 +74,7 @@ impl Rooms {
 
 impl Callee {
     /// Room for one more call, if there is some for it. `instances`: so many may be called.
-    pub(super) fn take(self: &Arc<Self>, spec: &Spec, instances: usize) -> Option<Taken> {
+    pub(super) fn take(self: &Arc<Self>, spec: &Spec, instances: usize) -> Option<CallPermit> {
         let mut parts = self.parts.lock();
         let instances = u32::try_from(instances).unwrap_or(u32::MAX).max(1);
         let all = Share {
@@ -96,7 +96,7 @@ impl Callee {
             return None;
         }
         parts.insert(part, Share { calls: has.calls + 1, ..has });
-        Some(Taken { callee: self.clone(), part, bytes: 0 })
+        Some(CallPermit { callee: self.clone(), part, bytes: 0 })
     }
 
     /// Whether a group has calls under way there.
@@ -114,7 +114,7 @@ fn of_group(group: GroupId) -> RangeInclusive<Part> {
     (group, 0)..=(group, u32::MAX)
 }
 
-impl Taken {
+impl CallPermit {
     /// So many bytes go with the call. They may be more than there is room for: an event may be larger than all of it.
     pub(super) fn hold(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
@@ -124,7 +124,7 @@ impl Taken {
     }
 }
 
-impl Drop for Taken {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         {
             let mut parts = self.callee.parts.lock();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     /// A handler with so much room, and what a group takes of it on the shard of a partition.
-    fn callee(calls_max: u32) -> (Arc<Callee>, impl Fn(u32, u32, usize) -> Option<Taken>) {
+    fn callee(calls_max: u32) -> (Arc<Callee>, impl Fn(u32, u32, usize) -> Option<CallPermit>) {
         let rooms = Rooms::new(&HandlersConfig { calls_max, ..HandlersConfig::default() });
         let callee = rooms.callee(&spec("thrift:Billing"));
         let taken = callee.clone();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weft_cluster::ids::RaftGroup;
 use weft_cluster::registry::limits::{REPLICATION_MAX, SHARDS_MAX};
-use weft_raft::GroupConfig;
+use weft_raft::RaftGroupConfig;
 
 /// Times and limits of the Raft groups.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,14 +84,14 @@ impl RaftConfig {
     }
 
     /// What one group has of it.
-    pub(super) fn of_group(&self, group: RaftGroup) -> GroupConfig {
+    pub(super) fn of_group(&self, group: RaftGroup) -> RaftGroupConfig {
         let (heartbeat, election, commit_linger) = match group {
             // Each node acts by its own copy of the registry.
             RaftGroup::REGISTRY => (self.registry_heartbeat, self.registry_election, Duration::ZERO),
             _ => (self.shard_heartbeat, self.shard_election, COMMIT_LINGER),
         };
         let append_bytes = usize::try_from(self.append_bytes.as_u64()).unwrap_or(usize::MAX);
-        GroupConfig { heartbeat, election, entries_kept: self.entries_kept, append_bytes, commit_linger }
+        RaftGroupConfig { heartbeat, election, entries_kept: self.entries_kept, append_bytes, commit_linger }
     }
 }
 

@@ -17,7 +17,7 @@ use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
-use weft_raft::Groups;
+use weft_raft::RaftGroups;
 use weft_storage::Storage;
 
 use super::machines::NodeMachines;
@@ -35,7 +35,7 @@ pub(super) struct Context {
     pub(super) tasks: Tasks,
     pub(super) storage: Storage,
     pub(super) links: Links,
-    pub(super) groups: Groups,
+    pub(super) groups: RaftGroups,
     pub(super) machines: Arc<NodeMachines>,
     pub(super) me: NodeId,
     /// This node, as the registry should know it.
@@ -64,7 +64,7 @@ impl Context {
         let registry = Registry::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);
-        let groups = Groups::new(weft_raft::Parts {
+        let groups = RaftGroups::new(weft_raft::Parts {
             host: parts.host.clone(),
             tasks: parts.tasks.clone(),
             storage: parts.storage.clone(),

@@ -19,7 +19,7 @@ use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
 
 use super::Context;
 use weft_link::Verdict;
-use weft_raft::{End, Group};
+use weft_raft::{End, RaftReplica};
 
 /// How long a survivor may take to say where its logs end.
 const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
@@ -48,7 +48,7 @@ async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
                     lost(context, node, generation);
                     deaths.send_replace(());
                 }
-                Change::Back(node) => led_by(context, node).iter().for_each(Group::unwaive),
+                Change::Back(node) => led_by(context, node).iter().for_each(RaftReplica::unwaive),
             }
         }
         if verdicts.changed().await.is_err() {
@@ -58,14 +58,14 @@ async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
 }
 
 /// The groups here whose leader, as far as this replica knows, is `node`.
-fn led_by(context: &Context, node: NodeId) -> Vec<Group> {
+fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
     context.groups.all().into_iter().filter(|group| group.leadership().borrow().leader == Some(node)).collect()
 }
 
 fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
     let groups = led_by(context, node);
     tracing::info!(%node, groups = groups.len(), "a node is dead; its groups elect anew");
-    groups.iter().for_each(Group::waive);
+    groups.iter().for_each(RaftReplica::waive);
     let name = context.name_of(node);
     context.decisions.of_node(node, format!("has the {} groups elect anew that {name} led", groups.len()));
     for peer in context.links.peers() {
@@ -116,7 +116,7 @@ async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
 }
 
 /// One try for all of them.
-async fn round(context: &Arc<Context>, groups: &[Group], elections: &mut Elections, rng: &mut SeededRng) {
+async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
     let begun = Instant::now();
     let ends = survivors(context, groups).await;
     let took = begun.elapsed();
@@ -144,7 +144,7 @@ async fn round(context: &Arc<Context>, groups: &[Group], elections: &mut Electio
 }
 
 /// Where the logs of the voters that have no leader either end, by group: one request per node.
-async fn survivors(context: &Arc<Context>, groups: &[Group]) -> BTreeMap<RaftGroup, Vec<(End, NodeId)>> {
+async fn survivors(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(End, NodeId)>> {
     let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
     for group in groups {
         let (id, term) = (group.id().0, group.not_leading_up_to());

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, RaftGroup};
-use weft_raft::{AnyMachine, GroupConfig, Machines, Started};
+use weft_raft::{AnyMachine, Machines, RaftGroupConfig, Started};
 use weft_storage::Storage;
 
 use super::RaftConfig;
@@ -35,7 +35,7 @@ impl NodeMachines {
 }
 
 impl Machines for NodeMachines {
-    fn config(&self, id: RaftGroup) -> GroupConfig {
+    fn config(&self, id: RaftGroup) -> RaftGroupConfig {
         self.config.of_group(id)
     }
 

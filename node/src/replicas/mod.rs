@@ -36,7 +36,7 @@ use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord, Leaving, NodeRecord, ShardRecord, Transfer};
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
-use weft_raft::{Group, Metrics, ProposeError};
+use weft_raft::{Metrics, ProposeError, RaftReplica};
 use weft_storage::{RecoveredGroup, Storage};
 
 use crate::decisions::{self, Decisions};
@@ -182,7 +182,7 @@ impl Replicas {
     }
 
     /// A replica that runs on this node.
-    pub(crate) fn group(&self, group: RaftGroup) -> Option<Group> {
+    pub(crate) fn group(&self, group: RaftGroup) -> Option<RaftReplica> {
         self.context.groups.get(group)
     }
 

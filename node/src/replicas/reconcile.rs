@@ -22,7 +22,7 @@ use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMo
 use super::Context;
 use super::succession::{balance, hand_over};
 use weft_host::instants::interval;
-use weft_raft::Group;
+use weft_raft::RaftReplica;
 
 /// How often all is compared, beside every change of the nodes and of the table.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
@@ -218,7 +218,12 @@ fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
 }
 
 /// One step of the leader of a group towards what the table says.
-async fn step(context: &Arc<Context>, group: &Group, wanted: &BTreeMap<u64, NodeId>, told: bool) -> io::Result<()> {
+async fn step(
+    context: &Arc<Context>,
+    group: &RaftReplica,
+    wanted: &BTreeMap<u64, NodeId>,
+    told: bool,
+) -> io::Result<()> {
     if !group.settled() {
         return group.finish_change().await;
     }
@@ -269,7 +274,7 @@ fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory
     let now = Instant::now().into_std();
     memory.absences.look(now, state, view);
     let gone = memory.absences.gone(now, context.config.forget_after);
-    if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(Group::settled) {
+    if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(RaftReplica::settled) {
         let group = Seated { replicas: group.replicas(), voters: group.voters() };
         let voters_max = context.config.registry_voters_max as usize;
         if let Some(plan) = plan_seats(state, &group, &memory.absences, &gone, voters_max) {
@@ -323,8 +328,8 @@ fn note_plan(context: &Context, planned: &PlannedShard) {
 
 /// Removes replicas that the table no longer has here. A copy of the table may be old, so it is read anew.
 async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
-    let stale = |state: &State, group: &Group| is_left_over(state, group.id(), context.me, group.replica().0);
-    let doubtful: Vec<Group> = context.groups.all().into_iter().filter(|group| stale(state, group)).collect();
+    let stale = |state: &State, group: &RaftReplica| is_left_over(state, group.id(), context.me, group.replica().0);
+    let doubtful: Vec<RaftReplica> = context.groups.all().into_iter().filter(|group| stale(state, group)).collect();
     if doubtful.is_empty() {
         return Ok(());
     }

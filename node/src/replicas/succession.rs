@@ -9,7 +9,7 @@ use weft_cluster::ids::NodeId;
 use weft_cluster::reconcile::{Successions, Voter, next_to_ask, successor};
 use weft_cluster::registry::State;
 use weft_cluster::view::ClusterView;
-use weft_raft::Group;
+use weft_raft::RaftReplica;
 
 use super::Context;
 
@@ -17,7 +17,7 @@ use super::Context;
 const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The group's voters on other nodes.
-fn others(context: &Context, view: &ClusterView, group: &Group) -> Vec<Voter> {
+fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Voter> {
     let others = group.voters().into_iter().filter(|(_, node)| *node != context.me);
     others
         .map(|(replica, node)| Voter {
@@ -59,7 +59,7 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
 
 /// For a planned stop: gives a leadership to a peer that is up and has the log. One that did not take it is asked again after the
 /// others, and after a pause. `why` is for people.
-pub(super) async fn hand_over(context: &Arc<Context>, group: Group, deadline: Instant, why: &str) {
+pub(super) async fn hand_over(context: &Arc<Context>, group: RaftReplica, deadline: Instant, why: &str) {
     let mut asked: BTreeMap<NodeId, u32> = BTreeMap::new();
     while group.leadership().borrow().leader == Some(context.me) && Instant::now() < deadline {
         let view = context.registry.view().borrow().clone();

@@ -16,7 +16,7 @@ use crate::forward::{Deliveries, DeliverySpec, end_of};
 use crate::telemetry::Counted;
 
 /// How long events wait for a client that takes none.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PAUSE_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of them that wait for longer: they are there at once when the client comes back.
 const KEPT_BYTES: usize = 64 << 10;
 /// What a batch takes beside its bytes. One that says how far a filter has come has no others.
@@ -124,7 +124,7 @@ impl Feed {
 
     /// When it is to pause, unless the client takes something before.
     pub(super) fn pause_at(&self) -> Option<Instant> {
-        (!self.paused && self.held_bytes > KEPT_BYTES).then(|| self.taken_at + PATIENCE)
+        (!self.paused && self.held_bytes > KEPT_BYTES).then(|| self.taken_at + PAUSE_AFTER)
     }
 
     /// Lets go of what waits, and of what comes. That ends soon, for owners may send no more; they still list the observer.

@@ -45,7 +45,7 @@ const ANSWERS_MAX: usize = 4096;
 
 type Frame = publish_stream_request::Frame;
 /// What a frame waits for.
-type Room = BoxFuture<'static, Result<OwnedSemaphorePermit, Error>>;
+type PendingPermit = BoxFuture<'static, Result<OwnedSemaphorePermit, Error>>;
 type Responses<E> = Sender<Result<PublishStreamResponse, E>>;
 
 /// Serves one publish stream until the client ends it and all is answered.
@@ -61,7 +61,7 @@ pub(super) async fn serve<E: Failure>(
     };
     let mut stream = Publishing::open(events, caller, open).await.map_err(E::of)?;
     let (mut reading, mut leaving) = (true, false);
-    let mut waiting: Option<(Frame, Room)> = None;
+    let mut waiting: Option<(Frame, PendingPermit)> = None;
     // Once for the stream: to begin to wait takes locks that all streams share.
     let (mut gone, mut stopped) = (pin!(responses.closed()), pin!(events.inner.stop.cancelled()));
     loop {
@@ -217,7 +217,7 @@ impl<'a> Publishing<'a> {
     }
 
     /// Takes a frame if there is room for it; else returns it with the wait for room.
-    fn admit(&mut self, message: PublishStreamRequest) -> Result<Option<(Frame, Room)>, Error> {
+    fn admit(&mut self, message: PublishStreamRequest) -> Result<Option<(Frame, PendingPermit)>, Error> {
         let frame = message.frame.ok_or_else(|| invalid("a frame of the publish stream is empty"))?;
         let bytes = match &frame {
             Frame::Open(_) => return Err(invalid("`open` comes once")),

@@ -17,7 +17,7 @@ use weft_proto::v1::AckedRange;
 use super::fetch::fetch_file;
 use super::replica::{ReplicaState, ShardReplica};
 use weft_host::BoxFuture;
-use weft_raft::{Manifest, StateMachine, Taken};
+use weft_raft::{Manifest, PinnedSnapshot, StateMachine};
 use weft_storage::{Checkpointed, Frozen, SegmentInfo, Segments, Staging};
 
 /// A replica as its last checkpoint has it, or an empty one.
@@ -181,7 +181,7 @@ impl StateMachine for Machine {
         })
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>> {
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
         let (applied, state, extents) = {
             let state = self.replica.state();
             (state.shard.applied(), state.shard.to_proto(), self.replica.segments.extents())

@@ -58,7 +58,7 @@ use replica::ShardReplica;
 use crate::telemetry::{Counted, Kind, Telemetry, Tracer};
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
-use weft_raft::{AnyMachine, Group};
+use weft_raft::{AnyMachine, RaftReplica};
 use weft_storage::Storage;
 
 /// What all shards of the node share.
@@ -179,7 +179,7 @@ impl Shards {
     }
 
     /// The group runs: spawn its owner task. Called by weft-raft once per started replica.
-    pub(crate) fn started(&self, shard: ShardId, group: Group) {
+    pub(crate) fn started(&self, shard: ShardId, group: RaftReplica) {
         let Some(replica) = self.replica(shard) else { return };
         replica.started(group);
         let (gone, timed) = (replica.gone.clone(), replica.clone());

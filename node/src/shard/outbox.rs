@@ -10,7 +10,7 @@ use weft_cluster::ids::{PartitionId, ShardId};
 use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
 use weft_proto::v1::Error;
 
-use super::queue::{Outbox, Work};
+use super::queue::{OutboxProgress, Work};
 use super::replica::ShardReplica;
 use super::{Shards, refusal};
 
@@ -47,7 +47,7 @@ impl Shards {
         let replica = self.replica(shard).ok_or_else(|| refusal::elsewhere(None))?;
         replica.acting()?;
         let (reply, outcome) = oneshot::channel();
-        let work = Outbox { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
+        let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
         // Held while it waits for room: dropped, it would give its place up.
         let _place = replica.queue.enter(Work::Outbox(work));
         outcome.await.unwrap_or_else(|_| Err(refusal::outcome_unknown("the owner is stopping")))

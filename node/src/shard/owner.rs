@@ -16,11 +16,11 @@ use weft_proto::v1::{Ack as AckLevel, Error, Receipt};
 
 use super::held::Held;
 use super::named::Topics;
-use super::queue::{Ack, Append, Outbox, Timed, Trim, Work};
+use super::queue::{Ack, Append, OutboxProgress, Timed, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::{bytes_of, refusal};
-use weft_raft::{Committed, Group, Leadership, ProposeError};
+use weft_raft::{Committed, Leadership, ProposeError, RaftReplica};
 
 /// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub(super) fn leave(replica: &ShardReplica) {
 
 struct Owner {
     replica: Arc<ShardReplica>,
-    group: Group,
+    group: RaftReplica,
     leadership: watch::Receiver<Leadership>,
     view: watch::Receiver<Arc<ClusterView>>,
     /// The registry whose settings the shard has, and under which epoch that was seen.
@@ -343,7 +343,7 @@ impl Append {
     }
 }
 
-impl Outbox {
+impl OutboxProgress {
     fn answer(self, result: Result<(), Error>) {
         drop(self.permit);
         let _ = self.reply.send(result);

@@ -39,7 +39,7 @@ pub(super) struct Permit {
 pub(super) enum Work {
     Append(Append),
     Ack(Ack),
-    Outbox(Outbox),
+    Outbox(OutboxProgress),
     Timed(Timed),
     Trim(Trim),
 }
@@ -68,7 +68,7 @@ pub(super) struct Ack {
 }
 
 /// What the outbox has come to.
-pub(super) struct Outbox {
+pub(super) struct OutboxProgress {
     pub(super) routes: Vec<OutboxRoute>,
     pub(super) sent: OutboxSent,
     /// Told when it is committed.

@@ -20,7 +20,7 @@ use super::feed::Observers;
 use super::queue::Queue;
 use super::readpoint::ReadPoints;
 use super::{Shared, refusal};
-use weft_raft::{Group, Leadership};
+use weft_raft::{Leadership, RaftReplica};
 use weft_storage::Segments;
 
 /// The replica's state and what goes with it. Locked for as long as one entry takes to apply.
@@ -64,7 +64,7 @@ pub(super) struct ShardReplica {
     tails: Mutex<BTreeMap<PartitionId, Arc<Tail>>>,
     /// The epoch under which this node acted last, and since when.
     acts_since: Mutex<Option<(Epoch, Instant)>>,
-    group: OnceLock<(Group, watch::Receiver<Leadership>)>,
+    group: OnceLock<(RaftReplica, watch::Receiver<Leadership>)>,
     /// The newest position that a durable checkpoint covers, until the group is known.
     checkpointed: Mutex<Option<LogPosition>>,
 }
@@ -100,7 +100,7 @@ impl ShardReplica {
     }
 
     /// The group runs.
-    pub(super) fn started(&self, group: Group) {
+    pub(super) fn started(&self, group: RaftReplica) {
         let leadership = group.leadership();
         if let Some(at) = self.lock_checkpointed().take() {
             group.checkpointed(at);
@@ -118,7 +118,7 @@ impl ShardReplica {
     }
 
     /// The group, once it runs.
-    pub(super) fn group(&self) -> Option<&Group> {
+    pub(super) fn group(&self) -> Option<&RaftReplica> {
         self.group.get().map(|(group, _)| group)
     }
 

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_cluster::ids::LogPosition;
 
-use super::group::Group;
+use super::group::StoredReplica;
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};
 use super::segment::Segment;
 use super::{Checkpointed, Frozen, Inner, space};
@@ -36,7 +36,7 @@ pub(super) struct Checkpoints {
 
 /// A group as a checkpoint found it.
 struct Capture {
-    group: Arc<Group>,
+    group: Arc<StoredReplica>,
     /// As of the capture: durable once the journal has passed it.
     record: GroupRecord,
     /// A new state, and who is told once it is durable.
@@ -107,7 +107,7 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
 fn capture(inner: &Inner) -> Vec<Capture> {
     let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
     let registered = inner.registered.lock().clone();
-    let capture = |group: Arc<Group>| {
+    let capture = |group: Arc<StoredReplica>| {
         let usable = {
             let log = group.log.lock();
             log.fenced.is_none() && !log.deleted
@@ -282,7 +282,7 @@ fn write(
     Ok(told)
 }
 
-fn record(group: &Group) -> GroupRecord {
+fn record(group: &StoredReplica) -> GroupRecord {
     let log = group.log.lock();
     GroupRecord {
         group: group.id.0,
@@ -296,7 +296,7 @@ fn record(group: &Group) -> GroupRecord {
 }
 
 /// Removes files that neither of the last two manifests names.
-fn collect(inner: &Inner, number: u64, groups: &[Arc<Group>]) {
+fn collect(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
     let (files, folders) = {
         let mut counts = inner.checkpoints.lock();
         let is_old = |(_, last): &(PathBuf, u64)| last + 1 < number;

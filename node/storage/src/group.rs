@@ -20,7 +20,7 @@ use super::{Done, Inner, LogEntry, LogState, StoredVote};
 const ENTRY_BYTES: usize = 96;
 
 /// A group of this node.
-pub(super) struct Group {
+pub(super) struct StoredReplica {
     pub(super) id: RaftGroup,
     pub(super) replica: u64,
     pub(super) files: Arc<ShardFiles>,
@@ -185,9 +185,9 @@ impl Log {
     }
 }
 
-impl Group {
-    pub(super) fn new(id: RaftGroup, replica: u64, files: Arc<ShardFiles>, log: Log) -> Arc<Group> {
-        Arc::new(Group { id, replica, files, log: Mutex::new(log), damage: Mutex::default() })
+impl StoredReplica {
+    pub(super) fn new(id: RaftGroup, replica: u64, files: Arc<ShardFiles>, log: Log) -> Arc<StoredReplica> {
+        Arc::new(StoredReplica { id, replica, files, log: Mutex::new(log), damage: Mutex::default() })
     }
 
     fn usable(log: &Log) -> io::Result<()> {

@@ -14,7 +14,7 @@ use weft_cluster::ids::{NodeId, RaftGroup, Start};
 use super::checkpoint::{self, Checkpoints};
 use super::files::Files;
 use super::frame::{Kind, Record};
-use super::group::{Group, Log};
+use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::journal::{self, Item, Journal};
 use super::meta::group_dir;
@@ -40,7 +40,7 @@ pub(super) struct Inner {
     pub(super) prev_crc: u32,
     pub(super) files: Arc<Files>,
     pub(super) identity: Mutex<Identity>,
-    pub(super) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
+    pub(super) groups: Mutex<BTreeMap<u64, Arc<StoredReplica>>>,
     pub(super) registered: Mutex<BTreeMap<u64, Arc<dyn Checkpointed>>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     /// Checkpoints and installed snapshots, one at a time.
@@ -122,7 +122,7 @@ impl Inner {
         Ok((inner, recovered))
     }
 
-    pub(super) fn group(&self, group: RaftGroup) -> Option<Arc<Group>> {
+    pub(super) fn group(&self, group: RaftGroup) -> Option<Arc<StoredReplica>> {
         self.groups.lock().get(&group.0).cloned()
     }
 
@@ -179,7 +179,7 @@ impl Inner {
         }
     }
 
-    pub(super) async fn create_group(self: &Arc<Self>, id: RaftGroup, replica: u64) -> io::Result<Arc<Group>> {
+    pub(super) async fn create_group(self: &Arc<Self>, id: RaftGroup, replica: u64) -> io::Result<Arc<StoredReplica>> {
         let group = {
             let mut groups = self.groups.lock();
             if let Some(there) = groups.get(&id.0) {
@@ -192,7 +192,7 @@ impl Inner {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
             }
             let files = ShardFiles::new(Arc::clone(&self.files), group_dir(&self.dir, id, replica));
-            let group = Group::new(id, replica, files, Log::default());
+            let group = StoredReplica::new(id, replica, files, Log::default());
             // Known to checkpoints before its record is written: a manifest may be early, never late.
             groups.insert(id.0, Arc::clone(&group));
             group

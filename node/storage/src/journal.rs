@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use weft_cluster::ids::LogPosition;
 
 use super::frame::{Encoder, Kind, Place, Record, frame_bytes, payload_start};
-use super::group::Group;
+use super::group::StoredReplica;
 use super::slots::{Slots, Target};
 use super::{Done, Inner, space};
 
@@ -26,7 +26,7 @@ const SEAL_AFTER: Duration = Duration::from_secs(1);
 /// Records that belong together: in one frame, with one callback.
 pub(super) struct Item {
     /// Whose; `None` for a seal.
-    pub(super) group: Option<Arc<Group>>,
+    pub(super) group: Option<Arc<StoredReplica>>,
     pub(super) records: Vec<(Record, Bytes)>,
     /// Serial of the first `Entry` record; the others follow.
     pub(super) serial: u64,
@@ -43,7 +43,7 @@ pub(super) struct Journal {
 
 struct Queue {
     items: Vec<Item>,
-    committed: BTreeMap<u64, (Arc<Group>, LogPosition)>,
+    committed: BTreeMap<u64, (Arc<StoredReplica>, LogPosition)>,
     bytes: usize,
     lsn_next: u64,
     durable_lsn: u64,
@@ -94,7 +94,7 @@ impl Journal {
     }
 
     /// Notes what is committed, for the next frame.
-    pub(super) fn note_committed(&self, group: &Arc<Group>, at: LogPosition) {
+    pub(super) fn note_committed(&self, group: &Arc<StoredReplica>, at: LogPosition) {
         self.queue.lock().committed.insert(group.id.0, (Arc::clone(group), at));
     }
 
@@ -104,7 +104,11 @@ impl Journal {
     }
 
     /// Queues records and waits until they are durable.
-    pub(super) async fn write(&self, group: Option<Arc<Group>>, records: Vec<(Record, Bytes)>) -> io::Result<()> {
+    pub(super) async fn write(
+        &self,
+        group: Option<Arc<StoredReplica>>,
+        records: Vec<(Record, Bytes)>,
+    ) -> io::Result<()> {
         let (done, written) = tokio::sync::oneshot::channel();
         let done: Done = Box::new(move |result| drop(done.send(result)));
         drop(self.push(Item { group, records, serial: 0, done: Some(done) }));

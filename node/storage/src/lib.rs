@@ -47,7 +47,7 @@ pub use rewrite::{Rewrite, Stays};
 pub use space::{FULL_PAUSE, is_full, lack};
 pub use staging::Staging;
 
-use group::Group;
+use group::StoredReplica;
 use inner::Inner;
 pub use segments::Extents;
 use segments::ShardFiles;
@@ -270,7 +270,7 @@ impl Storage {
 #[derive(Clone)]
 pub struct GroupLog {
     inner: Arc<Inner>,
-    group: Arc<Group>,
+    group: Arc<StoredReplica>,
 }
 
 impl GroupLog {
@@ -331,7 +331,7 @@ impl GroupLog {
 #[derive(Clone)]
 pub struct Segments {
     inner: Arc<Inner>,
-    group: Option<Arc<Group>>,
+    group: Option<Arc<StoredReplica>>,
 }
 
 /// A segment file that a snapshot names.

@@ -9,7 +9,7 @@ use weft_cluster::ids::{Offset, RaftGroup};
 
 use super::envelope;
 use super::files::Files;
-use super::group::{Group, Log};
+use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::meta::{group_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, Loaded, LoadedGroup};
@@ -27,7 +27,7 @@ const DAMAGED: &str = "DAMAGED";
 pub(super) struct Opened {
     pub(super) identity: Identity,
     pub(super) slots: Slots,
-    pub(super) groups: BTreeMap<u64, Arc<Group>>,
+    pub(super) groups: BTreeMap<u64, Arc<StoredReplica>>,
     pub(super) recovered: Vec<RecoveredGroup>,
     pub(super) files: Arc<Files>,
     pub(super) lsn_next: u64,
@@ -84,7 +84,7 @@ pub(super) fn open(
             fenced: found.fenced.clone(),
         });
         let replica = found.replica;
-        groups.insert(id, Group::new(group, replica, shard, log_of(found)));
+        groups.insert(id, StoredReplica::new(group, replica, shard, log_of(found)));
     }
     let lost = note_loss(&**disk, dir, &loaded)?;
     if loaded.problems.is_empty() {

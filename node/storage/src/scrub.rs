@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Inner;
-use super::group::Group;
+use super::group::StoredReplica;
 use super::segment::Segment;
 
 /// Read and checked at a time.
@@ -50,12 +50,17 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
 }
 
 /// False once there is nothing more to find: what is damaged is replaced as a whole.
-fn sound(group: &Group) -> bool {
+fn sound(group: &StoredReplica) -> bool {
     let log = group.log.lock();
     !log.deleted && log.fenced.is_none() && group.damage().is_none()
 }
 
-async fn scrub(inner: &Arc<Inner>, group: &Arc<Group>, segment: &Arc<Segment>, per_second: u64) -> io::Result<()> {
+async fn scrub(
+    inner: &Arc<Inner>,
+    group: &Arc<StoredReplica>,
+    segment: &Arc<Segment>,
+    per_second: u64,
+) -> io::Result<()> {
     let mut at = 0;
     loop {
         let verify = {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, Offset, PartitionId};
 
 use super::envelope::invalid;
-use super::group::Group;
+use super::group::StoredReplica;
 use super::meta::{self, Meta, MetaRef, Switch};
 use super::segment::{Extent, Segment, scan, segment_path};
 use super::space::unsynced;
@@ -27,7 +27,7 @@ pub struct Staging {
     /// The files still to be written, whole.
     pub missing: Vec<SegmentInfo>,
     inner: Arc<Inner>,
-    group: Arc<Group>,
+    group: Arc<StoredReplica>,
     kept: Vec<Arc<Segment>>,
     number: u64,
     /// Files that have been begun.
@@ -37,7 +37,7 @@ pub struct Staging {
 }
 
 impl Staging {
-    pub(super) fn start(inner: &Arc<Inner>, group: &Arc<Group>, wanted: &[SegmentInfo]) -> Staging {
+    pub(super) fn start(inner: &Arc<Inner>, group: &Arc<StoredReplica>, wanted: &[SegmentInfo]) -> Staging {
         let (mut missing, mut kept) = (Vec::new(), Vec::new());
         for info in wanted {
             let same = |segment: &Arc<Segment>| {
@@ -189,7 +189,7 @@ impl Staging {
 }
 
 /// The record is durable: the replica is what the snapshot says.
-fn switch_to(group: &Group, inner: &Inner, segments: Vec<Arc<Segment>>, meta: MetaRef) {
+fn switch_to(group: &StoredReplica, inner: &Inner, segments: Vec<Arc<Segment>>, meta: MetaRef) {
     group.files.switch(segments);
     if let Some(old) = group.log.lock().checkpoint.replace(meta) {
         let path = meta::meta_path(&group.files.dir, old.number);

@@ -14,7 +14,7 @@ use super::exchange;
 use super::head::Request;
 use crate::calls::body::{Client, Opening, Source};
 use crate::calls::failure::Failure;
-use crate::calls::room::Room;
+use crate::calls::room::ConcurrencyLimit;
 use crate::calls::{Protocol, Shared};
 use crate::endpoint::{Endpoint, Speaks, Wire};
 use crate::telemetry::Counted;
@@ -27,7 +27,7 @@ pub(crate) struct Http {
     id: InstanceId,
     pub(super) endpoint: Endpoint,
     pub(super) shared: Arc<Shared>,
-    pub(super) room: Room,
+    pub(super) room: ConcurrencyLimit,
     /// Those without a request, the last one used at the end.
     idle: Mutex<Vec<Connection>>,
 }
@@ -38,7 +38,7 @@ impl Protocol for Http {
     type Trailers = HeaderMap;
 
     fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Http> {
-        let room = Room::new("calls.http_connections_max", shared.config.http_connections_max);
+        let room = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
         let endpoint = Endpoint::of(instance);
         Arc::new(Http { id: InstanceId(instance.id), endpoint, shared, room, idle: Mutex::default() })
     }

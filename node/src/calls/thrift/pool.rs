@@ -17,7 +17,7 @@ use super::head::{Answer, NoTrailers, Request};
 use crate::budget::Budget;
 use crate::calls::body::{Client, Opening, Source};
 use crate::calls::failure::Failure;
-use crate::calls::room::Room;
+use crate::calls::room::ConcurrencyLimit;
 use crate::calls::{Protocol, Shared};
 use crate::endpoint::{Endpoint, Speaks, thrift};
 
@@ -35,7 +35,7 @@ pub(crate) struct Thrift {
     shared: Arc<Shared>,
     /// Those without a call, the last one used at the end.
     idle: Mutex<Vec<Connection>>,
-    room: Room,
+    room: ConcurrencyLimit,
 }
 
 /// A call's connection. Dropped, it is closed: an answer may still come on it.
@@ -55,7 +55,7 @@ impl Protocol for Thrift {
             id: InstanceId(instance.id),
             endpoint: Endpoint::of(instance),
             speaks: instance.thrift.clone().unwrap_or_default(),
-            room: Room::new("calls.thrift_connections_max", shared.config.thrift_connections_max),
+            room: ConcurrencyLimit::new("calls.thrift_connections_max", shared.config.thrift_connections_max),
             shared,
             idle: Mutex::default(),
         })

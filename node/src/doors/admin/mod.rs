@@ -29,7 +29,7 @@ use secure::Secure;
 
 use crate::replicas::Replicas;
 use crate::telemetry::{self, Metrics, Process};
-use weft_host::{AcceptMetrics, Acceptor, Connection, Host, Listener, Place, Room, Tasks};
+use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Host, Listener, Place, Tasks};
 
 /// The replicas that run on this node.
 pub(crate) trait LocalReplicas: Send + Sync + 'static {
@@ -99,7 +99,7 @@ impl Admin {
     /// Serves until `stop`. Returns at once; connections are tasks of their own.
     pub(crate) fn serve(&self, listener: Box<dyn Listener>, tasks: &Tasks, stop: CancellationToken) {
         let AdminConfig { connections_max, handshakes_max, .. } = self.config;
-        let room = Room { connections_max, handshakes_max };
+        let room = ConnectionLimits { connections_max, handshakes_max };
         let acceptor = Acceptor::new("admin", listener, room, self.accept_metrics.clone(), stop.clone());
         tasks.spawn("admin accept", self.clone().accept(acceptor, tasks.clone(), stop));
     }

@@ -13,9 +13,9 @@ use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
+use weft_cluster::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
 
 use super::budget::{Share, bytes};
-use super::connection_health::{ConnectionHealth, Seen, Verdict};
 use super::greet::{Client, Peer};
 use super::metrics::Ending;
 use super::sniff::PREFACE;
@@ -66,6 +66,17 @@ fn builder(config: &ApiConfig, share: &Share) -> server::Builder {
     builder
 }
 
+fn limits(config: &ApiConfig) -> Limits {
+    Limits {
+        keepalive_interval: config.keepalive_interval,
+        keepalive_timeout: config.keepalive_timeout,
+        idle_timeout: config.idle_timeout,
+        write_timeout: config.write_timeout,
+        resets_burst: config.resets_burst,
+        resets_per_second: config.resets_per_second,
+    }
+}
+
 /// With fewer requests open at this node a connection does at once what it is woken for.
 const GATHERED_REQUESTS_MIN: u32 = 4;
 
@@ -113,7 +124,7 @@ impl<'a> Served<'a> {
         peer: Peer,
     ) -> Served<'a> {
         let ping_pong = connection.ping_pong().expect("it is taken once");
-        let health = ConnectionHealth::new(&door.config, Instant::now());
+        let health = ConnectionHealth::new(&limits(&door.config), Instant::now().into_std());
         let mut look = tokio::time::interval(health.period());
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (turn, resets, leaving, window_due, short) = (YieldOnce::default(), 0, false, false, false);
@@ -219,7 +230,7 @@ impl<'a> Served<'a> {
         };
         self.follow_window();
         self.short = false;
-        let verdict = self.health.look(Instant::now(), seen);
+        let verdict = self.health.look(Instant::now().into_std(), seen);
         // A wide window is given back with its connection: what the client was granted cannot be taken from it.
         let is_done = verdict == Verdict::Well && !seen.streams && self.share.is_wide();
         if is_done { Verdict::Idle } else { verdict }
@@ -237,7 +248,7 @@ impl<'a> Served<'a> {
             return false;
         }
         self.resets = resets;
-        self.health.is_flooded(Instant::now(), resets)
+        self.health.is_flooded(Instant::now().into_std(), resets)
     }
 
     /// A wider window, if streams that nobody reads leave too little of it to the others and the budget has one.
@@ -262,7 +273,7 @@ impl<'a> Served<'a> {
     /// A larger window, if the connection needs one for speed and the budget has it.
     fn grow(&mut self) {
         let (read, window) = (self.stats.read_bytes(), self.share.window());
-        if !self.share.can_grow() || !self.health.wants_window(Instant::now(), read, window) {
+        if !self.share.can_grow() || !self.health.wants_window(Instant::now().into_std(), read, window) {
             return;
         }
         if self.share.grow() {

@@ -10,7 +10,6 @@ mod budget;
 pub(crate) mod cluster;
 mod config;
 mod connection;
-mod connection_health;
 pub(crate) mod events;
 mod explained;
 mod greet;
@@ -61,7 +60,7 @@ use greet::{Client, Silence, greet};
 use metrics::Refusal;
 use refusals::Refusals;
 use sniff::Protocol;
-use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, Listener, Place, Room, Tasks, hang_up};
+use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionLimits, Listener, Place, Tasks, hang_up};
 use weft_tls::ServerTls;
 
 /// Serves one call of a user's service, from the request's head to the end of its answer. Dropping the future resets
@@ -178,7 +177,7 @@ impl Door {
         let door = self.clone();
         let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
         listener.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
-        let room = Room { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
+        let room = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
         let mut acceptor = Acceptor::new("api", listener, room, self.inner.accept_metrics.clone(), stop.clone());
         self.inner.tasks.spawn("api accept", async move {
             while let Some((connection, place)) = acceptor.next().await {

@@ -30,7 +30,7 @@ use crate::access::Access;
 use crate::budget::Budget;
 use crate::calls::{Calls, Thrift};
 use metrics::Metrics;
-use weft_host::{AcceptMetrics, Acceptor, Listener, Room, Tasks};
+use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
 use weft_tls::ServerTls;
 
 /// How often it is looked whether all calls have ended.
@@ -120,7 +120,7 @@ impl Door {
         let (door, metrics) = (self.inner.clone(), self.inner.accept_metrics.clone());
         let ThriftConfig { connections_max, handshakes_max, .. } = door.config;
         listener.keep_alive(door.config.keepalive_interval, door.config.keepalive_timeout);
-        let room = Room { connections_max, handshakes_max };
+        let room = ConnectionLimits { connections_max, handshakes_max };
         let mut acceptor = Acceptor::new("thrift", listener, room, metrics, stop.clone());
         let service: Arc<str> = service.into();
         self.inner.tasks.spawn("thrift accept", async move {

@@ -14,7 +14,7 @@ use weft_proto::internal::v1::{
 
 use super::Registry;
 use weft_host::BoxFuture;
-use weft_raft::{Group, Manifest, StateMachine, Taken};
+use weft_raft::{Manifest, PinnedSnapshot, RaftReplica, StateMachine};
 use weft_storage::{Checkpointed, Extents, FULL_PAUSE, Frozen, Storage, is_full};
 
 fn invalid(error: impl std::fmt::Display) -> io::Error {
@@ -24,7 +24,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
 /// What checkpoints need of the replica.
 pub(crate) struct Kept {
     inner: Mutex<Inner>,
-    group: OnceLock<Group>,
+    group: OnceLock<RaftReplica>,
 }
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct Inner {
 
 impl Kept {
     /// The group runs: checkpoints purge its log from now on.
-    pub(crate) fn started(&self, group: Group) {
+    pub(crate) fn started(&self, group: RaftReplica) {
         // Set once per replica; a second call would be the same group.
         let _ = self.group.set(group);
     }
@@ -143,7 +143,7 @@ impl StateMachine for Replica {
         self.registry.publish(&state, std::mem::take(&mut self.entries));
     }
 
-    fn snapshot(&self) -> BoxFuture<'static, io::Result<Taken>> {
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
         let state = self.kept.with(|inner| inner.state.clone());
         Box::pin(async move {
             let at = state.applied().ok_or_else(|| invalid("nothing to take a snapshot of"))?;

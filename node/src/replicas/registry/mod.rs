@@ -31,7 +31,7 @@ pub(super) use view::compose;
 
 use answers::Answers;
 use weft_link::Links;
-use weft_raft::Group;
+use weft_raft::RaftReplica;
 
 /// Why a node cannot be part of a cluster that runs at a level which it does not know.
 pub(super) fn outgrown(level: u32, known: u32) -> String {
@@ -62,7 +62,7 @@ struct Inner {
     /// On an edge node: the other nodes, as the one that it follows sees them.
     told: watch::Sender<Arc<BTreeMap<NodeId, Member>>>,
     /// This node's replica, if it has one.
-    group: watch::Sender<Option<Group>>,
+    group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
     view: watch::Sender<Arc<ClusterView>>,
     /// What this node still waits for since its start; `None` once it has come to know its cluster, for good.
@@ -217,12 +217,12 @@ impl Registry {
     }
 
     /// This node's replica of group 0.
-    pub(super) fn group(&self) -> Option<Group> {
+    pub(super) fn group(&self) -> Option<RaftReplica> {
         self.inner.group.borrow().clone()
     }
 
     /// Sets or removes this node's replica.
-    pub(super) fn attach(&self, group: Option<Group>) {
+    pub(super) fn attach(&self, group: Option<RaftReplica>) {
         self.inner.group.send_replace(group);
     }
 

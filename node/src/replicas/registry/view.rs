@@ -40,7 +40,7 @@ pub(crate) async fn compose(
     let mut ends = inner.ends.subscribe();
     let mut told = inner.told.subscribe();
     loop {
-        let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::Group::leadership);
+        let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
         let led = leadership.as_mut().and_then(|leadership| leadership.borrow_and_update().leader);
         let state = states.borrow_and_update().clone();

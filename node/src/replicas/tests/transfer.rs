@@ -22,7 +22,7 @@ fn a_leader_whose_successor_is_gone_leads_on_in_the_same_epoch() {
 }
 
 /// The registry's group at its leader, and another of three nodes.
-fn led(cluster: &Cluster) -> (Group, NodeId) {
+fn led(cluster: &Cluster) -> (RaftReplica, NodeId) {
     let at = cluster.which(cluster.node(0).all_owned().registry_leader.unwrap());
     let successor = (0..3).find(|which| *which != at).unwrap();
     (cluster.node(at).registry.group().unwrap(), cluster.node(successor).id)

@@ -62,7 +62,7 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
     // One is about to go to the door, which has the others.
     let (mut most, left) = (0, (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES);
     let (began, pauses) = (Instant::now(), || opener.sessions.metrics().observer_pauses.get());
-    while began.elapsed() < 3 * PATIENCE || pauses() == 0 {
+    while began.elapsed() < 3 * PAUSE_AFTER || pauses() == 0 {
         assert!(began.elapsed() < TIMEOUT, "{} bytes wait, and none is let go", held());
         most = most.max(held());
         sleep(Duration::from_millis(5)).await;

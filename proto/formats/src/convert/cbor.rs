@@ -2,14 +2,14 @@
 
 use ciborium_ll::{Decoder, Error, Header};
 
-use super::value::{Room, Value};
+use super::value::{Value, ValueBudget};
 use super::{Output, Unconvertible};
 
 /// Text and bytes are read in pieces of this size, whatever length they claim.
 const PIECE_BYTES: usize = 4 << 10;
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
-    let mut reader = Reader { decoder: Decoder::from(data), room: Room::new(), piece: vec![0; PIECE_BYTES] };
+    let mut reader = Reader { decoder: Decoder::from(data), room: ValueBudget::new(), piece: vec![0; PIECE_BYTES] };
     let value = reader.value(0)?;
     match data.len() - reader.decoder.offset().min(data.len()) {
         0 => Ok(value),
@@ -23,7 +23,7 @@ pub(super) fn write(value: &Value, output: &mut Output) -> Result<(), Unconverti
 
 struct Reader<'a> {
     decoder: Decoder<&'a [u8]>,
-    room: Room,
+    room: ValueBudget,
     piece: Vec<u8>,
 }
 

@@ -6,7 +6,7 @@ use serde::de::DeserializeSeed;
 use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
-use super::value::{Room, Tree, Value, name};
+use super::value::{Tree, Value, ValueBudget, name};
 use super::{Output, Unconvertible};
 use crate::shown;
 
@@ -16,7 +16,7 @@ pub(super) fn is(data: &[u8]) -> bool {
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut json = serde_json::Deserializer::from_slice(data);
-    let room = Room::new();
+    let room = ValueBudget::new();
     let value = Tree { room: &room, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
     json.end().map_err(Unconvertible::new)?;
     match long_integer(data) {

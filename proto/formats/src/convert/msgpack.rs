@@ -3,12 +3,12 @@
 use serde::Serialize;
 use serde::de::DeserializeSeed;
 
-use super::value::{Room, Tree, Value};
+use super::value::{Tree, Value, ValueBudget};
 use super::{Output, Unconvertible};
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut rest = data;
-    let room = Room::new();
+    let room = ValueBudget::new();
     let mut from = rmp_serde::Deserializer::new(&mut rest);
     let value = Tree { room: &room, depth: 0 }.deserialize(&mut from).map_err(Unconvertible::new)?;
     match rest.len() {

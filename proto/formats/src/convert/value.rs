@@ -63,11 +63,11 @@ impl Serialize for Value {
 }
 
 /// What may still be read: no format can have more made of it than its bytes are worth.
-pub(super) struct Room(Cell<usize>);
+pub(super) struct ValueBudget(Cell<usize>);
 
-impl Room {
-    pub(super) fn new() -> Room {
-        Room(Cell::new(VALUES_MAX))
+impl ValueBudget {
+    pub(super) fn new() -> ValueBudget {
+        ValueBudget(Cell::new(VALUES_MAX))
     }
 
     /// Takes one value, `depth` lists and maps deep.
@@ -84,7 +84,7 @@ impl Room {
 /// Reads a value from any deserializer that knows what comes.
 #[derive(Clone, Copy)]
 pub(super) struct Tree<'a> {
-    pub(super) room: &'a Room,
+    pub(super) room: &'a ValueBudget,
     pub(super) depth: usize,
 }
 

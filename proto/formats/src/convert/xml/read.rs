@@ -8,7 +8,7 @@ use quick_xml::events::{BytesRef, BytesStart, Event};
 use quick_xml::{Reader, XmlVersion};
 
 use super::super::Unconvertible;
-use super::super::value::{Room, Value};
+use super::super::value::{Value, ValueBudget};
 use super::{NAME, NAMESPACE, TYPE};
 use crate::shown;
 
@@ -19,7 +19,7 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let document = std::str::from_utf8(data).map_err(|_| Unconvertible::new("it is not in UTF-8"))?;
     let mut reader = Reader::from_str(document.trim_start_matches('\u{FEFF}'));
     reader.config_mut().expand_empty_elements = true;
-    let room = Room::new();
+    let room = ValueBudget::new();
     let mut open: Vec<Element> = Vec::new();
     let mut root = None;
     loop {
@@ -89,7 +89,7 @@ struct Element {
 }
 
 impl Element {
-    fn new(start: &BytesStart, room: &Room) -> Result<Element, Unconvertible> {
+    fn new(start: &BytesStart, room: &ValueBudget) -> Result<Element, Unconvertible> {
         let name = start.name().as_ref().to_owned();
         let mut element =
             Element { name, kind: None, is_ours: false, attributes: 0, members: Vec::new(), text: String::new() };

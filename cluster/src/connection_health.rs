@@ -1,30 +1,44 @@
-//! What becomes of a connection: decided from what it has done so far, with time as an argument.
+//! What becomes of a client's connection: decided from what it has done so far, with time as an argument.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
-
-use super::ApiConfig;
+use std::time::{Duration, Instant};
 
 /// A connection that receives a whole window in less than this would be faster with a larger one, unless the way to
 /// its client takes longer.
 const WINDOW_TIME: Duration = Duration::from_millis(500);
 
-/// What is seen of a connection at one moment.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seen {
-    /// Bytes read from the client so far.
-    pub(super) read_bytes: u64,
-    /// Bytes that the system has taken so far.
-    pub(super) written_bytes: u64,
-    /// Bytes wait that the system does not take.
-    pub(super) blocked: bool,
-    /// A stream is open.
-    pub(super) streams: bool,
+/// What a connection is held to.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// A client that says nothing for so long is pinged.
+    pub keepalive_interval: Duration,
+    /// How long it may take to answer.
+    pub keepalive_timeout: Duration,
+    /// How long it may have no stream.
+    pub idle_timeout: Duration,
+    /// How long it may read nothing of what waits for it.
+    pub write_timeout: Duration,
+    /// Streams that it may reset at once.
+    pub resets_burst: u32,
+    /// Streams that it may reset each second after those.
+    pub resets_per_second: u32,
 }
 
+/// What is seen of a connection at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Seen {
+    /// Bytes read from the client so far.
+    pub read_bytes: u64,
+    /// Bytes that the system has taken so far.
+    pub written_bytes: u64,
+    /// Bytes wait that the system does not take.
+    pub blocked: bool,
+    /// A stream is open.
+    pub streams: bool,
+}
+
+/// What a look comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     /// Nothing is to be done.
     Well,
     /// Ask the client whether it is there.
@@ -39,7 +53,7 @@ pub(super) enum Verdict {
 
 /// The state of a connection's health.
 #[derive(Debug)]
-pub(super) struct ConnectionHealth {
+pub struct ConnectionHealth {
     keepalive_interval: Duration,
     keepalive_timeout: Duration,
     idle_timeout: Duration,
@@ -54,7 +68,8 @@ pub(super) struct ConnectionHealth {
 }
 
 impl ConnectionHealth {
-    pub(super) fn new(config: &ApiConfig, now: Instant) -> ConnectionHealth {
+    /// That of a connection which has just been opened.
+    pub fn new(config: &Limits, now: Instant) -> ConnectionHealth {
         ConnectionHealth {
             keepalive_interval: config.keepalive_interval,
             keepalive_timeout: config.keepalive_timeout,
@@ -71,14 +86,14 @@ impl ConnectionHealth {
     }
 
     /// How often to `look`: each limit holds with half of its time as error.
-    pub(super) fn period(&self) -> Duration {
+    pub fn period(&self) -> Duration {
         let shortest =
             self.keepalive_interval.min(self.keepalive_timeout).min(self.idle_timeout).min(self.write_timeout);
         shortest / 2
     }
 
     /// The regular look at a connection.
-    pub(super) fn look(&mut self, now: Instant, seen: Seen) -> Verdict {
+    pub fn look(&mut self, now: Instant, seen: Seen) -> Verdict {
         if seen.read_bytes != self.last.read_bytes {
             (self.heard_at, self.pinged_at) = (now, None);
         }
@@ -106,12 +121,12 @@ impl ConnectionHealth {
     }
 
     /// Whether `resets` so far are more than a client in its right mind needs.
-    pub(super) fn is_flooded(&mut self, now: Instant, resets: u64) -> bool {
+    pub fn is_flooded(&mut self, now: Instant, resets: u64) -> bool {
         self.resets.is_over(now, resets)
     }
 
     /// Whether a connection that has received `read_bytes` so far is held up by its `window`.
-    pub(super) fn wants_window(&mut self, now: Instant, read_bytes: u64, window: u32) -> bool {
+    pub fn wants_window(&mut self, now: Instant, read_bytes: u64, window: u32) -> bool {
         let (bytes, at) = self.window_mark;
         if read_bytes - bytes < u64::from(window) {
             return false;
@@ -121,7 +136,7 @@ impl ConnectionHealth {
     }
 
     /// Whether it is time to ask `wants_window`: cheap, without a clock.
-    pub(super) fn window_is_through(&self, read_bytes: u64, window: u32) -> bool {
+    pub fn window_is_through(&self, read_bytes: u64, window: u32) -> bool {
         read_bytes - self.window_mark.0 >= u64::from(window)
     }
 }
@@ -156,15 +171,14 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn config() -> ApiConfig {
-        ApiConfig {
+    fn config() -> Limits {
+        Limits {
             keepalive_interval: 20 * SECOND,
             keepalive_timeout: 10 * SECOND,
             idle_timeout: 100 * SECOND,
             write_timeout: 30 * SECOND,
             resets_burst: 10,
             resets_per_second: 2,
-            ..ApiConfig::default()
         }
     }
 
@@ -182,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_quiet_client_is_pinged_and_then_given_up() {
-        let now = Instant::now();
+        let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert_eq!(health.period(), 5 * SECOND);
         let seen = Seen { streams: true, ..Seen::default() };
@@ -195,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_client_without_streams_is_let_go() {
-        let now = Instant::now();
+        let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         let pings = |seconds| Seen { read_bytes: seconds, ..Seen::default() };
         assert_eq!(until(&mut health, now, pings), (100, Verdict::Idle));
@@ -206,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_client_that_does_not_read_is_cut_off_and_a_slow_one_is_not() {
-        let now = Instant::now();
+        let now = crate::origin();
         let stalled = |seconds| Seen { read_bytes: seconds, written_bytes: 5, blocked: true, streams: true };
         assert_eq!(until(&mut ConnectionHealth::new(&config(), now), now, stalled), (40, Verdict::Stalled));
         let mut health = ConnectionHealth::new(&config(), now);
@@ -218,7 +232,7 @@ mod tests {
 
     #[test]
     fn resets_are_borne_up_to_a_rate() {
-        let now = Instant::now();
+        let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert!(!health.is_flooded(now, 10));
         for second in 1..100 {
@@ -229,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_window_that_is_used_up_fast_is_too_small() {
-        let now = Instant::now();
+        let now = crate::origin();
         let mut health = ConnectionHealth::new(&config(), now);
         assert!(!health.window_is_through(999, 1000) && health.window_is_through(1000, 1000));
         assert!(health.wants_window(now + SECOND / 10, 1000, 1000));
