@@ -2,7 +2,9 @@
 //! it is used: it counts for that of its first request, until it ends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// How many connections to this node count for each namespace. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -15,8 +17,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, u64>> {
-        // Each change is whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

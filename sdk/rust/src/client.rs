@@ -2,16 +2,17 @@
 
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use weft_batch::Backoff;
 use weft_batch::rng::SeededRng;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_result::Result as PublishOutcome;
-use weft_proto::v1::{Ack, ErrorCode, Event, PublishRequest, Receipt, ReplyEvent, RequestEvent};
+use weft_proto::v1::{Ack, ErrorCode, Event, PublishRequest, Receipt};
 
 use crate::access::Access;
 use crate::cluster::Cluster;
@@ -33,13 +34,6 @@ use crate::topics::Topics;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Between tries of one request.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
-
-/// The header of an event that says where replies go.
-const REPLY_TO: &str = "weft-reply-to";
-/// The longest that replies are waited for.
-const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// How much longer than asked for a node's answer is waited for.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// How to connect; made by [`Client::builder`].
 #[derive(Clone)]
@@ -211,7 +205,7 @@ impl Drop for Waiting<'_> {
 
 impl Inner {
     fn waits(&self) -> MutexGuard<'_, Waits> {
-        self.waits.lock().expect("nothing panics while it holds what is waited for")
+        self.waits.lock()
     }
 }
 
@@ -332,61 +326,6 @@ impl Client {
         Ok(results.collect())
     }
 
-    /// Publishes an event that asks for a reply, and waits for the first one.
-    ///
-    /// Published again only where nobody can have seen it.
-    ///
-    /// # Errors
-    /// `NoResponder` if nobody subscribes to the topic; `Deadline` if no reply came within `timeout`; `Invalid` if that is more than
-    /// 10 minutes.
-    pub async fn request(&self, topic: &str, event: Event, timeout: Duration) -> Result<Event, Error> {
-        let mut replies = self.request_many(topic, event, timeout, 1).await?;
-        replies.pop().ok_or_else(|| Error::unknown("the node sent an empty answer"))
-    }
-
-    /// The same for several who reply: returns when `count` replies are there (at most 1,000), or at the end of `timeout` with
-    /// those that came.
-    ///
-    /// # Errors
-    /// As of [`Client::request`].
-    pub async fn request_many(
-        &self,
-        topic: &str,
-        event: Event,
-        timeout: Duration,
-        count: u32,
-    ) -> Result<Vec<Event>, Error> {
-        if timeout > REPLY_TIMEOUT_MAX {
-            return Err(Error::invalid(format!("replies are waited for 10 minutes at most, not {timeout:?}")));
-        }
-        let request = RequestEvent {
-            topic: topic.to_owned(),
-            namespace: self.namespace().to_owned(),
-            event: Some(event),
-            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1),
-            replies_max: count,
-            ack: Ack::Unspecified.into(),
-        };
-        // The node says when the time is over; whoever does not hear that waits a little longer.
-        let deadline = Instant::now() + timeout + ANSWER_MAX;
-        let call = |channel, request| async move { EventsClient::new(channel).request(request).await };
-        let answer = self.run("request", request, call, false, deadline).await?;
-        Ok(answer.replies)
-    }
-
-    /// Replies to an event that came from [`Client::request`] of whatever client.
-    ///
-    /// # Errors
-    /// `Invalid` if it asks for no reply; `NotFound` if nobody waits for it any more.
-    pub async fn reply(&self, to: &Event, reply: Event) -> Result<(), Error> {
-        let reply_to = to.headers.get(REPLY_TO).cloned();
-        let reply_to =
-            reply_to.ok_or_else(|| Error::invalid("the event asks for no reply: it was published, not requested"))?;
-        let request = ReplyEvent { reply_to, event: Some(reply) };
-        let reply = |channel, request| async move { EventsClient::new(channel).reply(request).await };
-        self.rpc_once("reply", request, reply).await.map(drop)
-    }
-
     /// The address of the node that this client is connected to; `None` while it looks for one.
     pub fn connected_to(&self) -> Option<String> {
         match &*self.inner.link.borrow() {
@@ -467,7 +406,7 @@ impl Client {
         self.run(what, request, call, false, Instant::now() + self.inner.timeout).await
     }
 
-    async fn run<Q, A, F, R>(
+    pub(crate) async fn run<Q, A, F, R>(
         &self,
         what: &str,
         request: Q,
@@ -550,7 +489,7 @@ impl Client {
 
     /// The pause before try number `tries` + 1: doubles from 20 ms to 1 s, half of it left to chance.
     pub(crate) fn backoff(&self, tries: u32) -> Duration {
-        BACKOFF.pause(tries, self.inner.rng.lock().expect("nothing panics while it holds the generator").roll())
+        BACKOFF.pause(tries, self.inner.rng.lock().roll())
     }
 
     /// The wall clock.
@@ -560,7 +499,7 @@ impl Client {
 
     /// A random number.
     pub(crate) fn roll(&self) -> u64 {
-        self.inner.rng.lock().expect("nothing panics while it holds the generator").draw()
+        self.inner.rng.lock().draw()
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -123,7 +124,7 @@ impl Secure {
         let tls = self.tls.clone();
         let read =
             if tls.is_set() { tokio::task::spawn_blocking(move || tls.config(&[HTTP2])).await.ok() } else { None };
-        let mut config = self.config.lock().expect("nothing panics while it holds the configuration");
+        let mut config = self.config.lock();
         if let Some(Ok(read)) = read {
             *config = read;
         }

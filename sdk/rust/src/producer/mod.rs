@@ -7,10 +7,11 @@ mod state;
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use weft_batch::Batch;
 use weft_batch::rng::SeededRng;
@@ -231,7 +232,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds the producer's state")
+        self.state.lock()
     }
 
     /// Tells events and waiters what came of their batches.

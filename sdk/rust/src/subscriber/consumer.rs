@@ -1,10 +1,11 @@
 //! A consumer of a group, as the application sees it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::v1::{self, Event, SubscribeOpen};
@@ -32,7 +33,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds the consumer's state")
+        self.state.lock()
     }
 
     /// Waits until `look` finds something, looking again at all news.
