@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use weft_proto::internal::v1::{AwaitedEvent, AwaitedGroup, Range};
+use weft_proto::internal::v1::{AwaitedEvent, AwaitedGroup, Range, WorkResult};
 use weft_proto::v1::{ErrorCode, HandledAs};
 
 use super::Refusal;
@@ -53,6 +53,17 @@ pub struct Outcome {
     pub reason: String,
 }
 
+/// What is known of an event that may be waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcomes<'a> {
+    /// It is not waited for, or no longer.
+    Unknown,
+    /// Some group is not through with it.
+    Pending,
+    /// All groups are through.
+    Done(&'a BTreeMap<GroupId, Outcome>),
+}
+
 impl Event {
     fn is_done(&self) -> bool {
         self.groups.values().all(|outcome| outcome.how != HandledAs::Unspecified)
@@ -69,9 +80,14 @@ impl Event {
 }
 
 impl Outcome {
-    /// An ack, with what was said.
-    pub fn acked(result: Bytes) -> Outcome {
-        Outcome { how: HandledAs::Acked, result, reason: String::new() }
+    /// An ack, with what was said, or why that is missing.
+    pub fn acked(said: Option<&WorkResult>) -> Outcome {
+        let WorkResult { result, left_out_bytes, .. } = said.cloned().unwrap_or_default();
+        let reason = match left_out_bytes {
+            0 => String::new(),
+            bytes => format!("its result of {bytes} bytes is left out: result_bytes_max is {RESULT_BYTES_MAX}"),
+        };
+        Outcome { how: HandledAs::Acked, result, reason }
     }
 
     /// It is parked.
@@ -90,10 +106,13 @@ impl Outcome {
 }
 
 impl Awaited {
-    /// What groups have come to with an event. `None`: it is not waited for, or no longer. `Some(None)`: it is under way.
-    pub fn outcomes(&self, id: PartitionId, offset: u64) -> Option<Option<impl Iterator<Item = (GroupId, &Outcome)>>> {
-        let event = self.events.get(&(id, offset))?;
-        Some(event.is_done().then(|| event.groups.iter().map(|(group, outcome)| (*group, outcome))))
+    /// What groups have come to with an event.
+    pub fn outcomes(&self, id: PartitionId, offset: u64) -> Outcomes<'_> {
+        match self.events.get(&(id, offset)) {
+            None => Outcomes::Unknown,
+            Some(event) if event.is_done() => Outcomes::Done(&event.groups),
+            Some(_) => Outcomes::Pending,
+        }
     }
 
     /// Which of first..=last are waited for.

@@ -20,14 +20,15 @@ mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use weft_proto::internal::v1::{
     AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, ShardEntry, StoredMembership,
 };
 use weft_proto::v1::ErrorCode;
 
 pub use append::ApplyError;
-pub use awaited::{AWAITED_MAX, AWAITED_MS_MAX, Awaited, OUTCOME_KEPT_MS, RESULT_BYTES_MAX, RESULTS_BYTES_MAX};
+pub use awaited::{
+    AWAITED_MAX, AWAITED_MS_MAX, Awaited, OUTCOME_KEPT_MS, Outcomes, RESULT_BYTES_MAX, RESULTS_BYTES_MAX,
+};
 pub use cursor::{CURSOR_RANGES_MAX, Cursor};
 pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, Delayed, Due, Ended, Ticket, is_bucket};
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
@@ -284,14 +285,13 @@ impl State {
         for range in &ack.expired {
             self.awaited.settle(id, group, (range.first, range.last), now, |_| awaited::Outcome::expired());
         }
-        let results: BTreeMap<u64, &Bytes> = ack.results.iter().map(|said| (said.offset, &said.result)).collect();
+        let results: BTreeMap<u64, _> = ack.results.iter().map(|said| (said.offset, said)).collect();
         for range in &ack.ranges {
-            let said = |offset| results.get(&offset).copied().cloned().unwrap_or_default();
-            let outcome = |offset| awaited::Outcome::acked(said(offset));
+            let outcome = |offset| awaited::Outcome::acked(results.get(&offset).copied());
             self.awaited.settle(id, group, (range.first, range.last), now, outcome);
         }
         if let Some(last) = ack.seek.and_then(|offset| offset.checked_sub(1)) {
-            self.awaited.settle(id, group, (0, last), now, |_| awaited::Outcome::acked(Bytes::new()));
+            self.awaited.settle(id, group, (0, last), now, |_| awaited::Outcome::acked(None));
         }
     }
 

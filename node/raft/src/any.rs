@@ -9,7 +9,8 @@ use weft_host::BoxFuture;
 
 use super::{Manifest, PinnedSnapshot, StateMachine};
 
-/// Something that a state machine has made.
+/// Something that a state machine has made. An enum would have to name the registry's and the shards' types, which are above this
+/// crate; a type parameter would compile openraft once for each kind of machine.
 pub(super) type Made = Box<dyn Any + Send>;
 
 /// Any [`StateMachine`]. Its methods are those, with what it makes in boxes.

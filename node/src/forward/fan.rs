@@ -8,7 +8,6 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_batch::Header;
@@ -21,9 +20,9 @@ use super::{DeliverySpec, Forward};
 use crate::telemetry::Counted;
 
 /// Bytes that all shared feeds hold, each its share within bounds.
-const HELD_BYTES_MAX: i64 = 128 << 20;
-const FEED_BYTES_MIN: i64 = 256 << 10;
-const FEED_BYTES_MAX: i64 = 8 << 20;
+const HELD_BYTES_MAX: usize = 128 << 20;
+const FEED_BYTES_MIN: usize = 256 << 10;
+const FEED_BYTES_MAX: usize = 8 << 20;
 /// Bytes that an owner may send ahead.
 const CREDIT: u64 = 1 << 20;
 
@@ -34,6 +33,8 @@ type Key = (TopicId, Vec<u32>);
 #[derive(Default)]
 pub(super) struct Fans {
     running: Mutex<BTreeMap<Key, Weak<Fan>>>,
+    /// Each task that fills a feed holds a clone, so its references count them.
+    feeding: Arc<()>,
 }
 
 /// One of them; it ends with its last observer.
@@ -119,8 +120,8 @@ impl Forward {
 
 /// Fills a feed until its last observer has gone.
 async fn feed(forward: Forward, spec: DeliverySpec, fan: Weak<Fan>) {
-    let feeds: &Gauge = &forward.inner.metrics.shared_feeds;
-    let _counted = Counted::new(feeds);
+    let feeding = forward.inner.fans.feeding.clone();
+    let _counted = Counted::new(&forward.inner.metrics.shared_feeds);
     let mut deliveries = forward.deliver(&spec);
     while let Some((shard, frame)) = deliveries.next().await {
         let Some(fan) = fan.upgrade() else { return };
@@ -128,10 +129,11 @@ async fn feed(forward: Forward, spec: DeliverySpec, fan: Weak<Fan>) {
             && let Ok(header) = Header::read(&frame.packed)
         {
             deliveries.grant(shard, frame.packed.len() as u64);
-            let bytes_max = (HELD_BYTES_MAX / feeds.get().max(1)).clamp(FEED_BYTES_MIN, FEED_BYTES_MAX);
+            let feeds = Arc::strong_count(&feeding) - 1;
+            let bytes_max = (HELD_BYTES_MAX / feeds).clamp(FEED_BYTES_MIN, FEED_BYTES_MAX);
             let mut ring = fan.ring.lock();
             ring.begin_at(frame.partition, header.base_offset);
-            ring.push(frame.partition, header.end_offset(), frame.packed, bytes_max as usize);
+            ring.push(frame.partition, header.end_offset(), frame.packed, bytes_max);
             drop(ring);
             fan.grown.send_replace(());
         }

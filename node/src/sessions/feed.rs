@@ -2,6 +2,7 @@
 //! when the client goes on.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ pub(super) struct Feed {
     /// When the client last took something.
     taken_at: Instant,
     paused: bool,
+    _observer: Arc<()>,
     _counted: Counted,
 }
 
@@ -51,8 +53,8 @@ pub(super) fn first_bytes(events: &Sessions, shards: usize) -> u64 {
 
 /// The most that owners may send an observer ahead: its part of what the node has for all of them.
 fn ahead_bytes_max(events: &Sessions) -> u64 {
-    let (config, observers) = (&events.inner.config, events.inner.metrics.observers.get());
-    let part = config.observers_bytes_max.as_u64() / observers.max(1).unsigned_abs();
+    let (config, observers) = (&events.inner.config, Arc::strong_count(&events.inner.observers) - 1);
+    let part = config.observers_bytes_max.as_u64() / observers.max(1) as u64;
     part.min(config.observer_bytes_max.as_u64())
 }
 
@@ -72,6 +74,7 @@ impl Feed {
             more: 0,
             taken_at: Instant::now(),
             paused: false,
+            _observer: events.inner.observers.clone(),
             _counted: Counted::new(events.inner.metrics.observers.clone()),
         }
     }

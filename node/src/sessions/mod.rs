@@ -6,6 +6,7 @@ mod config;
 mod credit;
 mod feed;
 pub(crate) mod files;
+mod formats;
 mod handled;
 mod metrics;
 mod names;
@@ -31,7 +32,7 @@ use futures::{Stream, StreamExt};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_batch::Compression;
+use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::quota::Rates;
@@ -86,6 +87,8 @@ struct Inner {
     names: Arc<names::Names>,
     schemas: schemas::Schemas,
     plain: PlainBatches,
+    /// The feed of each observer holds a clone, so its references count them.
+    observers: Arc<()>,
     /// Where the events without a key of the next unary publish go.
     turn: std::sync::atomic::AtomicU32,
 }
@@ -123,6 +126,7 @@ impl Sessions {
                 names,
                 schemas,
                 plain,
+                observers: Arc::default(),
                 turn,
             }),
         }
@@ -275,7 +279,7 @@ impl Sessions {
         let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
         match self.propose(caller, command).await? {
             registry_outcome::Outcome::Producer(producer) => {
-                let compressions = if self.may_compress() { vec![Compression::Lz4.into()] } else { Vec::new() };
+                let compressions = if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
                 Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
             }
             _ => Err(wire::error(ErrorCode::Internal, "the registry's outcome is not a producer")),

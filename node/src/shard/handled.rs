@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster::shard::Outcomes;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, HandledTold, Range};
 use weft_proto::v1::{Error, ErrorCode, Handled};
 
@@ -55,12 +56,14 @@ fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> R
     while answer.count < asked.count && bytes < ANSWER_BYTES {
         let event = answer.count;
         let outcomes = match state.shard.awaited().outcomes(id, asked.first.saturating_add(u64::from(event))) {
-            Some(Some(outcomes)) => outcomes,
-            None if event == 0 => return Err(error(ErrorCode::NotFound, "nobody waits for this event, or no longer")),
-            Some(None) | None => break,
+            Outcomes::Done(outcomes) => outcomes,
+            Outcomes::Unknown if event == 0 => {
+                return Err(error(ErrorCode::NotFound, "nobody waits for this event, or no longer"));
+            }
+            Outcomes::Pending | Outcomes::Unknown => break,
         };
         for (group, outcome) in outcomes {
-            let name = registry.group_by_id(group).map_or_else(String::new, |group| group.name.clone());
+            let name = registry.group_by_id(*group).map_or_else(String::new, |group| group.name.clone());
             let (result, reason) = (outcome.result.clone(), outcome.reason.clone());
             let handled = Handled { event, group: name, outcome: outcome.how.into(), result, reason };
             bytes += handled.encoded_len();

@@ -128,8 +128,8 @@ fn who_waits_for_an_event_that_goes_is_told() {
     let append = Append { awaited, ..append(packed(1, 1, None)) };
     bench.apply(ShardEntry { appends: vec![append], ..ShardEntry::default() });
     bench.apply(to(4));
-    let outcomes = bench.state.awaited().outcomes(HOME, 3).unwrap().unwrap();
-    assert_eq!(outcomes.map(|(_, outcome)| outcome.how).collect::<Vec<_>>(), [HandledAs::Expired]);
+    let crate::shard::Outcomes::Done(outcomes) = bench.state.awaited().outcomes(HOME, 3) else { panic!("it is done") };
+    assert_eq!(outcomes.values().map(|outcome| outcome.how).collect::<Vec<_>>(), [HandledAs::Expired]);
 }
 
 fn compact(compacted_below: u64) -> ShardEntry {

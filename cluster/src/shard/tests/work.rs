@@ -6,6 +6,7 @@ use weft_proto::v1::HandledAs;
 
 use super::super::{AWAITED_MAX, AWAITED_MS_MAX, OUTCOME_KEPT_MS, SEEN_IDS_MAX};
 use super::*;
+use crate::shard::Outcomes;
 
 fn awaited(count: usize, groups: &[u32]) -> Append {
     Append { awaited: Some(Named { groups: groups.to_vec() }), ..append(packed(count, 1, None)) }
@@ -38,12 +39,16 @@ impl Bench {
 
     /// By group: how, and what was said. `None`: it is under way.
     fn outcome(&self, offset: u64) -> Option<Vec<(u32, HandledAs, String)>> {
-        let outcomes = self.state.awaited().outcomes(HOME, offset).expect("it is waited for")?;
-        let told = |(group, outcome): (GroupId, &super::super::awaited::Outcome)| {
+        let outcomes = match self.state.awaited().outcomes(HOME, offset) {
+            Outcomes::Unknown => panic!("nobody waits for it"),
+            Outcomes::Pending => return None,
+            Outcomes::Done(outcomes) => outcomes,
+        };
+        let told = |(group, outcome): (&GroupId, &super::super::awaited::Outcome)| {
             let said = String::from_utf8_lossy(&outcome.result).into_owned() + &outcome.reason;
             (group.0, outcome.how, said)
         };
-        Some(outcomes.map(told).collect())
+        Some(outcomes.iter().map(told).collect())
     }
 }
 
@@ -54,7 +59,7 @@ fn an_outcome_is_what_each_group_has_said_first() {
     assert_eq!(bench.publish(awaited(1, &[5])), Ok(2));
     assert_eq!(bench.publish(awaited(1, &[5, 9])), Err(ErrorCode::NotReady));
     assert_eq!(bench.home().end(), Offset(3), "and nothing is stored");
-    let results = vec![WorkResult { offset: 1, result: "paid".into() }];
+    let results = vec![WorkResult { offset: 1, result: "paid".into(), left_out_bytes: 0 }];
     bench.settle(AckCommand { group: 4, results, ..ack(1, &[(0, 2)]) });
     assert_eq!(bench.outcome(0), None);
     let parked = vec![ParkedEvent { offset: 1, failures: 3, reason: "no".into() }];
@@ -84,7 +89,8 @@ fn outcomes_make_room_when_they_are_told_or_old() {
     bench.apply(ShardEntry { handled_told: vec![told(5, 20)], ..ShardEntry::default() });
     assert_eq!(bench.outcome(5), Some(vec![(4, HandledAs::Acked, String::new())]), "it may be asked for again");
     assert_eq!(bench.publish(awaited(5, &[])), Ok(all));
-    assert!(bench.state.awaited().outcomes(HOME, 9).is_none() && bench.state.awaited().outcomes(HOME, 4).is_some());
+    assert_eq!(bench.state.awaited().outcomes(HOME, 9), Outcomes::Unknown);
+    assert_ne!(bench.state.awaited().outcomes(HOME, 4), Outcomes::Unknown);
     assert_eq!(bench.publish(awaited(1, &[])), Err(ErrorCode::Overloaded), "what is under way is not told");
     bench.now += OUTCOME_KEPT_MS + 1;
     assert_eq!(bench.publish(awaited(5, &[])), Ok(all + 5));
@@ -100,7 +106,8 @@ fn results_without_room_are_left_out() {
     let mut bench = Bench::with_groups(&[4]);
     let count = super::super::RESULTS_BYTES_MAX / super::super::RESULT_BYTES_MAX + 1;
     bench.publish(awaited(count, &[])).unwrap();
-    let said = |offset| WorkResult { offset, result: vec![7; super::super::RESULT_BYTES_MAX].into() };
+    let said =
+        |offset| WorkResult { offset, result: vec![7; super::super::RESULT_BYTES_MAX].into(), left_out_bytes: 0 };
     let last = count as u64 - 1;
     bench.settle(AckCommand { group: 4, results: (0..=last).map(said).collect(), ..ack(1, &[(0, last)]) });
     let (_, how, told) = bench.outcome(last).unwrap().remove(0);
@@ -225,7 +232,7 @@ proptest! {
             }
             for (offset, (_, _, groups)) in events.iter().enumerate() {
                 let Some(groups) = groups else {
-                    prop_assert!(bench.state.awaited().outcomes(HOME, offset as u64).is_none());
+                    prop_assert_eq!(bench.state.awaited().outcomes(HOME, offset as u64), Outcomes::Unknown);
                     continue;
                 };
                 let told = bench.outcome(offset as u64);
@@ -247,7 +254,10 @@ fn commands_and_states_of_work_do_not_change() {
             packed: Bytes::from_static(b"p"),
             ..awaited(1, &[])
         }],
-        acks: vec![AckCommand { results: vec![WorkResult { offset: 1, result: "r".into() }], ..ack(7, &[(1, 2)]) }],
+        acks: vec![AckCommand {
+            results: vec![WorkResult { offset: 1, result: "r".into(), left_out_bytes: 0 }],
+            ..ack(7, &[(1, 2)])
+        }],
         handled_told: vec![HandledTold { topic: 3, partition: 2, offsets: Some(Range { first: 1, last: 2 }) }],
         put_partitions: vec![PutPartition { dedup_window_ms: 60_000, ..put_partition(3) }],
         ..ShardEntry::default()
@@ -262,7 +272,7 @@ pub(super) fn busy() -> State {
     bench.apply(ShardEntry { put_groups: vec![group_of(4)], ..ShardEntry::default() });
     bench.short(named("a", "b", None)).unwrap();
     bench.publish(awaited(3, &[])).unwrap();
-    let results = vec![WorkResult { offset: 1, result: "r".into() }];
+    let results = vec![WorkResult { offset: 1, result: "r".into(), left_out_bytes: 0 }];
     let parked = vec![ParkedEvent { offset: 2, failures: 3, reason: "no".into() }];
     bench.settle(AckCommand { group: 4, results, parked, ..ack(1, &[(1, 1)]) });
     let told = HandledTold { topic: 1, partition: 0, offsets: Some(Range { first: 1, last: 1 }) };
