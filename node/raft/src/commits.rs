@@ -44,12 +44,17 @@ impl<S: Stream<Item = Append> + Unpin> Stream for Commits<S> {
                     this.waiting = Some(append);
                 }
                 Poll::Ready(Some(append)) => {
-                    (this.waiting, this.due) = (None, None);
+                    let left_out = this.waiting.take();
+                    assert!(left_out.is_none_or(|append| append.entries.is_empty()), "no entry is left out");
+                    this.due = None;
                     return Poll::Ready(Some(append));
                 }
                 // A heartbeat, or a probe: nothing comes after it.
                 Poll::Ready(None) => return Poll::Ready(this.waiting.take()),
-                Poll::Pending if this.waiting.is_none() => return Poll::Pending,
+                Poll::Pending if this.waiting.is_none() => {
+                    assert!(this.due.is_none(), "time runs only for an append that waits");
+                    return Poll::Pending;
+                }
                 Poll::Pending => {
                     let linger = this.linger;
                     ready!(this.due.get_or_insert_with(|| Box::pin(sleep(linger))).as_mut().poll(cx));

@@ -126,6 +126,7 @@ impl Tails {
                 self.partitions.remove(&partition);
             }
         }
+        assert!(!self.partitions.is_empty() || self.bytes == 0, "what is evicted is no longer counted");
         // Entries of forgotten partitions would pile up while nothing is evicted.
         if self.ages.len() > 64 && self.ages.len() > 2 * self.partitions.values().map(VecDeque::len).sum::<usize>() {
             let partitions = &self.partitions;

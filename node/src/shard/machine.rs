@@ -146,6 +146,7 @@ impl StateMachine for Machine {
         let replica = self.replica.clone();
         let mut state = replica.state();
         state.shard.apply(at, entry, &mut outcome).map_err(|error| unreadable(error.to_string()))?;
+        assert_eq!(state.shard.applied(), Some(at), "events are stored with the state that has them");
         self.store(&outcome)?;
         drop(state);
         if timed || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. })) {

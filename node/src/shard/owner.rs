@@ -258,7 +258,8 @@ impl Round {
                 Work::Trim(trim) => trim.answer(Ok(())),
             }
         }
-        assert!(appends.next().is_none() && acks.next().is_none(), "an entry holds what its round asked for");
+        assert!(appends.next().is_none(), "an entry holds no append that its round did not ask for");
+        assert!(acks.next().is_none(), "an entry holds no ack that its round did not ask for");
     }
 }
 

@@ -124,6 +124,7 @@ impl Timed {
 
 /// The queue of one shard.
 pub(super) struct Queue {
+    bytes_max: usize,
     state: Mutex<State>,
     notify: Notify,
     node: Arc<NodeRoom>,
@@ -213,11 +214,12 @@ impl NodeRoom {
 impl Queue {
     pub(super) fn new(node: Arc<NodeRoom>, bytes_max: usize) -> Arc<Self> {
         let state = State { free: bytes_max, waiting: VecDeque::new(), line: VecDeque::new(), tickets: 0 };
-        Arc::new(Queue { state: Mutex::new(state), notify: Notify::new(), node })
+        Arc::new(Queue { bytes_max, state: Mutex::new(state), notify: Notify::new(), node })
     }
 
     /// Adds work at the end of the queue. Without room for it now it stands in line: the place is returned.
     pub(super) fn enter(self: &Arc<Self>, mut work: Work) -> Option<Place> {
+        assert!(work.permit().is_none(), "work gets its room here, once");
         let mut state = self.lock();
         if state.line.is_empty()
             && let Some(permit) = self.room(&mut state, work.bytes())
@@ -231,6 +233,7 @@ impl Queue {
         let (admitted, told) = oneshot::channel();
         state.tickets += 1;
         let ticket = state.tickets;
+        assert!(state.line.back().is_none_or(|last| last.ticket < ticket), "the line is in the order of its tickets");
         state.line.push_back(InLine { ticket, work, admitted });
         drop(state);
         self.admit();
@@ -293,7 +296,9 @@ impl Queue {
             first || bytes <= bytes_max
         });
         let count = fits.count();
-        state.waiting.drain(..count).collect()
+        let mut works: Vec<Work> = state.waiting.drain(..count).collect();
+        assert!(works.iter_mut().all(|work| work.permit().is_some()), "only work that has its room is proposed");
+        works
     }
 
     /// All that waits, with room or without.
@@ -327,6 +332,7 @@ impl Drop for Permit {
             let work_waits = {
                 let mut state = queue.lock();
                 state.free += self.bytes;
+                assert!(state.free <= queue.bytes_max, "a shard gets back no more room than it has given");
                 !state.line.is_empty()
             };
             if work_waits {

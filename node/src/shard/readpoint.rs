@@ -56,7 +56,8 @@ impl ShardReplica {
             return last.confirmed;
         }
         let covers = self.read_points.asked.load(Ordering::Acquire);
-        assert!(covers >= me && covers >= last.covers, "a round covers whoever asked before it");
+        assert!(covers >= me, "a round covers whoever asked before it");
+        assert!(covers > last.covers, "a round covers more than the one before");
         let confirmed = group.read_index().await.is_ok();
         *last = Round { covers, confirmed };
         confirmed

@@ -157,6 +157,8 @@ impl Events {
             self.bytes -= self.loaded.remove(&oldest).map_or(0, |loaded| loaded.bytes);
         }
         assert_eq!(self.ages.len(), self.loaded.len(), "each batch at hand has its turn to go");
+        assert_eq!(self.ages.back(), Some(&key), "what was just read stays");
+        assert!(self.ages.len() > 1 || self.bytes == batch.bytes().len(), "only what is at hand is counted");
         Ok(())
     }
 }
