@@ -31,8 +31,8 @@ pub struct Cluster {
     variables: Vec<(String, String)>,
     /// The nodes' data folders, where they are not in `dir`.
     folders: Vec<PathBuf>,
-    /// Descriptors that each node may have (`ulimit -n`), if they are bounded.
-    descriptors: Option<u32>,
+    /// A command that is given a node's program with its arguments, and becomes the node; empty: there is none.
+    wrapper: Vec<String>,
     /// The `weft` of another version that nodes are started with, in place of the one beside this executable.
     other: Option<PathBuf>,
 }
@@ -44,6 +44,7 @@ struct Node {
     peer: String,
     admin: String,
     thrift: String,
+    is_edge: bool,
     process: Option<Child>,
 }
 
@@ -60,30 +61,37 @@ impl Cluster {
 
     /// The same, each node with at most so many descriptors.
     pub async fn start_bounded(count: usize, variables: &[(&str, &str)], descriptors: u32) -> Result<Cluster> {
-        Cluster::start_as(count, variables, &[], Some(descriptors), None).await
+        let bound = format!("ulimit -n {descriptors}; exec \"$0\" \"$@\"");
+        Cluster::start_wrapped(count, variables, &["sh", "-c", &bound]).await
+    }
+
+    /// The same, each node by way of a command. That has to become the node, so that the process id is the node's.
+    pub async fn start_wrapped(count: usize, variables: &[(&str, &str)], wrapper: &[&str]) -> Result<Cluster> {
+        Cluster::start_as(count, variables, &[], wrapper, None).await
     }
 
     /// The same, the first nodes with these data folders.
     pub async fn start_at(count: usize, variables: &[(&str, &str)], folders: &[PathBuf]) -> Result<Cluster> {
-        Cluster::start_as(count, variables, folders, None, None).await
+        Cluster::start_as(count, variables, folders, &[], None).await
     }
 
     /// The same with the `weft` of another version.
     pub async fn start_other(count: usize, other: &Path) -> Result<Cluster> {
-        Cluster::start_as(count, &[], &[], None, Some(other)).await
+        Cluster::start_as(count, &[], &[], &[], Some(other)).await
     }
 
     async fn start_as(
         count: usize,
         variables: &[(&str, &str)],
         folders: &[PathBuf],
-        descriptors: Option<u32>,
+        wrapper: &[&str],
         other: Option<&Path>,
     ) -> Result<Cluster> {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = TempDir::with_prefix("weft-e2e-").context("make a folder for the nodes")?;
         let (folders, other) = (folders.to_vec(), other.map(Path::to_owned));
-        let mut cluster = Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, descriptors, other };
+        let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
+        let mut cluster = Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, wrapper, other };
         weft(&["ca", "init", "--dir", &cluster.ca()?])?;
         cluster.grow(count).await?;
         Ok(cluster)
@@ -102,6 +110,16 @@ impl Cluster {
 
     /// Starts so many more nodes.
     pub fn add(&mut self, count: usize) -> Result<()> {
+        self.add_as(count, false)
+    }
+
+    /// Starts an edge node, and waits until the cluster is healthy.
+    pub async fn add_edge(&mut self) -> Result<()> {
+        self.add_as(1, true)?;
+        self.wait_healthy(HEALTHY_MAX).await
+    }
+
+    fn add_as(&mut self, count: usize, is_edge: bool) -> Result<()> {
         let mut ports = free_ports(4 * count)?.into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut address = || ports.next().context("a free port");
         let (before, ca) = (self.nodes.len(), self.ca()?);
@@ -109,13 +127,13 @@ impl Cluster {
             let name = format!("n{number}");
             weft(&["ca", "issue", &name, "--dir", &ca, "--ip", "127.0.0.1"])?;
             let (listen, peer, admin, thrift) = (address()?, address()?, address()?, address()?);
-            self.nodes.push(Node { name, listen, peer, admin, thrift, process: None });
+            self.nodes.push(Node { name, listen, peer, admin, thrift, is_edge, process: None });
         }
         (before..before + count).try_for_each(|index| self.start_node(index))
     }
 
     /// The folder of the CA and of the nodes' certificates.
-    fn ca(&self) -> Result<String> {
+    pub fn ca(&self) -> Result<String> {
         Ok(self.dir.path().join("ca").to_str().context("a folder with a plain name")?.to_owned())
     }
 
@@ -128,18 +146,18 @@ impl Cluster {
     pub fn start_node(&mut self, index: usize) -> Result<()> {
         let root = self.dir.path();
         let expect = self.founders.to_string();
-        let seeds: Vec<String> = self.nodes.iter().map(|node| node.peer.clone()).collect();
+        let others = self.nodes.iter().enumerate().filter(|(other, node)| *other != index && !node.is_edge);
+        let seeds: Vec<String> = others.map(|(_, node)| node.peer.clone()).collect();
         let folder = self.folder(index);
         let node = &mut self.nodes[index];
         let log = OpenOptions::new().create(true).append(true).open(root.join(format!("{}.log", node.name)))?;
         let program = self.other.clone().map_or_else(binary, Ok)?;
-        let mut command = match self.descriptors {
+        let mut command = match self.wrapper.split_first() {
             None => Command::new(program),
-            // The shell becomes the node, so that the process id is the node's.
-            Some(count) => {
-                let mut shell = Command::new("sh");
-                shell.args(["-c", &format!("ulimit -n {count}; exec \"$0\" \"$@\"")]).arg(program);
-                shell
+            Some((wrapper, arguments)) => {
+                let mut wrapper = Command::new(wrapper);
+                wrapper.args(arguments).arg(program);
+                wrapper
             }
         };
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
@@ -153,10 +171,11 @@ impl Cluster {
                 command.args(["--set", &format!("thrift.tls.{key}={}", file.display())]);
             }
         }
-        for (other, seed) in seeds.iter().enumerate() {
-            if other != index {
-                command.args(["--seed", seed]);
-            }
+        for seed in &seeds {
+            command.args(["--seed", seed]);
+        }
+        if node.is_edge {
+            command.args(["--set", "node.role=edge"]);
         }
         command.args(["--bootstrap-expect", &expect]);
         command.arg("--ca-cert").arg(root.join("ca/ca.pem"));
@@ -393,6 +412,20 @@ pub fn weft(args: &[&str]) -> Result<String> {
         bail!("weft {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }
     String::from_utf8(output.stdout).context("weft prints UTF-8")
+}
+
+/// The largest figure of these processes' memory.
+pub fn largest_mib(pids: &[u32], what: &str) -> Result<u64> {
+    let figures = pids.iter().map(|pid| memory_mib(*pid, what)).collect::<Result<Vec<_>>>()?;
+    figures.into_iter().max().context("a process")
+}
+
+/// A figure of a process's memory. `VmHWM`: the most that it has had.
+pub fn memory_mib(pid: u32, what: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(':')).context("a line")?;
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().context("a figure")?;
+    Ok(kib >> 10)
 }
 
 /// Opens a file of the repository, seen from its root.

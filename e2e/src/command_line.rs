@@ -2,6 +2,7 @@
 
 mod files;
 mod manual;
+mod options;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -29,11 +30,15 @@ pub(crate) async fn run() -> Report {
             note(&mut report, "a service that is deleted", delete_service(&cluster.addresses()[0]));
             note(&mut report, "files over connections that break", files::files(&cluster.addresses()[0]));
             note(&mut report, "the routes of an HTTP service", routes(&cluster.addresses()[0]));
+            note(&mut report, "a call that is given up", options::call_timeout(&cluster.addresses()[0]).await);
+            note(&mut report, "the members of a group", options::members(&cluster.addresses()[0]).await);
+            note(&mut report, "the quickstart, twice", options::quickstart(&cluster.addresses()[0]));
             note(&mut report, "a node that gets a SIGHUP", hang_up(&mut cluster).await);
         }
         Err(error) => report.fail(format!("{error:#}")),
     }
     note(&mut report, "servers that are not there", without_server());
+    note(&mut report, "a certificate for some days", options::certificate_days());
     note(&mut report, "weft dev with TLS", dev_with_tls());
     note(&mut report, "the commands of the manual", manual::manual());
     for signal in [Signal::TERM, Signal::HUP, Signal::USR1] {
@@ -151,6 +156,7 @@ fn dev_with_tls() -> Result<()> {
     weft(&["--server", &node, "--tls-ca", &ca, "topic", "create", "orders"])?;
     let greeted = weft(&["--server", &node, "--tls-ca", &ca, "call", "weft.demo.v1.Greeter"])?;
     ensure!(greeted.contains("Greet"), "the demo service is not described: {greeted}");
+    options::unknown_method(&["--server", &node, "--tls-ca", &ca]).context("a method that is not there")?;
     for (server, told) in [(node.clone(), "write https://"), (format!("https://{node}"), "--tls-ca")] {
         let began = Instant::now();
         let refused = weft(&["--server", &server, "topic", "list"]).err().context("it is served")?.to_string();
@@ -180,6 +186,13 @@ fn is_empty(folder: &Path) -> Result<Option<bool>> {
     Ok(folder.exists().then(|| std::fs::read_dir(folder)).transpose()?.map(|mut entries| entries.next().is_none()))
 }
 
+/// The first of four free ports.
+fn ports_of_a_node() -> Result<u16> {
+    let free = free_ports(20)?;
+    let fits = |base: &&u16| [1, 2, 3].iter().all(|more| free.contains(&(**base + more)));
+    free.iter().find(fits).copied().context("ports beside each other")
+}
+
 /// A `weft dev` of one node that is up; dropped, it is killed.
 struct Dev {
     process: Child,
@@ -188,9 +201,7 @@ struct Dev {
 
 impl Dev {
     fn start(temporary: &Path, more: &[&str]) -> Result<Dev> {
-        let free = free_ports(200)?;
-        let fits = |base: &&u16| [1, 2, 3].iter().all(|more| free.contains(&(**base + more)));
-        let port = *free.iter().find(fits).context("ports beside each other")?;
+        let port = ports_of_a_node()?;
         let mut command = command()?;
         command.args(["dev", "--nodes", "1", "--port", &port.to_string()]).args(more).env("TMPDIR", temporary);
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("start weft dev")?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
-use weft_e2e::cluster::{free_ports, weft};
+use weft_e2e::cluster::{free_ports, memory_mib, weft};
 
 use crate::python::Python;
 use crate::report::Report;
@@ -22,11 +22,11 @@ const STOP_S: &str = "60";
 /// Three nodes are to be ready after so many seconds.
 const READY_S_MAX: f64 = 30.0;
 /// An idle node is to have so much memory at most.
-const IDLE_MIB_MAX: u64 = 40;
+pub(crate) const IDLE_MIB_MAX: u64 = 40;
 /// How long a node may take to read its configuration again.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 /// How long nodes are left alone before their memory is measured.
-const IDLE: Duration = Duration::from_secs(10);
+pub(crate) const IDLE: Duration = Duration::from_secs(10);
 
 /// What the command line says.
 #[derive(clap::Args)]
@@ -183,10 +183,7 @@ impl Containers {
 
     fn memory_mib(&self, name: &str) -> Result<u64> {
         let pid = podman(&["inspect", "--format", "{{.State.Pid}}", &self.name(name)])?;
-        let status = std::fs::read_to_string(format!("/proc/{}/status", pid.trim())).context("read its status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("its memory")?;
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
-        Ok(kib / 1024)
+        memory_mib(pid.trim().parse()?, "VmRSS")
     }
 
     /// Writes what the containers that are there have logged into one file.

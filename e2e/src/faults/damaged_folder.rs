@@ -13,7 +13,9 @@ use super::load::Load;
 use super::old_folder::copy_folder;
 
 /// How long the node may take until all is as it should be, damage or not.
-const HEALED_MAX: Duration = Duration::from_secs(180);
+const HEALED_MAX: Duration = Duration::from_secs(30);
+/// The same in the check of every day, whose machine may be slow and has other work.
+const HEALED_BUSY_MAX: Duration = Duration::from_secs(180);
 /// How long it runs between two damages: a checkpoint comes in this time.
 const BETWEEN: Duration = Duration::from_secs(1);
 /// The longest that any partition may be without a receipt. The others elect at once, long before Raft's own election.
@@ -87,7 +89,7 @@ const DAMAGES: [Damage; 6] =
 
 /// Some rounds of the table.
 pub(super) async fn check() -> Result<Value> {
-    rounds(ROUNDS).await
+    rounds(ROUNDS, HEALED_BUSY_MAX).await
 }
 
 /// The whole table: each kind of file, each damage.
@@ -95,10 +97,10 @@ pub(super) async fn check_all() -> Result<Value> {
     // One file of an identity that is another node's is for a person to judge: it is refused, and says so.
     let judged = |kind, damage| matches!((kind, damage), (Kind::Identity | Kind::IdentityCopy, Damage::Swapped));
     let all = KINDS.into_iter().flat_map(|kind| DAMAGES.map(|damage| (kind, damage)));
-    rounds(&all.filter(|(kind, damage)| !judged(*kind, *damage)).collect::<Vec<_>>()).await
+    rounds(&all.filter(|(kind, damage)| !judged(*kind, *damage)).collect::<Vec<_>>(), HEALED_MAX).await
 }
 
-async fn rounds(rounds: &[(Kind, Damage)]) -> Result<Value> {
+async fn rounds(rounds: &[(Kind, Damage)], healed_max: Duration) -> Result<Value> {
     let mut cluster = Cluster::start_with(3, &[SETTINGS, SMALL_FOLDERS].concat()).await?;
     let load = Load::start(cluster.addresses(), "damaged-folder", 8).await?;
     let mut healed = Vec::new();
@@ -114,7 +116,7 @@ async fn rounds(rounds: &[(Kind, Damage)]) -> Result<Value> {
         let fenced = |cluster: &Cluster| anyhow::Ok(cluster.log(VICTIM)?.matches("the replica is fenced").count());
         let before = fenced(&cluster)?;
         cluster.start_node(VICTIM)?;
-        healed_by(&mut cluster, began + HEALED_MAX).await.with_context(|| format!("{files} files: {name}"))?;
+        healed_by(&mut cluster, began + healed_max).await.with_context(|| format!("{files} files: {name}"))?;
         let took = (began.elapsed().as_secs_f64() * 10.0).round() / 10.0;
         let fenced = fenced(&cluster)? - before;
         eprintln!("  {name}: {files} files, fenced {fenced} times, {took} s");

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use weft_e2e::cluster::Cluster;
+use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{
     AckFrame, Event, OffsetRange, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest, SubscribeOpen,
@@ -93,20 +93,6 @@ async fn own(client: &Client, name: &str) -> Result<()> {
             }
         }
     }
-}
-
-/// The largest figure of these processes' memory.
-pub(super) fn largest_mib(pids: &[u32], what: &str) -> Result<u64> {
-    let figures = pids.iter().map(|pid| memory_mib(*pid, what)).collect::<Result<Vec<_>>>()?;
-    figures.into_iter().max().context("a process")
-}
-
-/// A figure of a process's memory. `VmHWM`: the most that it has had.
-fn memory_mib(pid: u32, what: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(':')).context("a line")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().context("a figure")?;
-    Ok(kib >> 10)
 }
 
 fn open(group: &str, credit: u64) -> SubscribeRequest {

@@ -12,26 +12,34 @@ use tokio::net::{TcpListener, TcpStream};
 use weft_sdk::{Client, Registration};
 
 /// The service of the instance.
-pub(super) const SERVICE: &str = "faults.Rude";
+pub(crate) const SERVICE: &str = "faults.Rude";
 /// No call takes longer that is none of those that are held up.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The header in which an instance says at which address it listens.
+pub(super) const INSTANCE: &str = "x-instance";
 /// The largest part of an answer that is written at once.
 const PART_BYTES: usize = 16 << 10;
 
 /// An instance on a port of its own; returns its address. What it does depends on the method: `Echo`, `Pour` answers without
 /// end, `Deaf` reads nothing and says nothing.
-pub(super) async fn instance(builder: Builder) -> Result<String> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
+pub(crate) async fn instance(builder: Builder) -> Result<String> {
+    instance_at(builder, "127.0.0.1:0").await
+}
+
+/// The same at an address.
+pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<String> {
+    let listener = TcpListener::bind(address).await.with_context(|| format!("listen at {address}"))?;
     let address = listener.local_addr()?.to_string();
+    let at = HeaderValue::from_str(&address)?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let builder = builder.clone();
+            let (builder, at) = (builder.clone(), at.clone());
             tokio::spawn(async move {
                 // As gRPC's libraries have it: else each part of a call waits for the acknowledgement of the one before.
                 let _ = stream.set_nodelay(true);
                 let Ok(mut connection) = builder.handshake::<_, Bytes>(stream).await else { return };
                 while let Some(Ok((request, respond))) = connection.accept().await {
-                    tokio::spawn(answer(request, respond));
+                    tokio::spawn(answer(request, respond, at.clone()));
                 }
             });
         }
@@ -40,26 +48,31 @@ pub(super) async fn instance(builder: Builder) -> Result<String> {
 }
 
 /// Registers an instance for as long as the registration lives, and waits until calls through all of `nodes` come to it.
-pub(super) async fn register(nodes: &[String], address: &str) -> Result<Registration> {
+pub(crate) async fn register(nodes: &[String], address: &str) -> Result<Registration> {
     let client = Client::connect(nodes.to_vec()).await?;
     let registration = client.services().instance(SERVICE, address).register().await.context("register")?;
     for node in nodes {
-        let caller = connect(node).await?;
-        let answered = async {
-            while echo(&caller, 1).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, answered).await.with_context(|| format!("no call through {node} is answered"))?;
+        answered(&connect(node).await?).await.with_context(|| format!("through {node}"))?;
     }
     Ok(registration)
 }
 
-async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
+/// Calls until a call is answered.
+pub(super) async fn answered(client: &SendRequest<Bytes>) -> Result<()> {
+    let answered = async {
+        while echo(client, 1).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, answered).await.context("no call is answered")
+}
+
+async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, at: HeaderValue) {
     let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
     let mut body = request.into_body();
     let mut head = Response::new(());
     head.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
+    head.headers_mut().insert(INSTANCE, at);
     if method == "Deaf" {
         let _reset = std::future::poll_fn(|context| respond.poll_reset(context)).await;
         return;

@@ -5,18 +5,22 @@
 
 mod damaged_folder;
 mod descriptors;
+mod expired_certificate;
 mod flood;
 mod foreign_folder;
+mod full_connections;
 mod greedy_clients;
 mod half_open;
-mod http2;
-mod load;
+pub(crate) mod http2;
+pub(crate) mod load;
 mod neighbours;
 mod old_folder;
 mod recover;
 mod reload;
+mod several_addresses;
 mod silent_observers;
 mod successor;
+mod supervisor;
 mod voters;
 mod why;
 
@@ -44,6 +48,10 @@ const BESIDE: &[Check] = &[
     ("successor", || Box::pin(successor::check())),
     ("foreign-folder", || Box::pin(foreign_folder::check())),
     ("half-open", || Box::pin(half_open::check())),
+    ("expired-certificate", || Box::pin(expired_certificate::check())),
+    ("full-connections", || Box::pin(full_connections::check())),
+    ("several-addresses", || Box::pin(several_addresses::check())),
+    ("supervisor", || Box::pin(supervisor::check())),
     ("reload", || Box::pin(reload::check())),
 ];
 /// How many of them run at a time.
@@ -61,6 +69,7 @@ const ALONE: &[Check] = &[
 const LONG: &[Check] = &[
     ("damaged-folder-all", || Box::pin(damaged_folder::check_all())),
     ("flood-long", || Box::pin(flood::check_long())),
+    ("neighbours-many", || Box::pin(neighbours::check_many())),
     ("silent-observers-many", || Box::pin(silent_observers::check_many())),
 ];
 

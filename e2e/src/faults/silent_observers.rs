@@ -16,10 +16,8 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use weft_e2e::cluster::Cluster;
+use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event, StartAt};
-
-use super::greedy_clients::largest_mib;
 
 const TOPIC: &str = "unread";
 /// On as many shards, or nearly so: each of them sends ahead.

@@ -9,7 +9,8 @@ const ORDERS: usize = 10;
 #[tokio::main]
 async fn main() -> Result<()> {
     // Any node of the cluster will do; the client learns the others from it.
-    let client = Client::connect(["127.0.0.1:7400"]).await?;
+    let node = std::env::var("WEFT_SERVER").unwrap_or_else(|_| "127.0.0.1:7400".to_owned());
+    let client = Client::connect([node]).await?;
     match client.topics().create("quickstart", 8).await {
         Err(error) if error.code() != ErrorCode::TopicExists => return Err(error.into()),
         _ => {}

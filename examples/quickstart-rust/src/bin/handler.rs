@@ -12,7 +12,8 @@ use weft_sdk::{Client, ErrorCode};
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let client = Client::connect(["127.0.0.1:7400"]).await?;
+    let node = std::env::var("WEFT_SERVER").unwrap_or_else(|_| "127.0.0.1:7400".to_owned());
+    let client = Client::connect([node]).await?;
     match client.topics().create("quickstart", 8).await {
         Err(error) if error.code() != ErrorCode::TopicExists => return Err(error.into()),
         _ => {}

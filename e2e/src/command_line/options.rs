@@ -1,0 +1,93 @@
+//! What single options and lines of the output promise, and the example that people begin with.
+
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tempfile::TempDir;
+use weft_e2e::cluster::weft;
+use weft_sdk::Client;
+
+use super::until;
+use crate::faults::http2::{SERVICE, instance, register};
+
+/// A call that is given up while its method runs may have had its effect.
+pub(super) async fn call_timeout(node: &str) -> Result<()> {
+    let _registration = register(&[node.to_owned()], &instance(h2::server::Builder::new()).await?).await?;
+    let folder = TempDir::with_prefix("weft-e2e-call-").context("make a folder")?;
+    let file = folder.path().join("rude.proto");
+    let proto = "syntax = 'proto3'; package faults; message Empty {} service Rude { rpc Deaf(Empty) returns (Empty); }";
+    std::fs::write(&file, proto)?;
+    let (method, file) = (format!("{SERVICE}/Deaf"), file.to_str().context("a folder with a plain name")?);
+    let called = weft(&["--server", node, "call", &method, "--proto", file, "--timeout", "500ms", "--json", "{}"]);
+    let said = called.err().context("a method that says nothing has answered")?.to_string();
+    ensure!(said.contains(r#""code":"DEADLINE""#) && said.contains(r#""retry":"IF_IDEMPOTENT""#), "{said}");
+    Ok(())
+}
+
+/// A method that the service's reflection does not know is taken only with `--force`. `target`: leads to a `weft dev`.
+pub(super) fn unknown_method(target: &[&str]) -> Result<()> {
+    const GREETER: &str = "weft.demo.v1.Greeter";
+    let service = |words: &[&str]| weft(&[target, &["service"], words].concat());
+    let (known, unknown) = (format!("{GREETER}/Greet"), format!("{GREETER}/Wave"));
+    service(&["configure", GREETER, "--add-idempotent", &known])?;
+    let refused = service(&["configure", GREETER, "--add-idempotent", &unknown]).err().context("it is taken")?;
+    ensure!(refused.to_string().contains("--force takes it all the same"), "it does not say what helps: {refused}");
+    ensure!(!service(&["describe", GREETER])?.contains("Wave"), "it is there although it was refused");
+    service(&["configure", GREETER, "--add-idempotent", &unknown, "--force"])?;
+    ensure!(service(&["describe", GREETER])?.contains("Wave"), "it is not there with --force");
+    Ok(())
+}
+
+/// A group's description names the consumer that is connected, and none when that has gone.
+pub(super) async fn members(node: &str) -> Result<()> {
+    let client = Client::connect([node]).await?;
+    client.topics().create("watched", 1).await?;
+    let consumer = client.subscriber("watched").group("watchers").await?;
+    let describe =
+        |more: &[&str]| weft(&[&["--server", node, "group", "describe", "watched", "watchers"], more].concat());
+    let members = || anyhow::Ok(serde_json::from_str::<Value>(&describe(&["--json"])?)?["members"].take());
+    until("the consumer is listed", || Ok(members()?[0]["node"] == "n1"))?;
+    let (member, text) = (members()?[0].take(), describe(&[])?);
+    for part in ["id", "address"] {
+        let told = member[part].as_str().filter(|told| !told.is_empty());
+        ensure!(told.is_some_and(|told| text.contains(told)), "the {part} of {member} is not in {text}");
+    }
+    consumer.close().await?;
+    until("no consumer is listed", || Ok(describe(&[])?.contains("no consumer is connected")))
+}
+
+/// A certificate ends after as many days as were asked for.
+pub(super) fn certificate_days() -> Result<()> {
+    const DAYS: u64 = 30;
+    let folder = TempDir::with_prefix("weft-e2e-ca-").context("make a folder")?;
+    let dir = folder.path().to_str().context("a folder with a plain name")?;
+    let end_s = || anyhow::Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + DAYS * 86_400);
+    weft(&["ca", "init", "--dir", dir])?;
+    let earliest = end_s()?;
+    weft(&["ca", "issue", "n1", "--dir", dir, "--days", &DAYS.to_string()])?;
+    let latest = end_s()?;
+    let [ca, cert, key, data] = ["ca.pem", "n1.pem", "n1.key", "data"].map(|name| format!("{dir}/{name}"));
+    let node = ["--name", "n1", "--dir", &data, "--listen", "127.0.0.1:7400", "--peer-listen", "127.0.0.1:7401"];
+    let files = ["--ca-cert", &ca, "--cert", &cert, "--key", &key];
+    let checked: Value = serde_json::from_str(&weft(&[&["config", "check", "--json"][..], &node, &files].concat())?)?;
+    let until_s = checked["certificate_until_ms"].as_u64().context("the certificate's end")? / 1_000;
+    ensure!((earliest..=latest).contains(&until_s), "it ends at {until_s}, not within {earliest} to {latest}");
+    Ok(())
+}
+
+/// It may be run again, and handles then what it has just published.
+pub(super) fn quickstart(node: &str) -> Result<()> {
+    let program = std::env::current_exe()?.with_file_name("quickstart");
+    for run in ["first", "second"] {
+        let output = Command::new(&program).env("WEFT_SERVER", node).output().context("start quickstart")?;
+        ensure!(output.status.success(), "the {run} run: {}", String::from_utf8_lossy(&output.stderr));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let missing = (0..10).find(|order| !printed.contains(&format!("handled order {order}\n")));
+        ensure!(missing.is_none(), "the {run} run does not handle order {missing:?}: {printed}");
+        let described = weft(&["--server", node, "group", "describe", "quickstart", "billing"])?;
+        ensure!(described.contains(": 0 events are not acked"), "after the {run} run: {described}");
+    }
+    Ok(())
+}

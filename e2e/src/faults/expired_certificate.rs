@@ -1,0 +1,54 @@
+//! A node's certificate expires while it runs: it is not ready and says why, and takes a new one without a restart.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, bail};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use weft_e2e::cluster::{Cluster, weft};
+
+/// How long a certificate is good, try by try: a node on a slow machine finds one expired before it has taken it.
+const LIVES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
+
+pub(super) async fn check() -> Result<Value> {
+    let mut cluster = Cluster::start(1).await?;
+    let (ca, admin) = (cluster.ca()?, cluster.admin_addresses().remove(0));
+    let said = expire(&cluster, Path::new(&ca), &admin).await?;
+    weft(&["ca", "issue", "n1", "--dir", &ca, "--ip", "127.0.0.1", "--replace"])?;
+    cluster.signal(0, Signal::HUP)?;
+    weft(&["health", "--admin-listen", &admin, "--wait", "60s"]).context("with a new certificate")?;
+    cluster.check_alive()?;
+    Ok(json!({"said": said}))
+}
+
+/// Gives the node a certificate that ends soon, and returns what `weft health` says then.
+async fn expire(cluster: &Cluster, ca: &Path, admin: &str) -> Result<String> {
+    for life in LIVES {
+        shorten(ca, life)?;
+        cluster.signal(0, Signal::HUP)?;
+        let deadline = Instant::now() + 2 * life;
+        while Instant::now() < deadline {
+            let said = weft(&["health", "--admin-listen", admin]).err().map(|error| error.to_string());
+            if let Some(said) = said.filter(|said| said.contains("has expired") && said.contains("weft ca issue")) {
+                return Ok(said);
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+    bail!("the node does not say that its certificate has expired")
+}
+
+/// Replaces the certificate of n1 by one for the same key that is good for `life`. `weft ca issue` counts in days.
+fn shorten(ca: &Path, life: Duration) -> Result<()> {
+    let read = |name: &str| fs::read_to_string(ca.join(name)).with_context(|| format!("read {name}"));
+    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
+    let mut params = CertificateParams::new(["n1".to_owned(), "127.0.0.1".to_owned()])?;
+    params.distinguished_name.push(DnType::CommonName, "n1");
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH)? + life;
+    let certificate = params.signed_by(&KeyPair::from_pem(&read("n1.key")?)?, &issuer)?;
+    fs::write(ca.join("n1.pem"), certificate.pem()).context("write the certificate")
+}
