@@ -20,7 +20,7 @@ const CHECKS: [(&str, &[&str]); 20] = [
     ("flights", &["drop", "swap", "duplicate"]),
     ("grpc", &["twice", "metadata", "data"]),
     ("json", &["data"]),
-    ("thrift", &["twice", "data", "others"]),
+    ("thrift", &["twice", "data", "others", "tls", "limits", "api"]),
     ("http", &["data", "resume", "webhook"]),
     ("web", &["twice", "data"]),
     ("tls", &["authority"]),
@@ -33,13 +33,19 @@ const CHECKS: [(&str, &[&str]); 20] = [
     ("grow", &["abrupt"]),
     ("full", &["stay"]),
     ("retention", &["keep"]),
-    ("work", &["handle", "double", "tick", "ttl", "outcome", "ids", "push", "filter", "reply", "schema", "compress"]),
+    (
+        "work",
+        &[
+            "handle", "double", "tick", "ttl", "outcome", "ids", "push", "filter", "observe", "reply", "schema",
+            "compress",
+        ],
+    ),
     ("faults", &[]),
     ("chart", &[]),
     ("command-line", &[]),
 ];
-/// Those that only `proof` runs, after the release: one of the two versions that they need.
-const LONG_CHECKS: [(&str, &[&str]); 1] = [("kubernetes", &["volumes"])];
+/// Those that only `proof` runs: Go builds their programs for minutes. The release is one of the two versions that Kubernetes gets.
+const LONG_CHECKS: [(&str, &[&str]); 2] = [("interop", &["unregistered"]), ("kubernetes", &["volumes"])];
 
 /// What CI runs, stage by stage; stops at the first that fails.
 pub(crate) fn test() -> Result<()> {
@@ -88,14 +94,18 @@ pub(crate) fn proof() -> Result<()> {
     for (check, breaks) in CHECKS {
         report.with_breaks(check, breaks, |rest| run_check(check, rest))?;
     }
+    report.check("e2e http with 1 GiB", || run_check("http", &["--upload-mib", "1024"]))?;
+    report.check("e2e backup --moto", || run_check("backup", &["--moto"]))?;
+    report.check("book", book)?;
     report.stage("release", release::release)?;
+    report.check("package", package)?;
     report.stage("image twice", release::image_twice)?;
     for (check, breaks) in LONG_CHECKS {
         report.with_breaks(check, breaks, |rest| run_check(check, rest))?;
     }
     report.with_breaks("containers", &["abrupt"], containers)?;
     report.with_breaks("upgrade", &["abrupt"], upgrade)?;
-    for long in ["damaged-folder-all", "flood-long", "silent-observers-many"] {
+    for long in ["damaged-folder-all", "flood-long", "neighbours-many", "silent-observers-many"] {
         report.stage(&format!("e2e faults {long}"), || run_built("weft-e2e", "debug", &["faults", "--only", long]))?;
     }
     report.print("proof");
@@ -138,7 +148,7 @@ pub(crate) fn fuzz(seconds: u64) -> Result<()> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).context("a clock after 1970")?;
     let seed = now.as_secs().to_string();
     println!("seed {seed}");
-    let mut command = cargo_command(&["test", "--workspace", "--lib", "fuzz_"]);
+    let mut command = cargo_command(&["test", "--workspace", "--lib", "--bins", "fuzz_"]);
     run(command.env("WEFT_FUZZ_SEED", seed).env("WEFT_FUZZ_SECONDS", seconds.to_string()))
 }
 
@@ -233,6 +243,30 @@ fn run_check(check: &str, rest: &[&str]) -> Result<Ended> {
         Some(SKIPPED) => Ok(Ended::Skipped),
         _ => bail!("weft-e2e {check} {rest:?} ended with {status}"),
     }
+}
+
+/// Builds the docs as a book.
+fn book() -> Result<Ended> {
+    if !release::is_there("mdbook") {
+        eprintln!("SKIPPED: there is no mdbook: `cargo install mdbook`");
+        return Ok(Ended::Skipped);
+    }
+    let output = Command::new("mdbook").args(["build", "docs"]).current_dir(root()).output().context("start mdbook")?;
+    // It ends well over a file that it cannot include, and over text that it takes for HTML.
+    let said = String::from_utf8_lossy(&output.stderr);
+    if !output.status.success() || said.contains("ERROR") || said.contains("WARN") {
+        bail!("mdbook ended with {}: {said}", output.status);
+    }
+    Ok(Ended::Passed)
+}
+
+/// The check of the release's package, by the tools of the systems that it is for.
+fn package() -> Result<Ended> {
+    if let Some(missing) = ["dpkg-deb", "systemd-analyze"].into_iter().find(|tool| !release::is_there(tool)) {
+        eprintln!("SKIPPED: there is no {missing}");
+        return Ok(Ended::Skipped);
+    }
+    release::verify_package().map(|()| Ended::Passed)
 }
 
 /// The check of containers, with an image of what is here. That needs a release build, too long for every day.

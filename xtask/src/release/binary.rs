@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -21,8 +22,9 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let target = target();
     let flags = format!("build.rustflags={}", serde_json::to_string(&rust_flags()?)?);
     let resolver = format!("-Clink-arg={}", resolver(dist)?.display());
-    cargo(&[
+    let mut arguments = vec![
         "rustc",
+        "--timings",
         "--release",
         "--locked",
         "--package",
@@ -43,8 +45,14 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
         "profile.release.codegen-units=1",
         "--",
         &resolver,
-        "-Clink-arg=-Wl,--icf=all",
-    ])?;
+    ];
+    // Rust links with lld there; GNU ld, which it takes elsewhere, cannot fold identical code.
+    if cfg!(target_arch = "x86_64") {
+        arguments.push("-Clink-arg=-Wl,--icf=all");
+    }
+    let began = Instant::now();
+    cargo(&arguments)?;
+    super::timings::print(began.elapsed());
     let built = target_folder().join(&target).join("release/weft");
     let (binary, symbols) = (dist.join("weft"), dist.join("weft.debug"));
     // Whoever sees an address in a trace finds its line with the second file; debuggers find that by themselves.

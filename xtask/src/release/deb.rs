@@ -3,12 +3,14 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use flate2::{Compression, GzBuilder};
 
-use super::VERSION;
 use super::binary::Pages;
+use super::{VERSION, empty_folder};
+use crate::stages::{run, target_folder};
 
 /// How Debian calls this machine's processor.
 fn architecture() -> &'static str {
@@ -54,6 +56,22 @@ pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Res
         archive.append(&header, &*bytes)?;
     }
     Ok(archive.into_inner()?)
+}
+
+/// Unpacks the package of the last release with dpkg-deb, runs its program, and has systemd judge its unit.
+pub(crate) fn verify() -> Result<()> {
+    let folder = empty_folder("unpacked")?;
+    run(Command::new("dpkg-deb").arg("--extract").arg(target_folder().join("dist").join(file_name())).arg(&folder))?;
+    let (weft, unit) = (folder.join("usr/bin/weft"), folder.join("usr/lib/systemd/system/weft.service"));
+    run(Command::new(&weft).arg("--version"))?;
+    // systemd looks for the unit's program, which is not installed.
+    let text = fs::read_to_string(&unit).context("read the package's unit")?;
+    fs::write(&unit, text.replace("=/usr/bin/weft ", &format!("={} ", weft.display())))?;
+    let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
+    // Of a key that it does not know it only warns.
+    let said = String::from_utf8_lossy(&verified.stderr);
+    ensure!(verified.status.success() && !said.contains("weft.service"), "systemd-analyze verify: {said}");
+    Ok(())
 }
 
 /// What is installed.

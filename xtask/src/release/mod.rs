@@ -7,6 +7,7 @@ mod deb;
 mod image;
 mod previous;
 mod sbom;
+mod timings;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
+pub(crate) use deb::verify as verify_package;
 pub(crate) use image::{build as image, build_twice as image_twice, is_there};
 pub(crate) use previous::build as previous;
 
