@@ -128,6 +128,17 @@ def gets_events(topic, structured):
     until("it is acked", lambda: topic.lag() == 0)
 
 
+def gets_the_format_of_its_group(topic, spoil):
+    refusal = topic.ask("PATCH", topic.group, {"accept": "xml"}, status=400)
+    assert "write application/json" in refusal["detail"], refusal
+    assert topic.ask("PATCH", topic.group, {"accept": "application/xml"})["settings"]["accept"] == "application/xml"
+    hook = Hook("format")
+    topic.bind(hook)
+    topic.publish(1)
+    event, headers = hook.next()
+    assert headers["content-type"] == "application/xml" and b'<number weft:type="number">1</number>' in event.data, event
+
+
 def is_asked_whether_it_takes_events(topic, spoil):
     hook = Hook("consent", agrees=False)
     topic.bind(hook)
@@ -208,6 +219,7 @@ def is_left_alone_when_it_is_gone(topic, spoil):
 CASES = [
     gets_binary_events,
     gets_structured_events,
+    gets_the_format_of_its_group,
     is_asked_whether_it_takes_events,
     gets_again_what_it_refuses,
     has_what_always_fails_parked,

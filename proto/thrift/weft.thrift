@@ -281,6 +281,8 @@ struct GroupSettings {
   /** In the topic's namespace. */
   10: optional string dead_letter_topic,
   11: optional string filter,
+  /** The format of data for handlers, webhooks and consumers over HTTP: "application/json". */
+  12: optional string accept,
 }
 
 struct Group {
@@ -510,6 +512,16 @@ struct Handler {
   6: i64 since_ms,
 }
 
+/** What a gRPC service has answered. */
+struct CallResult {
+  /** Its message, as protobuf's JSON; a list of them where the method answers with a stream. Empty unless `status` is `OK`. */
+  1: string json,
+  /** The name of its gRPC status: `OK`, `NOT_FOUND`, ... */
+  2: string status,
+  /** What it has said with another status than `OK`. */
+  3: string detail,
+}
+
 /** Any node answers. Calls of a connection are made one after the other: one that waits keeps those behind it waiting. */
 service Weft {
   /** Answers when the node does. */
@@ -587,6 +599,10 @@ service Weft {
   list<InstanceStatus> listInstances(1: string service_name) throws (1: WeftError error),
   /** Of a namespace; empty: `default`. */
   list<Service> listServices(1: string name_space) throws (1: WeftError error),
+  /**
+   * Calls a method of a gRPC service by its name, `shop.Cart/Get`, with a message in protobuf's JSON. `timeout_ms` 0: the service's
+   * own timeout, if it has one. Thrift services need none of this: their own clients call them through any node. */
+  CallResult callMethod(1: string method, 2: string json, 3: i32 timeout_ms) throws (1: WeftError error),
 
   Schedule createSchedule(1: Schedule schedule) throws (1: WeftError error),
   ScheduleDescription describeSchedule(1: string schedule) throws (1: WeftError error),

@@ -113,7 +113,7 @@ pub(crate) enum GroupStart {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true).args([
     "ack_deadline", "max_deliveries", "backoff", "backoff_max", "backoff_factor", "backoff_jitter", "max_in_flight", "order",
-    "pause", "resume", "dead_letter_topic", "filter",
+    "pause", "resume", "dead_letter_topic", "filter", "accept",
 ]))]
 pub(crate) struct ConfigureGroup {
     /// The topic.
@@ -163,6 +163,9 @@ pub(crate) struct GroupFlags {
     /// Pass over events that do not match; see weft subscribe --help. '': none.
     #[arg(long, value_name = "CONDITIONS")]
     pub(crate) filter: Option<String>,
+    /// The format in which handlers, webhooks and consumers over HTTP get data, as application/json. '': as it was published.
+    #[arg(long, value_name = "MEDIA_TYPE")]
+    pub(crate) accept: Option<String>,
 }
 
 /// Which events of a group wait for others.
@@ -182,6 +185,9 @@ pub(crate) enum Parked {
         topic: String,
         /// The group.
         group: String,
+        /// Only those that match; see weft subscribe --help.
+        #[arg(long, value_name = "CONDITIONS")]
+        filter: Option<String>,
     },
     /// Print parked events with their data and headers.
     Show(ParkedEvents),
@@ -207,6 +213,9 @@ pub(crate) struct ParkedEvents {
     /// Only those whose reason contains this.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
+    /// With --all: only those that match; see weft subscribe --help.
+    #[arg(long, value_name = "CONDITIONS", conflicts_with = "events")]
+    pub(crate) filter: Option<String>,
 }
 
 /// `3/17` or `3/17-20`: partition, first and last offset.

@@ -98,6 +98,7 @@ fn settings(configure: GroupFlags) -> GroupSettings {
         paused: (configure.pause || configure.resume).then_some(configure.pause),
         dead_letter_topic: configure.dead_letter_topic,
         filter: configure.filter,
+        accept: configure.accept,
     }
 }
 
@@ -110,6 +111,7 @@ fn group_json(group: &Group) -> Value {
         "backoff_factor": settings.backoff_factor(), "backoff_jitter": settings.backoff_jitter(),
         "max_in_flight": settings.max_in_flight(), "order": order(&settings), "paused": settings.paused(),
         "dead_letter_topic": settings.dead_letter_topic(), "filter": settings.filter(), "handler": group.handler,
+        "accept": settings.accept(),
     })
 }
 
@@ -139,6 +141,9 @@ fn settings_text(settings: &GroupSettings) -> String {
     }
     if !settings.filter().is_empty() {
         text += &format!(", only {}", settings.filter());
+    }
+    if !settings.accept().is_empty() {
+        text += &format!(", as {}", settings.accept());
     }
     if settings.paused() {
         text += ", PAUSED";

@@ -12,8 +12,8 @@ use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, StartAt};
 
 use super::apply::{Answer, DONE, full, invalid, not_now};
 use super::limits::{
-    ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX, GROUPS_MAX,
-    GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX,
+    ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
+    GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX,
 };
 use super::{State, names};
 use crate::delivery::Config;
@@ -167,6 +167,7 @@ fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
         paused: change.paused.or(settings.paused),
         dead_letter_topic: change.dead_letter_topic.or(settings.dead_letter_topic),
         filter: change.filter.or(settings.filter),
+        accept: change.accept.or(settings.accept),
     }
 }
 
@@ -197,6 +198,9 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
         settings.order.filter(|order| !matches!(GroupOrder::try_from(*order), Ok(GroupOrder::Keyed | GroupOrder::None)))
     {
         return Err(invalid(format!("order is {order}: use 1 (keyed) or 2 (none)")));
+    }
+    if settings.accept().len() > ACCEPT_BYTES_MAX {
+        return Err(invalid(format!("accept has {} bytes: use at most {ACCEPT_BYTES_MAX}", settings.accept().len())));
     }
     Filter::of(settings).map_err(|wrong| invalid(wrong.to_string()))?;
     match settings.dead_letter_topic.as_deref() {

@@ -6,7 +6,7 @@
 //! | level | what it has brought |
 //! |---|---|
 //! | 1 | all that there was at the beginning |
-//! | 2 | nodes are drained and replaced; Thrift and HTTP services; calls with keys; gRPC services with registered descriptors; topics know the ids of their events, and let events go; groups have handlers (services and webhooks) and filters, observers names; schedules, delays and times to live; topics have schemas; publishes wait until groups have handled their events; instances know since when they are healthy; roles and tokens; edge nodes; quotas; commands have ids, and run once however often they are asked; batches are compressed |
+//! | 2 | nodes are drained and replaced; Thrift and HTTP services; calls with keys; timeouts of services; gRPC services with registered descriptors; topics know the ids of their events, and let events go; groups have handlers (services and webhooks), filters and formats, observers names; schedules, delays and times to live; topics have schemas; publishes wait until groups have handled their events; instances know since when they are healthy; roles and tokens; edge nodes; quotas; commands have ids, and run once however often they are asked; batches are compressed |
 
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, RegistryCommand};
@@ -36,6 +36,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
             if service.set_call_keys
                 || service.set_routes
                 || service.set_descriptors
+                || service.timeout_ms.is_some()
                 || service.balance() == Balance::Keyed =>
         {
             2
@@ -85,5 +86,5 @@ pub(super) fn level_of(command: &Command) -> u32 {
 
 /// Older nodes would leave out what they do not know, and hold another registry.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
-    if settings.filter.is_some() { 2 } else { 1 }
+    if settings.filter.is_some() || settings.accept.is_some() { 2 } else { 1 }
 }

@@ -42,6 +42,8 @@ pub const BACKOFF_MS_MAX: u32 = 24 * 3_600_000;
 pub const BACKOFF_FACTOR_MAX: u32 = 10;
 /// Events of a partition that a group may limit its unacked ones to, at most.
 pub const IN_FLIGHT_MAX: u32 = 10_000;
+/// Bytes of the media types that a group accepts.
+pub const ACCEPT_BYTES_MAX: usize = 256;
 /// Schedules of a cluster, over all namespaces.
 pub const SCHEDULES_MAX: usize = 10_000;
 /// Bytes of the event that a schedule publishes, encoded: 64 KiB.

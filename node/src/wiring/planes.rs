@@ -101,11 +101,16 @@ impl Planes {
         let webhooks = Webhooks::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
         let (replies, answering) = (sessions.clone(), caller.clone());
         let (grpc, thrift, tracer) = (calls.grpc.clone(), calls.thrift.clone(), shards.tracer().clone());
+        let (ask, formats) = (webhooks.asking(), sessions.clone());
+        let invoke = handlers::through(grpc, thrift, webhooks, caller, tracer);
         let parts = handlers::Parts {
             host: host.clone(),
             shards: shards.clone(),
-            ask: webhooks.asking(),
-            invoke: handlers::through(grpc, thrift, webhooks, caller, tracer),
+            ask,
+            invoke: Arc::new(move |mut invocation| {
+                formats.convert_pushed(&mut invocation.request);
+                invoke(invocation)
+            }),
             reply: Arc::new(move |reply| {
                 let (replies, caller) = (replies.clone(), answering.clone());
                 Box::pin(async move { replies.reply(&caller, reply).await })
@@ -178,6 +183,7 @@ fn start_calls(
         view: peers.view.clone(),
         newest: newest(peers.registry.clone(), config.calls.instance_wait),
         config: config.calls.clone(),
+        thrift_bytes_max: config.thrift.message_bytes_max.as_u64(),
         telemetry,
         failed: Arc::new(move |id, reason: &str| told.failed(id, reason)),
         decisions: peers.decisions.clone(),

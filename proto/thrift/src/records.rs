@@ -161,6 +161,15 @@ pub struct Instance {
     pub tls_ca_pem: String,
 }
 
+/// What a gRPC service has answered.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "weft.thrift says it")]
+pub struct CallResult {
+    pub json: String,
+    pub status: String,
+    pub detail: String,
+}
+
 /// An event that is published at certain times.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[expect(missing_docs, reason = "weft.thrift says it")]
@@ -215,7 +224,7 @@ records! {
     "TopicDescription" TopicDescription { 1 topic, 2 partitions, 3 groups }
     "GroupSettings" v1::GroupSettings {
         1 ack_deadline_ms, 2 max_deliveries, 3 backoff_first_ms, 4 backoff_max_ms, 5 backoff_factor, 6 backoff_jitter,
-        7 max_in_flight, 8 order, 9 paused, 10 dead_letter_topic, 11 filter,
+        7 max_in_flight, 8 order, 9 paused, 10 dead_letter_topic, 11 filter, 12 accept,
     }
     "Group" v1::Group { 1 topic, 2 name, 3 start, 4 settings, 5 handler, 6 created_ms }
     "GroupCursor" v1::GroupCursor { 1 partition, 2 acked_below, 3 lag, 4 end_offset, 5 retrying }
@@ -234,6 +243,7 @@ records! {
         1 id as "instance", 2 address, 3 weight, 4 zone, 5 metadata, 6 home, 7 healthy, 8 reason, 9 ttl_ms,
     }
     "Service" v1::Service { 1 name, 2 instances, 3 instances_healthy }
+    "CallResult" CallResult { 1 json, 2 status, 3 detail }
     "Schedule" Schedule {
         1 name, 2 topic, 3 event, 4 cron, 5 time_zone, 6 every_ms, 7 at_ms, 8 catch_up, 9 catch_up_max, 10 paused,
         11 created_ms,

@@ -76,6 +76,21 @@ fn a_binding_ends_only_if_it_is_the_one_that_is_meant() {
 }
 
 #[test]
+fn a_group_keeps_the_format_that_it_accepts() {
+    let accepting = |accept: &str| {
+        let settings = Some(GroupSettings { accept: Some(accept.into()), ..GroupSettings::default() });
+        Command::ConfigureGroup(ConfigureGroup { topic: 1, name: "g".into(), settings })
+    };
+    assert_eq!(crate::registry::command(accepting("application/cbor")).level, 2);
+    let mut log = log();
+    log.ok(accepting("application/cbor"));
+    log.ok(configure("type = a"));
+    log.refused_with(accepting(&"a".repeat(257)), ErrorCode::InvalidArgument, "use at most 256");
+    let group = log.state.group(crate::ids::TopicId(1), "g").expect("it is there");
+    assert_eq!(group.settings.as_ref().map(GroupSettings::accept), Some("application/cbor"));
+}
+
+#[test]
 fn what_is_no_handler_or_no_filter_is_refused() {
     let mut log = log();
     let invalid = ErrorCode::InvalidArgument;

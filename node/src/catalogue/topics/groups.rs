@@ -10,6 +10,7 @@ use weft_cluster::flow;
 use weft_cluster::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster::registry::{State, dead_letter_topic, names};
 use weft_cluster::view::ClusterView;
+use weft_formats::convert::Accept;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -131,6 +132,7 @@ impl Topics {
         let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
         check(&namespace, &topic, &name)?;
         let start = checks::group_start(start)? as u32;
+        check_accept(settings.as_ref())?;
         let registry = self.catalogue.read().await?;
         let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
         if registry.group(TopicId(record.id), &name).is_some() {
@@ -156,6 +158,7 @@ impl Topics {
         self.catalogue.settled()?;
         let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
         check(&namespace, &topic, &name)?;
+        check_accept(settings.as_ref())?;
         let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
         let (record, _) = find(&registry, &namespace, &topic, &name)?;
         let command = ConfigureGroup { topic: record.id, name, settings };
@@ -214,6 +217,12 @@ pub(super) fn find<'a>(
     Ok((record, registry.group(TopicId(record.id), group).ok_or_else(unknown)?))
 }
 
+/// The registry knows no media types.
+fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
+    let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
+    accept.map(drop).map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))
+}
+
 fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {
     let handler = record.handler.as_ref().map(|it| handler_name(&shown_url(&it.service), method(it)));
     v1::Group {
@@ -233,6 +242,7 @@ fn settings(record: &GroupRecord, topic: &TopicRecord) -> v1::GroupSettings {
     v1::GroupSettings {
         dead_letter_topic: Some(dead_letter_topic(&topic.name, record)),
         filter: Some(set.filter().to_owned()),
+        accept: Some(set.accept().to_owned()),
         ..Config::of(&set).settings()
     }
 }

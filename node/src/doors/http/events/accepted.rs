@@ -1,9 +1,8 @@
-//! The format in which a client wants the data of events: the parameter `accept`, or else the header. The log keeps what was
-//! published; the topic's schema says what it is.
+//! The format in which a client wants the data of events: the parameter `accept`, or else the header, or else what its group says.
 
 use http::header::ACCEPT;
 use weft_formats::cloudevents::{JSON, JSON_BATCH};
-use weft_formats::convert::{Accept, convert};
+use weft_formats::convert::Accept;
 use weft_proto::v1::Event;
 
 use super::Events;
@@ -13,18 +12,18 @@ use crate::sessions::Sessions;
 use crate::sessions::polled::Named;
 use crate::wire::Problem;
 
-/// The extension that says why data is not in the format that was asked for.
-const WHY_KEPT: &str = "conversionerror";
 /// What the header names for the answer itself.
 const ANSWERS: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
 
 /// What a client accepts.
 #[derive(Default)]
 pub(super) struct Accepted {
-    /// `None`: data as it was published.
+    /// `None`: the client has not said.
     accept: Option<Accept>,
     /// Whose events they are. The newest schema counts, also where that is younger than the subscription.
     topic: Option<(Sessions, Named)>,
+    /// The group that it consumes for.
+    group: Option<String>,
 }
 
 impl Accepted {
@@ -33,23 +32,19 @@ impl Accepted {
         let wanted = asked.get("accept").map_or_else(|| of_data(asked.header(ACCEPT)), str::to_owned);
         let accept = (!wanted.is_empty()).then(|| Accept::parse(&wanted)).transpose();
         let accept = accept.map_err(|wrong| invalid(format!("accept: {wrong}")))?;
-        Ok(Accepted { accept, topic: Some((node.sessions.clone(), asked.topic())) })
+        Ok(Accepted { accept, topic: Some((node.sessions.clone(), asked.topic())), group: None })
+    }
+
+    /// The same for a consumer of a group.
+    pub(super) fn of_consumer(node: &Events, asked: &Asked) -> Result<Accepted, Problem> {
+        Ok(Accepted { group: Some(asked.group().name), ..Accepted::of(node, asked)? })
     }
 
     /// An event with its data in that format, or as it was and with the reason.
-    pub(super) fn write(&self, mut event: Event) -> Event {
-        let schema = self.topic.as_ref().and_then(|(sessions, topic)| sessions.described(topic));
-        if let Some(schema) = &schema {
-            schema.name_content(&mut event);
-        }
-        let Some(accept) = &self.accept else { return event };
-        let message = schema.as_ref().and_then(|schema| schema.message());
-        let converted = convert(&event.data, &event.datacontenttype, accept, message);
-        (event.data, event.datacontenttype) = (converted.data, converted.content_type);
-        if let Some(why) = converted.kept {
-            event.headers.insert(WHY_KEPT.to_owned(), why);
-        }
-        event
+    pub(super) fn write(&self, event: Event) -> Event {
+        let Some((sessions, topic)) = &self.topic else { return event };
+        let of_group = self.group.as_ref().and_then(|group| sessions.accept_of(topic, group));
+        sessions.converted(topic, event, self.accept.as_ref().or(of_group.as_ref()))
     }
 }
 

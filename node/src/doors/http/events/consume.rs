@@ -38,7 +38,7 @@ pub(super) async fn next(With(node): With<Events>, method: Method, asked: Asked)
         check_get(&asked.headers)?;
     }
     asked.takes(&["accept", "filter", "max", "namespace", "start", "wait"])?;
-    let accepted = Accepted::of(&node, &asked)?;
+    let accepted = Accepted::of_consumer(&node, &asked)?;
     let max = asked.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
     let polled = node.consumers.poll(&asked.caller, open(&asked)?, max, Instant::now() + wait).await?;

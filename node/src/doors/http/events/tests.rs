@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 use weft_cluster::caller::{Caller, Trace};
 use weft_host::testing::MemoryDisk;
-use weft_proto::v1::{ProtobufSchema, SchemaDefinition, SetSchemaRequest, schema_definition};
+use weft_proto::internal::v1::CreateGroup;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
 
 use super::*;
 use crate::catalogue::Catalogue;
@@ -322,5 +324,26 @@ async fn the_schema_of_a_topic_says_what_its_events_are() {
         (&events[2]["data_base64"], &events[2]["datacontenttype"]),
         (&json!("CAc="), &json!("application/protobuf"))
     );
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
+    let world = World::start(1).await;
+    let catalogue = Catalogue::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
+    let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
+    let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
+    let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings };
+    catalogue.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
+    for (query, kind, member, data) in [
+        ("", "application/cbor", "data_base64", json!("oWFhAQ==")),
+        ("&accept=application/msgpack", "application/msgpack", "data_base64", json!("gaFhAQ==")),
+        ("&accept=*/*", "application/json", "data", json!({"a": 1})),
+    ] {
+        world.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], r#"{"a":1}"#).await;
+        let (_, _, next) = world.json(&format!("GET /v1/topics/t/groups/g/next?wait=100s{query}"), &[], "").await;
+        let event = &next["events"][0]["event"];
+        assert_eq!((&event["datacontenttype"], &event[member]), (&json!(kind), &data), "{next}");
+    }
     world.node.stop().await;
 }

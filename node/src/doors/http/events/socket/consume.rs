@@ -51,7 +51,7 @@ pub(in crate::doors::http::events) async fn consume(
 ) -> Result<Response, Problem> {
     let upgrade = line::wanted(upgrade)?;
     asked.takes(&["accept", "credit", "filter", "namespace", "start"])?;
-    let accepted = Accepted::of(&node, &asked)?;
+    let accepted = Accepted::of_consumer(&node, &asked)?;
     let credit = asked.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
     let open = SubscribeOpen { credit: credit.into(), ..consume::open(&asked)? };
     let (frames, opened) = Frames::open(node.consumers.opener(), asked.caller.clone(), open).await?;
