@@ -14,6 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use weft_cluster::ids::{GroupId, TopicId};
 use weft_cluster::registry::State;
+use weft_proto::v1::GroupFlow;
 
 use crate::telemetry::{Labels, OTHER};
 
@@ -58,6 +59,12 @@ pub(super) struct Waiting {
     pub(super) in_flight: u64,
     /// For how long the oldest of them has been stored.
     pub(super) oldest_seconds: f64,
+    /// The share of their time that its consumers work on these partitions.
+    pub(super) utilisation: f64,
+    /// From when an event was stored until its ack, on average and lately.
+    pub(super) response_seconds: f64,
+    /// The same of an M/M/c queue; infinite if it would grow for ever.
+    pub(super) predicted_seconds: f64,
 }
 
 impl Waiting {
@@ -66,6 +73,20 @@ impl Waiting {
         self.lag += other.lag;
         self.in_flight += other.in_flight;
         self.oldest_seconds = self.oldest_seconds.max(other.oldest_seconds);
+        self.utilisation = self.utilisation.max(other.utilisation);
+        self.response_seconds = self.response_seconds.max(other.response_seconds);
+        self.predicted_seconds = self.predicted_seconds.max(other.predicted_seconds);
+    }
+
+    /// No events, and what was measured of their flow.
+    pub(super) fn of_flow(flow: &GroupFlow) -> Waiting {
+        let unsteady = if flow.utilisation >= 1.0 { f64::INFINITY } else { 0.0 };
+        Waiting {
+            utilisation: flow.utilisation,
+            response_seconds: flow.response_ms / 1e3,
+            predicted_seconds: flow.predicted.map_or(unsteady, |predicted| predicted.response_ms / 1e3),
+            ..Waiting::default()
+        }
     }
 }
 
@@ -171,6 +192,9 @@ impl Collector for Named {
         };
         gauge("weft_shard_group_lag", "Events that a group has not handled", |it| it.lag as f64)?;
         gauge("weft_shard_group_in_flight", "Events that are with a group's consumers", |it| it.in_flight as f64)?;
+        gauge("weft_shard_group_utilisation", "The share of their time that consumers work", |it| it.utilisation)?;
+        gauge("weft_shard_group_response_seconds", "Mean time until an event's ack", |it| it.response_seconds)?;
+        gauge("weft_shard_group_predicted_seconds", "The same of an M/M/c queue", |it| it.predicted_seconds)?;
         gauge(
             "weft_shard_group_oldest_seconds",
             "Since the oldest event that a group has not handled was stored",
@@ -204,5 +228,41 @@ impl Topics {
             stored.events.inc_by(events.into());
             stored.bytes.inc_by(bytes as u64);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_cluster::flow;
+    use weft_proto::internal::v1::FlowCounts;
+
+    use super::*;
+
+    #[test]
+    fn the_flow_of_a_group_is_on_the_page() {
+        let page = |stored| {
+            let (worked_us, response_us) = (5_000_000, 7_500_000);
+            let counts = FlowCounts {
+                over_ms: 10_000,
+                stored,
+                consumed: 10,
+                timed: 10,
+                worked_us,
+                response_us,
+                ..Default::default()
+            };
+            let waiting = Waiting::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
+            let (named, mut registry, mut page) = (Named::new(1), Registry::default(), String::new());
+            named.waiting.lock().insert(GroupLabels::default(), waiting);
+            named.register(&mut registry);
+            prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");
+            page
+        };
+        let value =
+            |stored, name: &str| weft_console::measures::value(&page(stored), &format!("weft_shard_group_{name}"));
+        // One event a second, and half a second of work on each.
+        assert_eq!(value(10, "utilisation"), Some(0.5));
+        assert_eq!((value(10, "response_seconds"), value(10, "predicted_seconds")), (Some(0.75), Some(1.0)));
+        assert_eq!(value(30, "predicted_seconds"), Some(f64::INFINITY));
     }
 }

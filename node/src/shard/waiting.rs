@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_batch::Header;
-use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster::flow;
+use weft_cluster::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
+use weft_proto::internal::v1::FlowCounts;
 
 use super::Shards;
 use super::named::Waiting;
@@ -24,6 +26,20 @@ struct Place {
     lag: u64,
 }
 
+/// What is measured of a group.
+#[derive(Default)]
+struct Measured {
+    shards: BTreeMap<ShardId, Vec<FlowCounts>>,
+    consumers: usize,
+}
+
+impl Measured {
+    fn waiting(self) -> Waiting {
+        let (shards, consumers) = (Vec::from_iter(self.shards.into_values()), self.consumers.try_into());
+        Waiting::of_flow(&flow::report("", &shards, 0, consumers.unwrap_or(u32::MAX), 0))
+    }
+}
+
 impl Shards {
     /// Looks at all groups on the partitions that this node owns.
     pub(crate) async fn look_at_groups(&self) {
@@ -32,10 +48,16 @@ impl Shards {
         let now = self.inner.shared.host.wall();
         let (mut stamps, mut reads) = (Stamps::new(), 0);
         let mut groups = BTreeMap::<(TopicId, GroupId), Waiting>::new();
+        let mut measured = BTreeMap::<(TopicId, GroupId), Measured>::new();
         for replica in replicas {
             for Place { at, next, lag } in places(&replica) {
-                let in_flight = replica.dispatchers.flow(at.0, at.1).map_or(0, |flow| flow.in_flight);
-                let mut waiting = Waiting { lag, in_flight, oldest_seconds: 0.0 };
+                let mut waiting = Waiting { lag, ..Waiting::default() };
+                if let Some(counts) = replica.dispatchers.flow(at.0, at.1) {
+                    waiting.in_flight = counts.in_flight;
+                    let of_group = measured.entry((at.0.topic, at.1)).or_default();
+                    of_group.shards.entry(replica.shard).or_default().push(counts);
+                    of_group.consumers = of_group.consumers.max(replica.dispatchers.members(at.0.topic, at.1).len());
+                }
                 if lag > 0 {
                     let mut stamp = known.get(&at).copied().filter(|(offset, _)| *offset == next);
                     if stamp.is_none() && reads < READS_MAX {
@@ -49,6 +71,9 @@ impl Shards {
                 }
                 groups.entry((at.0.topic, at.1)).or_default().add(waiting);
             }
+        }
+        for (group, measured) in measured {
+            groups.entry(group).or_default().add(measured.waiting());
         }
         *self.inner.stamps.lock() = stamps;
         self.inner.shared.metrics.named.look(&self.inner.shared.view().registry, groups);
