@@ -30,6 +30,25 @@ impl Queue {
         Some(Queue { arrivals_per_s, served_per_s: service_s.recip(), servers, waits })
     }
 
+    /// The queue whose mean response time is `response_s` seconds, where it is not known how much of that is service.
+    ///
+    /// `None` without servers or without a response time.
+    pub fn responding_in(arrivals_per_s: f64, response_s: f64, servers: u32) -> Option<Queue> {
+        // A longer service never makes the response shorter, and is never longer than it.
+        let (mut low, mut high) = (0.0, response_s);
+        for _ in 0..60 {
+            let middle = f64::midpoint(low, high);
+            let queue = Queue::new(arrivals_per_s, middle, servers);
+            if queue.is_some_and(|queue| queue.response_s() <= response_s) { low = middle } else { high = middle }
+        }
+        Queue::new(arrivals_per_s, low, servers)
+    }
+
+    /// 1 / mu: the mean time that a server spends on an event, in seconds.
+    pub fn service_s(&self) -> f64 {
+        self.served_per_s.recip()
+    }
+
     /// rho = lambda / (c mu): the share of their time that servers work.
     pub fn utilisation(&self) -> f64 {
         self.arrivals_per_s / (f64::from(self.servers) * self.served_per_s)

@@ -189,3 +189,15 @@ fn a_report_adds_partitions_up_and_predicts() {
     let idle = report("billing", &[], 9, 0, 600);
     assert_eq!((idle.waiting, idle.predicted, idle.consumers_needed, idle.way), (9, None, None, None));
 }
+
+#[test]
+fn the_service_time_follows_from_the_response_time() {
+    for (arrivals_per_s, service_s, servers) in [(50.0, 0.01, 1), (390.0, 0.01, 4), (0.0, 2.0, 3)] {
+        let response_s = Queue::new(arrivals_per_s, service_s, servers).expect("steady").response_s();
+        let found = Queue::responding_in(arrivals_per_s, response_s, servers).expect("steady").service_s();
+        assert!((found / service_s - 1.0).abs() < 1e-9, "{found} for {service_s}");
+    }
+    for (response_s, servers) in [(0.0, 1), (f64::NAN, 1), (1.0, 0)] {
+        assert_eq!(Queue::responding_in(1.0, response_s, servers), None, "{response_s}, {servers}");
+    }
+}

@@ -40,6 +40,8 @@ pub trait Backend: Send + Sync + 'static {
     fn status(&self) -> Result<v1::ClusterStatus, Error>;
     /// Its nodes, by id.
     fn members(&self) -> Vec<v1::Member>;
+    /// What is free on their disks, by id; those that do not answer are left out.
+    fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>>;
     /// Why something is as it is: `about` as in `ListDecisionsRequest`.
     fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse>;
     /// The node's metrics as OpenMetrics text.
@@ -53,6 +55,8 @@ pub trait Backend: Send + Sync + 'static {
     fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> Answer<'a, v1::TopicDescription>;
     /// Stored events, by partition and offset.
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>>;
+    /// An event of a topic as a consumer gets it that accepts this media type.
+    fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event;
     /// Publishes one event.
     fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt>;
 

@@ -10,8 +10,9 @@ use super::*;
 use fake::{Fake, HOSTILE, TOKEN};
 
 /// Every page that there is without a cluster of its own, and a word that it has when there is something to show.
-const PAGES: [(&str, &str); 28] = [
+const PAGES: [(&str, &str); 34] = [
     ("", "the disk of weft-3 is full"),
+    ("", "7.0 GiB"),
     ("/topics", "payments"),
     ("/topics/orders", "customer-1199"),
     ("/topics/orders/events", "customer-1199"),
@@ -26,6 +27,7 @@ const PAGES: [(&str, &str); 28] = [
     ("/services/shop.Cart", "<dt>UNAVAILABLE</dt><dd>34</dd>"),
     ("/services/shop.Cart/call/shop.Cart/Get", "&quot;items&quot;: [\n    {\n"),
     ("/flow", "shop.Audit"),
+    ("/flow", "Services that are called"),
     ("/flow?within=200ms", "needed"),
     ("/flow/orders/billing?within=200ms", "For 99 % of events within 200 ms: <strong>4</strong>"),
     ("/schedules", "0 8 * * *"),
@@ -33,6 +35,10 @@ const PAGES: [(&str, &str); 28] = [
     ("/handlers", "waiting for an instance"),
     ("/observers", "dashboard"),
     ("/map", "<svg class=\"map\""),
+    ("/map", "<title>source /shop</title>"),
+    ("/topics/orders/events?format=xml", "&lt;data&gt;tea"),
+    ("/topics/orders/events?format=xml", "/events/1/1199?format=xml"),
+    ("/topics/orders/events/1/1201?format=xml", "&lt;data&gt;tea"),
     ("/topics/orders/events/1/1201", "espresso"),
     ("/topics/orders/events/1/1201", "/console/why?about=orders%2F1%2F1201"),
     ("/topics/orders/events/1/1202", "&quot;order&quot;: 18"),
@@ -149,6 +155,7 @@ async fn what_is_not_there_has_a_page_that_says_so() {
         "topics/orders/events?offset=7",
         "topics/orders/events?partition=x",
         "topics/orders/events?since=yesterday",
+        "topics/orders/events?format=yaml",
         "flow?within=soon",
     ] {
         let got = get(&used(false), &format!("/{wrong}")).await;

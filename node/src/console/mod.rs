@@ -15,7 +15,9 @@ use http_body_util::{BodyExt, Full};
 use tower::ServiceExt;
 use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::operate;
+use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Answer, Backend, Browse, Calls, Method, Reply, Stored, Totals, Visitor};
+use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
 
@@ -27,8 +29,9 @@ use crate::catalogue::schedules::Schedules;
 use crate::catalogue::services::Services;
 use crate::catalogue::topics::Topics;
 use crate::reflection::{Grpc, Kept};
+use crate::replicas::Replicas;
 use crate::sessions::Sessions;
-use crate::sessions::polled::Opener;
+use crate::sessions::polled::{Named, Opener};
 use crate::telemetry::Metrics;
 use crate::wire::error;
 
@@ -42,6 +45,8 @@ pub(crate) struct Rooms {
     /// Those of clients: a flood of people holds up no node.
     pub(crate) tasks: Tasks,
     pub(crate) metrics: Metrics,
+    /// Knows the disks of all nodes.
+    pub(crate) replicas: Replicas,
     pub(crate) sessions: Sessions,
     pub(crate) cluster: Cluster,
     pub(crate) topics: Topics,
@@ -91,6 +96,12 @@ impl Backend for Rooms {
         operate::members(&self.cluster.present())
     }
 
+    fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
+        Box::pin(async {
+            self.replicas.free_bytes_of_all().await.into_iter().map(|(node, free)| (node.0, free)).collect()
+        })
+    }
+
     fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
         let (about, namespace) = (about.to_owned(), namespace.to_owned());
         let request = v1::ListDecisionsRequest { about, namespace, since_ms: 0 };
@@ -126,6 +137,11 @@ impl Backend for Rooms {
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
         let opener = Opener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Box::pin(browse::browse(opener, self.caller.clone(), browse))
+    }
+
+    fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event {
+        let topic = Named { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
+        self.sessions.converted(&topic, event, Accept::parse(accept).ok().as_ref())
     }
 
     fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt> {

@@ -33,7 +33,7 @@ use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
-use weft_proto::internal::v1::{AskDecisions, DecisionRecord, Leaving, NodeRecord, ShardRecord, Transfer};
+use weft_proto::internal::v1::{AskDecisions, DecisionRecord, DiskSpace, Leaving, NodeRecord, ShardRecord, Transfer};
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_raft::{Metrics, ProposeError, RaftReplica};
@@ -47,6 +47,9 @@ use registry::Registry;
 
 /// How long a control request of ours waits where nothing else is said.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long others may take to say what is free on their disks: a person waits for it.
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A live node without a link to this one for so long is a problem: one that has just started has one sooner.
 const LINK_MISSING_AFTER: Duration = Duration::from_secs(5);
@@ -104,6 +107,29 @@ impl Replicas {
     /// Nodes that this one has had no link with for a while, and why.
     pub(crate) fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.context.links.missing(LINK_MISSING_AFTER)
+    }
+
+    /// Bytes that are free on this node's disk.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)
+    }
+
+    /// The same of all nodes that hold data, as far as they answer.
+    pub(crate) async fn free_bytes_of_all(&self) -> BTreeMap<NodeId, u64> {
+        let view = self.context.registry.view().borrow().clone();
+        let me = view.me;
+        let ask = |node: NodeId| async move {
+            if node == me {
+                return Some((node, self.free_bytes()));
+            }
+            match self.context.links.ask(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT).await {
+                Ok(Some(Response::DiskSpace(answer))) => Some((node, answer.free_bytes)),
+                _ => None,
+            }
+        };
+        let holds = |node: &NodeId| view.usable(*node) && !view.registry.is_apart(*node);
+        let asked: Vec<_> = view.members.keys().copied().filter(holds).map(ask).collect();
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// What this node has decided that matters to a question.

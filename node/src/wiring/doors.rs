@@ -50,11 +50,12 @@ pub(super) fn open(
     let Ports { addresses, tls } = ports;
     let routes = own_services(given, peers, planes, &api)?;
     let state = http_state(given, peers, planes, &api, routes.clone())?;
-    let console = config.admin.console.then(|| open_console(given, planes, &api, &state));
+    let console = config.admin.console.then(|| open_console(given, peers, planes, &api, &state));
 
+    let json = http::calling(state.clone());
     let door = client_door(given, planes, &api, routes, state, tls.api);
     door.serve(addresses.client, stopping.doors.clone());
-    let thrift = thrift_door(given, planes, api, tls.thrift);
+    let thrift = thrift_door(given, planes, api, json, tls.thrift);
     for (listener, service) in addresses.thrift {
         thrift.serve(listener, service, stopping.doors.clone());
     }
@@ -118,7 +119,7 @@ fn http_state(given: Given<'_>, peers: &Peers, planes: &Planes, api: &Api, route
     })
 }
 
-fn open_console(given: Given<'_>, planes: &Planes, api: &Api, state: &http::State) -> Console {
+fn open_console(given: Given<'_>, peers: &Peers, planes: &Planes, api: &Api, state: &http::State) -> Console {
     let Given { config, host, tasks, metrics, .. } = given;
     let rooms = Rooms {
         caller: Caller::anonymous(),
@@ -126,6 +127,7 @@ fn open_console(given: Given<'_>, planes: &Planes, api: &Api, state: &http::Stat
         host: host.clone(),
         tasks: tasks.for_clients(),
         metrics: metrics.clone(),
+        replicas: peers.replicas.clone(),
         sessions: planes.sessions.clone(),
         cluster: api.cluster.clone(),
         topics: api.topics.clone(),
@@ -167,7 +169,13 @@ fn client_door(
     door
 }
 
-fn thrift_door(given: Given<'_>, planes: &Planes, api: Api, tls: Option<Arc<ServerTls>>) -> thrift::Door {
+fn thrift_door(
+    given: Given<'_>,
+    planes: &Planes,
+    api: Api,
+    json: axum::Router,
+    tls: Option<Arc<ServerTls>>,
+) -> thrift::Door {
     let Given { config, tasks, reload, name, metrics, .. } = given;
     let rooms = thrift::Api {
         sessions: planes.sessions.clone(),
@@ -176,6 +184,7 @@ fn thrift_door(given: Given<'_>, planes: &Planes, api: Api, tls: Option<Arc<Serv
         schedules: api.schedules,
         bindings: api.bindings,
         cluster: api.cluster,
+        json,
         tasks: tasks.for_clients(),
     };
     let (calls, serves) = (planes.calls.thrift.clone(), (Some(rooms), api.access));

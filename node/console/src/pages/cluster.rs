@@ -11,9 +11,10 @@ use crate::show::{State, state};
 use crate::table::Table;
 use crate::{Console, Refusal, measures, plot, show};
 
-pub(super) fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
+pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
     let status = console.backend().status()?;
     let members = console.backend().members();
+    let free_bytes = console.backend().free_bytes().await;
     let metrics = console.backend().metrics();
     let body = html! {
         (health(&status))
@@ -26,7 +27,7 @@ pub(super) fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
             ("Free on this disk", plain(free(&metrics))),
         ]))
         h2 { "Nodes" }
-        (nodes(query, members))
+        (nodes(query, members, &free_bytes))
         h2 { "Links of " (status.node) }
         (links(query, &metrics))
     };
@@ -51,7 +52,7 @@ fn health(status: &ClusterStatus) -> Markup {
     }
 }
 
-fn nodes(query: &Query, members: Vec<Member>) -> Markup {
+fn nodes(query: &Query, members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Markup {
     let most = members.iter().map(|member| member.shards_owned).max().unwrap_or(0);
     let owned = move |member: &Member| {
         html! { (member.shards_owned) (plot::share(member.shards_owned.into(), most.into())) }
@@ -62,6 +63,7 @@ fn nodes(query: &Query, members: Vec<Member>) -> Markup {
         .text("zone", |member| member.zone.clone(), |member| plain(&member.zone))
         .text("version", |member| member.version.clone(), |member| plain(&member.version))
         .text("disk", |member| member.disk_full.to_string(), disk)
+        .number("free", |member| free_bytes.get(&member.id).map(|free| *free as f64), super::size)
         .plain("owns shards", owned)
         .count("replicas", |member| Some(member.replicas.into()))
         .count("instances", |member| Some(member.instances.into()))

@@ -14,9 +14,50 @@ const PREVIEW: usize = 120;
 /// Bytes of an event's data on its own page.
 const SHOWN_MAX: usize = 64 << 10;
 
+/// What data can be shown as: the value of `format`, what it is called, and the media type that is asked for.
+const FORMATS: [(&str, &str, Option<&str>); 7] = [
+    ("", "what reads best", None),
+    ("published", "as it was published", Some("*/*")),
+    ("json", "JSON", Some("application/json")),
+    ("xml", "XML", Some("application/xml")),
+    ("msgpack", "MessagePack", Some("application/msgpack")),
+    ("cbor", "CBOR", Some("application/cbor")),
+    ("protobuf", "protobuf", Some("application/protobuf")),
+];
+
 /// The link to an event.
 pub(super) fn place(query: &Query, topic: &str, partition: u32, offset: u64) -> String {
-    query.link(&["topics", topic, "events", &partition.to_string(), &offset.to_string()])
+    link(query, &["topics", topic, "events", &partition.to_string(), &offset.to_string()], &[])
+}
+
+/// A link that keeps the format which was chosen.
+fn link(query: &Query, segments: &[&str], params: &[(&str, &str)]) -> String {
+    let format = Some(("format", query.get("format"))).filter(|(_, format)| !format.is_empty());
+    query.link_with(segments, &params.iter().copied().chain(format).collect::<Vec<_>>())
+}
+
+/// An event in the format that was chosen.
+fn formatted(console: &Console, query: &Query, topic: &str, stored: Stored) -> Result<Stored, Refusal> {
+    let format = query.get("format");
+    match FORMATS.iter().find(|(value, ..)| *value == format) {
+        Some((.., Some(accept))) => {
+            let event = console.backend().convert(query.namespace(), topic, stored.event, accept);
+            Ok(Stored { event, json: None, ..stored })
+        }
+        Some(_) => Ok(stored),
+        None => Err(Refusal::new(StatusCode::BAD_REQUEST, format!("{format:?} is no format; choose one of the list"))),
+    }
+}
+
+/// The end of a form that chooses what is shown.
+fn choice(query: &Query) -> Markup {
+    html! {
+        @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
+        label { "Format" select name="format" {
+            @for (value, name, _) in FORMATS { option value=(value) selected[value == query.get("format")] { (name) } }
+        } }
+        button.second { "Show" }
+    }
 }
 
 pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Result<Page, Refusal> {
@@ -32,15 +73,16 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
         None => found.sort_by_key(|stored| (stored.stored_ms, stored.partition, stored.offset)),
     }
     found.truncate(ROWS_MAX);
+    let found =
+        found.into_iter().map(|stored| formatted(console, query, topic, stored)).collect::<Result<Vec<_>, _>>()?;
     let now = console.backend().now_ms();
     let ends = found.first().zip(found.last()).map(|(first, last)| (first.offset, last.offset));
     let body = html! {
         form.search method="get" {
-            @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
             label { "Partition" input name="partition" inputmode="numeric" value=(query.get("partition")) placeholder="all"; }
             label { "From offset" input name="offset" inputmode="numeric" value=(query.get("offset")) placeholder="newest"; }
             label { "Or stored since, UTC" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
-            button.second { "Show" }
+            (choice(query))
         }
         @if found.is_empty() { p { "There is no event from there on." } }
         @else { (events(query, topic, found, now)) }
@@ -79,7 +121,7 @@ fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64)
     let partition = partition.to_string();
     let at = |offset: u64| {
         let offset = offset.to_string();
-        query.link_with(&["topics", topic, "events"], &[("partition", &partition), ("offset", &offset)])
+        link(query, &["topics", topic, "events"], &[("partition", &partition), ("offset", &offset)])
     };
     html! {
         nav.pager aria-label="Pages" {
@@ -120,12 +162,14 @@ pub(super) async fn one(
     let browse = Browse { namespace: query.namespace(), topic, from, each: 1 };
     let found = console.backend().browse(browse).await?.into_iter().next();
     let stored = found.filter(|stored| stored.offset == offset_number).ok_or_else(missing)?;
+    let stored = formatted(console, query, topic, stored)?;
     let body = html! {
+        form.search method="get" { (choice(query)) }
         (whole(&stored))
         p { (why::link(query, &format!("{topic}/{partition}/{offset}"), "What groups have made of it")) }
     };
     let page = Page::new(format!("Event {partition}/{offset}"), body).still();
-    let list = query.link_with(&["topics", topic, "events"], &[("partition", partition)]);
+    let list = link(query, &["topics", topic, "events"], &[("partition", partition)]);
     Ok(page.below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic])).below("Events", list))
 }
 

@@ -1,5 +1,8 @@
-//! What publishes where and who takes it: schedules, topics, groups and the services that handle their events. And who calls which service.
+//! What publishes where and who takes it: sources and schedules, topics, groups and the services that handle their events. And who calls which service.
 
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, stream};
 use maud::{Markup, html};
 use weft_proto::v1::{Group, Schedule, Service};
 
@@ -7,20 +10,34 @@ use super::{Page, empty, to};
 use crate::graph::Graph;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Calls, Console, Refusal, show};
+use crate::{Browse, Calls, Console, From, Refusal, show};
+
+/// Topics whose newest events are looked at for their sources, and those at once.
+const TOPICS_MAX: usize = 30;
+const ASKED_MAX: usize = 8;
+/// The newest events of each partition that are looked at.
+const NEWEST_MAX: usize = 10;
+/// What begins the sources that Weft itself gives to events.
+const OWN_SOURCE: &str = "weft:";
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
     let groups = console.backend().groups(query.namespace()).await?;
     let schedules = console.backend().schedules(query.namespace()).await?;
     let services = console.backend().services(query.namespace()).await?;
-    let events = events(query, &groups, &schedules);
+    let mut events = events(query, &groups, &schedules);
+    for (source, topic) in sources(console, query).await? {
+        let to = events.add(1, &topic, &topic, query.link(&["topics", &topic]));
+        // A schedule may have the same name.
+        let from = events.add(0, &format!("source {source}"), &source, service_link(query, &services, &source));
+        events.connect(from, to);
+    }
     let body = html! {
         h2 { "Where events go" }
         @if events.is_empty() {
             (empty("Nothing takes events, and nothing publishes them by itself. To have a service handle a topic's events:",
                 "weft handler bind orders billing shop.Billing/Handle"))
         } @else {
-            p { "Events go from left to right. Who publishes by hand, and who observes, is not drawn." }
+            p { "Events go from left to right. Publishers are schedules, and the sources that the newest events of a topic name. Who observes is not drawn." }
             (events.draw("Where events go"))
         }
         h2 { "Who calls which service" }
@@ -29,8 +46,29 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     Ok(Page::new("Map", body))
 }
 
+/// The sources that the newest events name, each with the topic. Without topics that may not be read.
+async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, String)>, Refusal> {
+    let topics = console.backend().topics(query.namespace()).await?;
+    let names: Vec<String> = topics.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
+    let ask = |topic: String| async move {
+        let from = From::Last(NEWEST_MAX as u64);
+        let browse = Browse { namespace: query.namespace(), topic: &topic, from, each: NEWEST_MAX };
+        let newest = console.backend().browse(browse).await.unwrap_or_default();
+        let named = newest.into_iter().map(|stored| stored.event.source);
+        let others = named.filter(|source| !source.is_empty() && !source.starts_with(OWN_SOURCE));
+        others.map(|source| (source, topic.clone())).collect::<Vec<_>>()
+    };
+    Ok(stream::iter(names).map(ask).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect())
+}
+
+/// Where the name of a client leads: to the service that has it, or nowhere.
+fn service_link(query: &Query, services: &[Service], name: &str) -> String {
+    let known = services.iter().any(|service| service.name == name);
+    if known { query.link(&["services", name]) } else { String::new() }
+}
+
 fn events(query: &Query, groups: &[Group], schedules: &[Schedule]) -> Graph<4> {
-    let mut graph = Graph::new(["Schedules", "Topics", "Groups", "Handlers"]);
+    let mut graph = Graph::new(["Publishers", "Topics", "Groups", "Handlers"]);
     for schedule in schedules {
         let topic = graph.add(1, &schedule.topic, &schedule.topic, query.link(&["topics", &schedule.topic]));
         let from = graph.add(0, &schedule.name, &schedule.name, query.link(&["schedules", &schedule.name]));
@@ -58,10 +96,7 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
             "weft-caller: shop.Cart",
         );
     }
-    let link = |name: &str| {
-        let known = services.iter().any(|service| service.name == name);
-        if known { query.link(&["services", name]) } else { String::new() }
-    };
+    let link = |name: &str| service_link(query, services, name);
     let mut graph = Graph::new(["Callers", "Services"]);
     for Calls { caller, service, .. } in &calls {
         let from = graph.add(0, caller, caller, link(caller));

@@ -124,7 +124,7 @@ impl Page {
 /// There is none, or what it shows cannot be had.
 pub(crate) async fn find(console: &Console, query: &Query) -> Result<Page, Refusal> {
     match query.segments().as_slice() {
-        [] => cluster::page(console, query),
+        [] => cluster::page(console, query).await,
         ["topics"] => topics::page(console, query).await,
         ["topics", topic] => topic::page(console, query, topic).await,
         ["topics", topic, "events"] => events::page(console, query, topic).await,

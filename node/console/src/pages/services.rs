@@ -1,6 +1,6 @@
 //! Services: whether their instances are well and why not, and what this node's clients call.
 
-mod calls;
+pub(super) mod calls;
 
 use std::collections::BTreeMap;
 

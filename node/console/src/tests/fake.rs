@@ -193,6 +193,7 @@ fn event(partition: u32, offset: u64) -> Stored {
         key: format!("customer-{offset}").into(),
         data: data.into(),
         r#type: "order.placed".into(),
+        source: "/shop".into(),
         headers: [("tenant".to_owned(), HOSTILE.to_owned())].into(),
         ..Event::default()
     };
@@ -257,6 +258,10 @@ impl Backend for Fake {
     fn members(&self) -> Vec<v1::Member> {
         use v1::MemberState::{Alive, Down};
         vec![member(1, Alive), member(2, Alive), member(3, Down)]
+    }
+
+    fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
+        async { BTreeMap::from([(1, 52_000_000_000), (2, 7 << 30)]) }.boxed()
     }
 
     fn decisions<'a>(&'a self, _: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
@@ -343,6 +348,13 @@ impl Backend for Fake {
             From::Last(_) | From::Time(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
         };
         ready(self.some(found))
+    }
+
+    fn convert(&self, _: &str, _: &str, event: Event, accept: &str) -> Event {
+        match accept {
+            "application/xml" => Event { data: "<data>tea</data>".into(), datacontenttype: accept.into(), ..event },
+            _ => event,
+        }
     }
 
     fn publish<'a>(&'a self, _: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt> {

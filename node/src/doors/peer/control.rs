@@ -8,8 +8,8 @@ use weft_link::Parts;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{
-    ControlRequest, ControlResponse, DecisionsAnswer, Done, FeedMembersAnswer, HandlerStatsAnswer, PartitionRef,
-    PartitionStatsAnswer, ReadIndexAnswer, SettleAnswer, TransferAnswer,
+    ControlRequest, ControlResponse, DecisionsAnswer, DiskSpaceAnswer, Done, FeedMembersAnswer, HandlerStatsAnswer,
+    PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, SettleAnswer, TransferAnswer,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -87,6 +87,7 @@ async fn answer(rooms: &Peer, from: NodeId, request: Request) -> Result<Response
             Response::FeedMembers(FeedMembersAnswer { members })
         }
         Request::Decisions(asked) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&asked) }),
+        Request::DiskSpace(_) => Response::DiskSpace(DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
         Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.stats_here() }),
     })
 }
@@ -150,6 +151,13 @@ mod tests {
         weft_fuzz::golden("control-requests-handlers", &encoded.concat());
         let encoded = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
         weft_fuzz::golden("control-requests", &encoded.concat());
+    }
+
+    #[test]
+    fn questions_for_disk_space_do_not_change() {
+        let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
+        let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
+        weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! How events flow: through all groups and the services that handle them, and through one group, measured and predicted.
+//! How events flow: through all groups and the services that handle them or are called, and through one group, measured and predicted.
 
+mod called;
 mod consumers;
 mod group;
 mod way;
@@ -61,6 +62,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
             @if left_out > 0 { p.faint { (show::counted(left_out as u64, "topic")) " more: their groups have pages of their own." } }
             p.faint { "Measured over the last minute at most. Predicted is the response time of an M/M/c queue; what is not known was not measured." }
         }
+        (called::section(console, query, &services, within))
     };
     Ok(Page::new("Flow", body))
 }

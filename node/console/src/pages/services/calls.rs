@@ -11,17 +11,19 @@ const WELL: [&str; 2] = ["OK", "CANCELLED"];
 
 /// The calls of one service.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Calls {
-    pub(super) made: f64,
-    pub(super) retries: f64,
+pub(in crate::pages) struct Calls {
+    pub(in crate::pages) made: f64,
+    pub(in crate::pages) retries: f64,
     /// Those that ended badly, by code.
-    pub(super) errors: BTreeMap<String, f64>,
+    pub(in crate::pages) errors: BTreeMap<String, f64>,
+    /// What all took together.
+    seconds: f64,
     /// Bounds in seconds, from the shortest to infinity, and how many calls were over within each.
     times: Vec<(f64, f64)>,
 }
 
 /// The calls of a namespace's services, from the node's metrics.
-pub(super) fn read<'a>(metrics: &'a str, namespace: &str) -> BTreeMap<&'a str, Calls> {
+pub(in crate::pages) fn read<'a>(metrics: &'a str, namespace: &str) -> BTreeMap<&'a str, Calls> {
     let namespace = names::namespace_or_default(namespace);
     let mut calls = BTreeMap::<&str, Calls>::new();
     let counted = measures::read(metrics).filter(|measure| measure.name.starts_with("weft_calls_"));
@@ -30,6 +32,7 @@ pub(super) fn read<'a>(metrics: &'a str, namespace: &str) -> BTreeMap<&'a str, C
         match measure.name {
             "weft_calls_made_total" => of.made = measure.value,
             "weft_calls_retries_total" => of.retries = measure.value,
+            "weft_calls_seconds_sum" => of.seconds += measure.value,
             "weft_calls_seconds_count" if !WELL.contains(&code) => {
                 of.errors.insert(code.to_owned(), measure.value);
             }
@@ -51,9 +54,24 @@ impl Calls {
         }
     }
 
+    /// What is added each second, without retries and errors. `rate`: of a counter by its name. `None`: that is not known yet.
+    pub(in crate::pages) fn per_second(&self, rate: impl Fn(&str, f64) -> Option<f64>) -> Option<Calls> {
+        // Each is looked at, whatever is known of the others: a look is a sample.
+        let times: Vec<_> =
+            self.times.iter().map(|(bound, count)| Some((*bound, rate(&bound.to_string(), *count)?))).collect();
+        let (made, seconds) = (rate("made", self.made), rate("seconds", self.seconds));
+        let times = times.into_iter().collect::<Option<_>>()?;
+        Some(Calls { made: made?, seconds: seconds?, times, ..Calls::default() })
+    }
+
+    /// The seconds of a call on average. `None`: there were none.
+    pub(in crate::pages) fn mean(&self) -> Option<f64> {
+        self.times.last().filter(|(_, all)| *all > 0.0).map(|(_, all)| self.seconds / all)
+    }
+
     /// Within how many seconds this share of the calls was over, as if they were spread evenly between two bounds. Those beyond
     /// the last bound count as that. `None`: there were none.
-    pub(super) fn within(&self, share: f64) -> Option<f64> {
+    pub(in crate::pages) fn within(&self, share: f64) -> Option<f64> {
         let wanted = self.times.last().map(|(_, all)| all * share).filter(|wanted| *wanted > 0.0)?;
         let (mut start, mut before) = (0.0, 0.0);
         for &(end, count) in &self.times {
