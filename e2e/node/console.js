@@ -1,7 +1,8 @@
-// Looks at the console in headless Chromium: node console.js CHROMIUM ADDRESS FOLDER [BREAK]
+// Looks at the console in headless Chromium: node console.js CHROMIUM ADDRESS DOOR FOLDER [BREAK]
 //
 // ADDRESS: the admin port of a node, host:port. Its cluster has the topic orders, the group billing, the service shop.Cart and
-// the schedule wake. FOLDER gets a picture of each page. Prints a line {"case", "passed", "why"} for each case.
+// the schedule wake. DOOR: the client port of a node. FOLDER gets a picture of each page.
+// Prints a line {"case", "passed", "why"} for each case.
 const assert = require("assert");
 const fs = require("fs");
 const http = require("http");
@@ -9,7 +10,7 @@ const path = require("path");
 const axe = require("axe-core");
 const { chromium } = require("playwright-core");
 
-const [executablePath, address, folder, spoil] = process.argv.slice(2);
+const [executablePath, address, door, folder, spoil] = process.argv.slice(2);
 const PAGES = {
   cluster: "",
   topics: "/topics?sort=-events",
@@ -117,6 +118,18 @@ async function publishes(browser) {
   await context.close();
 }
 
+// The format that is chosen for a list is that of its events, too.
+async function converts(browser) {
+  const { context, page } = await open(browser, { javaScriptEnabled: false });
+  await page.goto(link("/topics/orders/events?partition=0&offset=0"));
+  await page.getByLabel("Format").selectOption("XML");
+  await page.getByRole("button", { name: "Show" }).click();
+  await page.waitForURL(/format=xml/);
+  await page.getByRole("link", { name: "0/0", exact: true }).click();
+  assert.match(await page.locator("pre").innerText(), /^<data .*<order weft:type="number">/);
+  await context.close();
+}
+
 // What a group has given up is given out once more, and the group is paused and goes on.
 async function settles(browser) {
   const { context, page } = await open(browser);
@@ -187,6 +200,45 @@ async function keyboard(browser) {
   await context.close();
 }
 
+// What a function returns that runs in a page of the door's own origin.
+async function atDoor(browser, run) {
+  // That page is not made for scripts.
+  const { context, page } = await open(browser, { bypassCSP: true });
+  await page.goto(`http://${door}/v1/topics`);
+  const seen = await page.evaluate(run, TIMEOUT_MS);
+  await context.close();
+  return seen;
+}
+
+// The browser's EventSource gets what its fetch publishes, with an id to go on from.
+async function observes(browser) {
+  const { data, id } = await atDoor(browser, (timeout) => new Promise((resolve, reject) => {
+    setTimeout(() => reject(new Error("no event has come")), timeout);
+    const events = new EventSource("/v1/topics/payments/events?from=earliest");
+    events.onopen = () => fetch("/v1/topics/payments/events", { method: "POST", body: "paid" }).catch(reject);
+    events.onmessage = ({ data, lastEventId }) => resolve({ data: JSON.parse(data).data, id: lastEventId });
+    events.onerror = () => reject(new Error("the stream has ended"));
+  }));
+  assert.equal(data, "paid");
+  assert.match(id, /\d+:\d+/);
+}
+
+// The browser's WebSocket consumes an event, and is told that its ack is committed.
+async function consumes(browser) {
+  const [delivered, acked] = await atDoor(browser, (timeout) => new Promise((resolve, reject) => {
+    setTimeout(() => reject(new Error("nothing is acked")), timeout);
+    const [socket, frames] = [new WebSocket(`ws://${location.host}/v1/topics/orders/groups/page/ws?credit=1`), []];
+    socket.onmessage = ({ data }) => {
+      const frame = JSON.parse(data);
+      if (frames.push(frame) === 1) socket.send(JSON.stringify({ type: "ack", tokens: [frame.token] }));
+      else if (frame.type !== "event") resolve([frames[0], frame]);
+    };
+    socket.onclose = ({ code, reason }) => reject(new Error(`it is closed with ${code} ${reason}`));
+  }));
+  assert.deepEqual([delivered.type, delivered.event.specversion], ["event", "1.0"]);
+  assert.deepEqual(acked, { type: "acked", ack: 1, refused: [] });
+}
+
 async function main() {
   fs.mkdirSync(folder, { recursive: true });
   const browser = await chromium.launch({ executablePath, timeout: TIMEOUT_MS });
@@ -194,12 +246,15 @@ async function main() {
   // Two at a time: a page that is looked at keeps one processor busy.
   await Promise.all([lookAtAll(context, left), lookAtAll(context, left)]);
   await context.close();
+  await note("an event in another format", () => converts(browser));
   await note("an event is published and seen", () => publishes(browser));
   await note("parked events and pauses", () => settles(browser));
   await note("a method is called by its form", () => calls(browser));
   await note("no JavaScript", () => plain(browser));
   await note("a form of another site", () => foreign(browser));
   await note("keyboard", () => keyboard(browser));
+  await note("server-sent events in a page", () => observes(browser));
+  await note("a WebSocket in a page", () => consumes(browser));
   await browser.close();
 }
 

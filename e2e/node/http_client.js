@@ -1,7 +1,9 @@
-// Events over HTTP by Node's own fetch: node http_client.js FIRST_NODE OTHER_NODE SPOIL
+// Events over HTTP by Node's own fetch and the CloudEvents SDK: node http_client.js FIRST_NODE OTHER_NODE SPOIL
 //
-// Observes by server-sent events at one node, loses the connection, and goes on at the other. Prints {"case", "passed", "why"}.
+// Observes by server-sent events at one node, loses the connection, and goes on at the other. Publishes in both modes of the SDK.
+// Prints {"case", "passed", "why"} for each.
 const assert = require("assert");
+const { CloudEvent, HTTP } = require("cloudevents");
 
 const [first, other, spoil] = process.argv.slice(2);
 const path = "/v1/topics/fetched/events";
@@ -41,7 +43,7 @@ async function observe(address, headers, count, opened = () => {}) {
   return [seen, id];
 }
 
-async function main() {
+async function resumes() {
   const [seen, id] = await observe(first, {}, 1, () => void publish("one"));
   assert.deepStrictEqual(seen, ["one"]);
   await publish("two");
@@ -52,9 +54,27 @@ async function main() {
   assert.deepStrictEqual(rest.sort(), ["three", "two"]);
 }
 
-main()
-  .then(() => "", (error) => String(error.message))
-  .then((why) => {
-    console.log(JSON.stringify({ case: "goes on at another node", passed: !why, why }));
-    process.exit(0);
-  });
+// What the SDK writes at one node, it reads at the other.
+async function publishes() {
+  const sent = [];
+  for (const write of [HTTP.binary, HTTP.structured]) {
+    const attributes = { type: "order.placed", source: "/node", partitionkey: "customer-7", datacontenttype: "application/json" };
+    sent.push(new CloudEvent({ ...attributes, data: { number: sent.length } }));
+    const answer = await fetch(`http://${first}/v1/topics/sent/events`, { method: "POST", ...write(sent.at(-1)) });
+    assert.strictEqual(answer.status, 200, await answer.text());
+  }
+  const answer = await fetch(`http://${other}/v1/topics/sent/events?from=earliest&limit=10`);
+  const read = HTTP.toEvent({ headers: Object.fromEntries(answer.headers), body: await answer.text() });
+  const said = ({ id, source, type, time, partitionkey, data }) => [id, source, type, Date.parse(time), partitionkey, data];
+  assert.deepStrictEqual(read.map(said), sent.slice(spoil === "data" ? 1 : 0).map(said));
+}
+
+async function main() {
+  for (const [name, check] of [["goes on at another node", resumes], ["JavaScript's SDK publishes", publishes]]) {
+    const why = await check().then(() => "", (error) => String(error.message));
+    console.log(JSON.stringify({ case: name, passed: !why, why }));
+  }
+  process.exit(0);
+}
+
+main();

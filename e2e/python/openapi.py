@@ -1,7 +1,7 @@
 """What the OpenAPI document promises, by schemathesis: requests that it allows, and some that it does not, each with an answer that
-it has. schemathesis.toml says which.
+it has. schemathesis.toml says which. And whether the document is one, by the JSON Schema of OpenAPI 3.1.
 
-Prints one JSON line {"case", "passed", "why"}.
+Prints a JSON line {"case", "passed", "why"} for each.
 """
 
 import argparse
@@ -13,6 +13,9 @@ import sys
 import tempfile
 import urllib.request
 
+import jsonschema_rs
+import schemathesis
+
 import schema
 
 WHY_CHARS_MAX = 4_000
@@ -22,6 +25,22 @@ def make(server, path, body):
     headers = {"content-type": "application/json"}
     request = urllib.request.Request(f"http://{server}{path}", json.dumps(body).encode(), headers)
     urllib.request.urlopen(request, timeout=120).close()
+
+
+def fault_of(document):
+    try:
+        schemathesis.openapi.from_dict(document).validate()
+    except jsonschema_rs.ValidationError as error:
+        return str(error)[:WHY_CHARS_MAX]
+    return ""
+
+
+def validate(server):
+    """Returns what is wrong with the document itself."""
+    with urllib.request.urlopen(f"http://{server}/v1/openapi.json", timeout=120) as answer:
+        document = json.load(answer)
+    spoiled = {**document, "paths": {"/v1/topics": {"get": {"responses": {"200": {}}}}}}
+    return fault_of(document) if fault_of(spoiled) else "an answer without a description passes, too"
 
 
 def run(server):
@@ -47,6 +66,7 @@ def run(server):
 
 arguments = argparse.ArgumentParser()
 arguments.add_argument("--server", required=True)
-why = run(arguments.parse_args().server)
-print(why, file=sys.stderr)
-print(json.dumps({"case": "openapi_document", "passed": not why, "why": why}))
+for name, case in [("openapi_is_valid", validate), ("openapi_document", run)]:
+    why = case(arguments.parse_args().server)
+    print(why, file=sys.stderr)
+    print(json.dumps({"case": name, "passed": not why, "why": why}))

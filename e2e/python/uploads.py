@@ -10,23 +10,25 @@ import signal
 import time
 
 TIMEOUT_S = 180
-FILE_BYTES = 64 << 20
-KILL_BYTES = 30 << 20
 PART_BYTES = 256 << 10
 
 
-def ask(address, method, path, body=None, headers=None):
+def send(address, method, path, body=None, headers=None):
     host, port = address.rsplit(":", 1)
     connection = http.client.HTTPConnection(host, int(port), timeout=TIMEOUT_S)
     connection.request(method, path, body, headers or {})
-    answer = connection.getresponse()
+    return connection.getresponse()
+
+
+def ask(*request, **named):
+    answer = send(*request, **named)
     return answer.status, answer.headers, answer.read()
 
 
 def parts(file, pid):
     """The file; with half of it sent, its node is killed."""
     for at in range(0, len(file), PART_BYTES):
-        if at == KILL_BYTES:
+        if at == len(file) // 2:
             os.kill(pid, signal.SIGKILL)
         yield file[at : at + PART_BYTES]
 
@@ -44,7 +46,7 @@ def resume(address, upload):
 
 def check(arguments):
     first, second, third = arguments.nodes
-    file = os.urandom(FILE_BYTES)
+    file = memoryview(os.urandom(arguments.mib << 20))
     announced = {"upload-length": str(len(file)), "tus-resumable": "1.0.0"}
     status, headers, answer = ask(first, "POST", "/v1/topics/files/files?name=random.bin", headers=announced)
     assert status == 201, answer
@@ -72,13 +74,16 @@ def check(arguments):
     assert status == 200, answer
     stored = json.loads(answer)
     assert stored["sha256"] == hashlib.sha256(file).hexdigest(), stored
-    status, headers, read = ask(third, "GET", f"/v1/files/{stored['id']}")
-    assert status == 200 and read == file, f"{status}: {len(read)} bytes came back"
+    answer, read = send(third, "GET", f"/v1/files/{stored['id']}"), hashlib.sha256()
+    while part := answer.read(PART_BYTES):
+        read.update(part)
+    assert answer.status == 200 and read.hexdigest() == stored["sha256"], f"{answer.status}: other bytes came back"
 
 
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--pid", type=int, required=True)
+    parser.add_argument("--mib", type=int, required=True)
     parser.add_argument("--spoil", default="")
     parser.add_argument("nodes", nargs=3)
     why = ""

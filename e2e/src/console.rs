@@ -14,8 +14,8 @@ use crate::report::Report;
 
 /// What the program imports, beside what others do.
 pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
-/// Cases of which none may be left out: eighteen pages in four views, and six things that a person does.
-const CASES: usize = 18 * 4 + 6;
+/// Cases of which none may be left out: eighteen pages in four views, and seven things that a person does, and two ways of a page to events.
+const CASES: usize = 18 * 4 + 7 + 2;
 const EVENTS: usize = 60;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -58,8 +58,8 @@ async fn check(
     let pictures = std::env::current_exe().context("find this executable")?.with_file_name("../console-pages");
     let (chromium, pictures) = (text(&chromium)?, text(&pictures)?);
     let broken = how.map(|how| format!("{how:?}").to_lowercase()).unwrap_or_default();
-    let admin = &cluster.admin_addresses()[0];
-    let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, pictures, &broken])?;
+    let (admin, door) = (&cluster.admin_addresses()[0], &cluster.addresses()[1]);
+    let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, door, pictures, &broken])?;
     report.figure("pictures", pictures);
     report.cases(program.lines()?, CASES);
     Ok(())

@@ -1,4 +1,4 @@
-//! Events over HTTP through three nodes: by Python's CloudEvents SDK, by Node's fetch, by clients that break the rules, and to webhooks.
+//! Events over HTTP through three nodes: by the CloudEvents SDKs of Python and JavaScript, by Node's fetch, by clients that break the rules, and to webhooks.
 
 use std::time::Duration;
 
@@ -10,7 +10,9 @@ use crate::python::Python;
 use crate::report::{Case, Report};
 
 /// Cases of `http_client.py`, `http_client.js`, `webhooks.py` and `uploads.py`.
-const CASES: usize = 7 + 1 + 8 + 1;
+const CASES: usize = 7 + 2 + 9 + 1;
+/// What `http_client.js` imports.
+pub(crate) const PACKAGES: [&str; 1] = ["cloudevents@10.0.0"];
 /// How long a node that was killed may be there.
 const ENDED_MAX: Duration = Duration::from_secs(10);
 /// How long the nodes may take to agree again.
@@ -28,30 +30,44 @@ pub(crate) enum Break {
 }
 
 /// What the command line says.
-pub(crate) type Args = crate::frame::Args<Break>;
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    frame: crate::frame::Args<Break>,
+    /// MiB of the file in whose upload a node is killed.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(64..=4096))]
+    upload_mib: u32,
+}
 
 /// Runs the check.
-pub(crate) async fn run(args: Args) -> Report {
+pub(crate) async fn run(Args { frame: args, upload_mib }: Args) -> Report {
     let spoil = args.spoil();
     beside::python("http", args.how, args.keep, async |python, _, cluster, report| {
-        check(python, cluster, &spoil, report).await
+        check(python, cluster, &spoil, upload_mib, report).await
     })
     .await
 }
 
-async fn check(python: &Python, cluster: &mut Cluster, spoil: &str, report: &mut Report) -> Result<()> {
+async fn check(
+    python: &Python,
+    cluster: &mut Cluster,
+    spoil: &str,
+    upload_mib: u32,
+    report: &mut Report,
+) -> Result<()> {
     let nodes = cluster.addresses();
-    for (topic, partitions) in [("web", "1"), ("fetched", "4"), ("files", "4")] {
+    for (topic, partitions) in [("web", "1"), ("fetched", "4"), ("sent", "1"), ("files", "4")] {
         weft(&["--server", &nodes[0], "topic", "create", topic, "--partitions", partitions])?;
     }
     let spoiled = format!("--spoil={spoil}");
     let mut cases: Vec<Case> = python.program("http_client.py", &["--address", &nodes[0], &spoiled])?.lines()?;
-    cases.extend(python.node("http_client.js", &[&nodes[1], &nodes[2], spoil])?.lines::<Case>()?);
+    cases.extend(python.node_with(&PACKAGES, "http_client.js", &[&nodes[1], &nodes[2], spoil])?.lines::<Case>()?);
     let to_hook: Vec<&str> = std::iter::once(&spoiled).chain(&nodes).map(String::as_str).collect();
     cases.extend(python.program("webhooks.py", &to_hook)?.lines::<Case>()?);
     // It kills its first node.
     let pid = cluster.pids().first().context("the first node runs")?.to_string();
-    let upload = ["--pid", &pid, &spoiled, &nodes[0], &nodes[1], &nodes[2]];
+    let size = format!("--mib={upload_mib}");
+    let upload = ["--pid", &pid, &size, &spoiled, &nodes[0], &nodes[1], &nodes[2]];
     cases.extend(python.program("uploads.py", &upload)?.lines::<Case>()?);
     ensure!(cluster.ended(0, ENDED_MAX).await.is_err(), "the node was not killed");
     cluster.start_node(0)?;

@@ -12,7 +12,7 @@ use crate::python::Python;
 use crate::report::{Case, Report};
 
 /// Cases of `json_api.py` and `openapi.py`.
-const CASES: usize = 14 + 1;
+const CASES: usize = 14 + 2;
 
 /// Ways to spoil what is called; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]

@@ -14,9 +14,11 @@ mod faults;
 mod flights;
 mod frame;
 mod full;
+mod go;
 mod grow;
 mod grpc;
 mod http;
+mod interop;
 mod json;
 mod kubernetes;
 mod observe;
@@ -49,6 +51,8 @@ enum Check {
     Flights(flights::Args),
     /// Python's gRPC client and server through three nodes, while an instance and a node are killed.
     Grpc(grpc::Args),
+    /// Suites of others: h2spec, gRPC's interoperability cases, also behind other proxies, and Connect's conformance suite.
+    Interop(interop::Args),
     /// Weft's API and a gRPC service by JSON and gRPC-Web, over HTTP/1.1.
     Json(json::Args),
     /// Thrift clients and servers in Python, Node.js and Rust through three nodes, each speaking in its own way, while an
@@ -65,6 +69,7 @@ enum Check {
     /// A cluster that burns down and comes back from its backup, while nodes are killed.
     Backup(backup::Args),
     /// The stories of `examples`: Thrift programs in three languages, and what Weft promises them.
+    #[command(visible_alias = "examples")]
     Stories(stories::Args),
     /// Every page of the console in headless Chromium, and what a person does there.
     Console(console::Args),
@@ -104,6 +109,7 @@ async fn main() -> ExitCode {
     match Args::parse().check {
         Check::Flights(args) => flights::run(args).await.print(),
         Check::Grpc(args) => grpc::run(args).await.print(),
+        Check::Interop(args) => interop::run(args).await.print(),
         Check::Json(args) => json::run(args).await.print(),
         Check::Thrift(args) => thrift::run(args).await.print(),
         Check::Http(args) => http::run(args).await.print(),

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::kubernetes::parts;
 use crate::report::Report;
-use crate::{beside, console, frame};
+use crate::{beside, console, frame, http, observe};
 
 /// Installs it. What is there stays as it is.
 pub(crate) fn run() -> Report {
@@ -18,6 +18,8 @@ pub(crate) fn run() -> Report {
 fn install(report: &mut Report) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
     python.node_tools(&console::PACKAGES)?;
+    python.node_tools(&http::PACKAGES)?;
     console::chromium(report)?;
+    observe::prometheus::find(report)?;
     parts::helm(&python).map(drop)
 }
