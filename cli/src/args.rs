@@ -43,7 +43,7 @@ pub(crate) use group::{
 };
 pub(crate) use handler::Handler;
 pub(crate) use namespace::{Namespace, Quota};
-pub(crate) use publish::{AckLevel, Compression, Publish, Request};
+pub(crate) use publish::{AckLevel, Compression, Publish, Request, RequestAck};
 pub(crate) use schedule::{CreateSchedule, Event, Schedule, TicketCommand};
 pub(crate) use schema::{CompatibilityRule, Schema, SchemaFile, SchemaType};
 pub(crate) use service::{BalanceBy, RegisterService, Service};

@@ -1,8 +1,9 @@
 //! `weft request`.
 
 use serde_json::{Map, Value};
+use weft_sdk::Ack;
 
-use super::args::Request;
+use super::args::{Request, RequestAck};
 use super::encode;
 use super::failure::Failure;
 use super::output::Output;
@@ -11,7 +12,11 @@ use super::server::Target;
 pub(crate) async fn run(request: Request, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     let event = weft_sdk::event(request.key.unwrap_or_default(), request.data);
-    for reply in client.request_many(&request.topic, event, request.timeout, request.replies).await? {
+    let ack = match request.ack {
+        RequestAck::Accepted => Ack::Accepted,
+        RequestAck::Committed => Ack::Committed,
+    };
+    for reply in client.request_with(&request.topic, event, request.timeout, request.replies, ack).await? {
         if !output.json {
             output.line(encode::show(&reply.data))?;
             continue;

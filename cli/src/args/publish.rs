@@ -111,6 +111,8 @@ pub(crate) enum Compression {
     None,
     /// Fast; events that are alike take a fraction.
     Lz4,
+    /// Smaller than lz4, for more processor time.
+    Zstd,
 }
 
 #[derive(Debug, Args)]
@@ -133,4 +135,16 @@ pub(crate) struct Request {
     /// Wait for so many replies, at most 1,000.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) replies: u32,
+    /// How safe the request is before replies are waited for.
+    #[arg(long, value_enum, default_value = "accepted")]
+    pub(crate) ack: RequestAck,
+}
+
+/// How safe a request is.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum RequestAck {
+    /// The owner has it in memory; it can be lost.
+    Accepted,
+    /// It is on the disks of a majority of its replicas.
+    Committed,
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_e2e::cluster::Cluster;
-use weft_sdk::{Client, ErrorCode, StartAt, event};
+use weft_e2e::cluster::{Cluster, weft};
+use weft_sdk::{Client, ErrorCode, Event, StartAt, event};
 
 use super::{Break, TIMEOUT, kill_an_owner, stored, until};
 
@@ -51,6 +51,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         ask(&asker, number, &progress).await?;
     }
     let reply_ms = began.elapsed().as_secs_f64() * 10.0;
+    durable(&nodes[0]).await?;
+    correlated(&asker).await?;
 
     let askers = (0..ASKERS).map(|first| {
         let (asker, progress) = (asker.clone(), progress.clone());
@@ -84,9 +86,30 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     // Those under way when a node dies, and for as long as there is no other owner.
     ensure!(repeated <= REQUESTS / 10, "{repeated} requests had to be made again");
     let stored = stored(&asker, TOPIC).await?;
-    let made = (1 + REQUESTS + repeated) as u64;
+    let made = (2 + REQUESTS + repeated) as u64;
     ensure!(stored <= made, "{stored} requests are stored, {made} were made");
     Ok(json!({ "reply_ms": reply_ms, "repeated": repeated }))
+}
+
+/// The command line asks with `COMMITTED`.
+async fn durable(node: &str) -> Result<()> {
+    let node = node.to_owned();
+    let ask =
+        move || weft(&["--server", &node, "request", TOPIC, "--data", "7", "--ack", "committed", "--timeout", "3m"]);
+    let said = tokio::task::spawn_blocking(ask).await??;
+    ensure!(said.trim() == "7 euro", "a durable request was answered with {said:?}");
+    Ok(())
+}
+
+/// A reply that goes to a topic says there what it answers.
+async fn correlated(client: &Client) -> Result<()> {
+    client.topics().create("answers", 1).await?;
+    let headers = [("weft-reply-to".to_owned(), "topic/default/answers".to_owned())].into();
+    client.reply(&Event { id: "question-7".into(), headers, ..Event::default() }, event("", "7 euro")).await?;
+    let mut observer = client.subscriber("answers").start(StartAt::Earliest).until_end().observe().await?;
+    let reply = observer.next().await?.context("the reply is stored")?.event()?;
+    ensure!(reply.headers.get("weft-correlation-id").is_some_and(|id| id == "question-7"), "{reply:?}");
+    Ok(())
 }
 
 /// One that has failed leaves the others behind.

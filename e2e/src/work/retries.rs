@@ -102,6 +102,12 @@ fn dropped(node: &str, listed: &[Value]) -> Result<()> {
     let shown: Value = serde_json::from_str(&group("show")?)?;
     let origin = &shown["headers"]["weft-origin-topic"];
     ensure!(origin == TOPIC && shown["data"].as_str().is_some_and(|data| data.starts_with("bad")), "{shown}");
+    let key = one["key"].as_str().context("it has a key")?;
+    let filter = format!("key = {key}");
+    let matching = weft(&["--server", node, "group", "parked", "list", TOPIC, GROUP, "--filter", &filter, "--json"])?;
+    let matching: Vec<Value> = serde_json::from_str(&matching)?;
+    let of_key = listed.iter().filter(|event| event["key"] == key);
+    ensure!(matching.iter().eq(of_key) && matching.len() < listed.len(), "{filter} lists {matching:?}");
     group("drop")?;
     let left = parked(node)?;
     ensure!(

@@ -14,7 +14,7 @@ use weft_cluster::registry::names::THRIFT;
 use weft_cluster::route;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
-use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, ReplyEvent, Verdict};
+use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 
 use super::token::Token;
 use super::{Reply, Spec, Webhooks, thrift};
@@ -23,10 +23,6 @@ use crate::telemetry::{Kind, Span, Tracer, trace_of};
 
 /// The service that handlers serve.
 const SERVICE: &str = "weft.v1.EventHandler";
-/// The header of an event that says where replies go.
-const REPLY_TO: &str = "weft-reply-to";
-/// The header of a reply that names the event by its id.
-const CORRELATION_ID: &str = "weft-correlation-id";
 
 /// One call, for whoever can make it.
 pub(crate) struct Invocation {
@@ -217,13 +213,10 @@ fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>
 }
 
 /// Brings a result to whoever has asked for it, if anybody has.
-async fn answered(delivery: &Delivery, mut result: Event, reply: &Reply) -> Result<(), String> {
+async fn answered(delivery: &Delivery, result: Event, reply: &Reply) -> Result<(), String> {
     let asked = Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
-    let Some(reply_to) = asked.headers.get(REPLY_TO).cloned() else { return Ok(()) };
-    if !asked.id.is_empty() {
-        result.headers.entry(CORRELATION_ID.into()).or_insert(asked.id);
-    }
-    match reply(ReplyEvent { reply_to, event: Some(result) }).await {
+    let Some(result) = weft_batch::reply_to(&asked, result) else { return Ok(()) };
+    match reply(result).await {
         Err(error) if error.code() != ErrorCode::NotFound => Err(format!("its reply: {}", error.message)),
         _ => Ok(()),
     }

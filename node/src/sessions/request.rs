@@ -10,6 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use weft_batch::REPLY_TO;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{NodeId, PartitionId, TopicId};
 use weft_proto::v1::{
@@ -21,9 +22,7 @@ use crate::budget::{Budget, Grant};
 use crate::wire::checks::{ALL_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX};
 use crate::wire::{self, checks};
 
-/// The header that says where replies go.
-const REPLY_TO: &str = "weft-reply-to";
-/// What its value begins with where replies go to a topic: `topic/NAMESPACE/NAME`.
+/// What the header `REPLY_TO` begins with where replies go to a topic: `topic/NAMESPACE/NAME`.
 const TO_TOPIC: &str = "topic/";
 /// What a reply takes beside its bytes.
 const REPLY_BYTES: usize = 256;

@@ -8,7 +8,7 @@
 //!
 //! Pure: bytes in, bytes out. Hostile bytes are errors, never panics. Beside the batch lives what else clients and nodes
 //! must do alike: wait between tries ([`Backoff`]), draw what is left to chance ([`rng`]), read errors
-//! ([`codes`]), addresses and the names of handlers.
+//! ([`codes`]), addresses, the names of handlers, and the headers of replies and of [`parked`] events.
 
 mod address;
 mod backoff;
@@ -22,17 +22,21 @@ mod handler;
 pub mod hashing;
 mod header;
 mod packer;
+pub mod parked;
+mod reply;
 pub mod rng;
 
 pub use address::{LEFT_OUT, connect_first, host_and_port, is_local, name_of, shown_url};
 pub use backoff::Backoff;
 pub use batch::{Batch, Envelopes, Records, check};
+pub use compression::COMPRESSIONS;
 pub use envelope::{ENVELOPE_BYTES, Envelope, key_hash, type_hash};
 pub use error::BatchError;
 pub use event::check_event;
 pub use handler::{handler_name, is_webhook, service_and_method};
 pub use header::{HEADER_BYTES, Header, Producer, Stamp, VERSION};
 pub use packer::{Limits, Packer};
+pub use reply::{CORRELATION_ID, REPLY_TO, reply_to};
 pub use weft_proto::v1::Compression;
 
 /// The largest event, encoded.

@@ -12,6 +12,7 @@ use weft_proto::v1::{
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::parked::Parked;
 use crate::subscriber::StartAt;
 
 /// The groups of the client's namespace.
@@ -138,6 +139,15 @@ impl Groups {
     /// `Overloaded` if too many wait for that; `UnknownTopic`, `UnknownGroup`, and those of any request.
     pub async fn redeliver(&self, topic: &str, group: &str, events: &[(u32, u64, u64)]) -> Result<u64, Error> {
         self.settle(topic, group, events, Settlement::Redeliver).await
+    }
+
+    /// The events that a group has given up, and that nobody has dealt with. `filter`: only those that match, as of
+    /// [`SubscriberBuilder::filter`](crate::SubscriberBuilder::filter); empty: all. Reads the whole dead-letter topic.
+    ///
+    /// # Errors
+    /// `UnknownTopic`, `UnknownGroup`, `InvalidArgument` for the filter, and those of any request.
+    pub async fn parked(&self, topic: &str, group: &str, filter: &str) -> Result<Parked, Error> {
+        Parked::read(self.client.clone(), topic, group, filter).await
     }
 
     /// Has a group go on somewhere else, on one partition or on all (`None`); returns where. What it had handled from there on

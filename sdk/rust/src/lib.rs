@@ -6,6 +6,7 @@
 //! - [`Producer`]: idempotent, ordered per partition, packs the final bytes of each batch itself;
 //! - [`Observer`]: every event of a topic, from now, from the earliest or from an offset;
 //! - [`Consumer`]: a member of a durable group, with explicit acks;
+//! - [`Groups`]: their settings, and what they have [`Parked`];
 //! - [`Handlers`]: pushes the events of groups to services, for programs that would rather be called;
 //! - [`Services`]: registers instances and keeps them registered (calls need no SDK);
 //! - [`Schedules`]: events that are published at certain times, and those that wait for theirs;
@@ -31,6 +32,7 @@ mod client;
 mod connect;
 mod error;
 mod manager;
+mod request;
 mod tls;
 mod token;
 
@@ -38,6 +40,7 @@ pub mod access;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;
+pub mod parked;
 pub mod producer;
 pub mod schedules;
 pub mod schemas;
@@ -52,6 +55,7 @@ pub use connect::{Connector, Io, channel, explain, server_address};
 pub use error::{Error, ErrorCode, Retry};
 pub use groups::Groups;
 pub use handlers::Handlers;
+pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
 pub use schedules::Schedules;
 pub use schemas::Schemas;
@@ -73,6 +77,21 @@ pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schem
 /// An event with a key and data, all else empty.
 pub fn event(key: impl Into<bytes::Bytes>, data: impl Into<bytes::Bytes>) -> Event {
     Event { key: key.into(), data: data.into(), ..Event::default() }
+}
+
+/// The header of an event with its W3C trace context.
+const TRACEPARENT: &str = "traceparent";
+
+/// The event as a part of a W3C trace, which goes on at handlers and subscribers. `parent`: `00-TRACE-SPAN-FLAGS`, of the span in which
+/// it is published. Nodes take one that breaks this format for none.
+pub fn traced(mut event: Event, parent: impl Into<String>) -> Event {
+    event.headers.insert(TRACEPARENT.to_owned(), parent.into());
+    event
+}
+
+/// The W3C trace context that an event was published with, by whatever door: the parent of the span that handles it.
+pub fn traceparent(event: &Event) -> Option<&str> {
+    event.headers.get(TRACEPARENT).map(String::as_str)
 }
 
 /// An event that says that a key is gone: a compacted topic lets go of all that the key had, and later of this event.

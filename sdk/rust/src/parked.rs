@@ -1,0 +1,124 @@
+//! The events that a group has given up, as its dead-letter topic has them. What has been dealt with is acked there by the group
+//! of the same name.
+
+use std::collections::BTreeMap;
+
+use weft_batch::parked;
+use weft_proto::v1::{Event, GroupCursor};
+
+use crate::client::Client;
+use crate::error::{Error, ErrorCode};
+use crate::subscriber::StartAt;
+
+/// Ranges in one request.
+const RANGES_MAX: usize = 4_096;
+
+/// The list of a group's parked events, from [`Groups::parked`](crate::Groups::parked).
+pub struct Parked {
+    /// By partition and offset. Take out those that [`Parked::retry`] or [`Parked::discard`] is to leave alone.
+    pub events: Vec<ParkedEvent>,
+    /// Where they are kept.
+    pub dead_letter_topic: String,
+    client: Client,
+    topic: String,
+    group: String,
+}
+
+/// An event that a group has given up.
+#[derive(Clone, Debug)]
+pub struct ParkedEvent {
+    /// Its partition in the group's topic.
+    pub partition: u32,
+    /// Its offset there.
+    pub offset: u64,
+    /// How often its delivery had failed.
+    pub failures: u32,
+    /// Why it was given up.
+    pub reason: String,
+    /// When, in milliseconds since 1970.
+    pub parked_ms: u64,
+    /// The copy, with headers that say all this.
+    pub event: Event,
+    /// Partition and offset of the copy.
+    place: (u32, u64),
+}
+
+impl Parked {
+    pub(crate) async fn read(client: Client, topic: &str, group: &str, filter: &str) -> Result<Parked, Error> {
+        let settings = client.groups().describe(topic, group).await?.group.and_then(|group| group.settings);
+        let dead_letter_topic = settings.unwrap_or_default().dead_letter_topic().to_owned();
+        let (topic, group) = (topic.to_owned(), group.to_owned());
+        let mut list = Parked { events: Vec::new(), dead_letter_topic, client, topic, group };
+        let done: BTreeMap<u32, GroupCursor> =
+            match list.client.groups().describe(&list.dead_letter_topic, &list.group).await {
+                Ok(description) => description.cursors.into_iter().map(|cursor| (cursor.partition, cursor)).collect(),
+                // It is made with the first event.
+                Err(error) if error.code() == ErrorCode::UnknownTopic => return Ok(list),
+                Err(error) if error.code() == ErrorCode::UnknownGroup => BTreeMap::new(),
+                Err(error) => return Err(error),
+            };
+        let subscriber = list.client.subscriber(&list.dead_letter_topic).filter(filter);
+        let mut observer = subscriber.start(StartAt::Earliest).until_end().observe().await?;
+        while let Some(observed) = observer.next().await? {
+            if !done.get(&observed.partition).is_some_and(|cursor| is_acked(cursor, observed.offset)) {
+                let event = list.own(observed.event()?, (observed.partition, observed.offset));
+                list.events.extend(event);
+            }
+        }
+        list.events.sort_by_key(|event| (event.partition, event.offset));
+        Ok(list)
+    }
+
+    /// Has the events given out once more, to this group alone, and takes them off the list. Returns those that stay on it: their
+    /// topic does not hold them any more.
+    ///
+    /// # Errors
+    /// As of [`Groups::redeliver`](crate::Groups::redeliver). Then some may be given out, and listed still.
+    pub async fn retry(mut self) -> Result<Vec<ParkedEvent>, Error> {
+        let places = self.client.topics().describe(&self.topic).await?.partitions;
+        let starts: BTreeMap<u32, u64> =
+            places.iter().filter_map(|place| Some((place.partition, place.start_offset?))).collect();
+        let is_gone = |event: &mut ParkedEvent| starts.get(&event.partition).is_some_and(|start| event.offset < *start);
+        let gone = self.events.extract_if(.., is_gone).collect();
+        // First given out, then off the list: whoever stops this in between finds them listed still.
+        for events in self.events.chunks(RANGES_MAX) {
+            let origins: Vec<_> = events.iter().map(|event| (event.partition, event.offset, event.offset)).collect();
+            self.client.groups().redeliver(&self.topic, &self.group, &origins).await?;
+        }
+        self.discard().await?;
+        Ok(gone)
+    }
+
+    /// Takes the events off the list; they stay in the dead-letter topic.
+    ///
+    /// # Errors
+    /// As of [`Groups::skip`](crate::Groups::skip).
+    pub async fn discard(self) -> Result<(), Error> {
+        for events in self.events.chunks(RANGES_MAX) {
+            let places: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            self.client.groups().skip(&self.dead_letter_topic, &self.group, &places).await?;
+        }
+        Ok(())
+    }
+
+    /// `None` for what others have parked, or published, in the same dead-letter topic.
+    fn own(&self, event: Event, place: (u32, u64)) -> Option<ParkedEvent> {
+        let header = |name: &str| event.headers.get(name).map_or("", String::as_str);
+        if header(parked::TOPIC) != self.topic || header(parked::GROUP) != self.group {
+            return None;
+        }
+        Some(ParkedEvent {
+            partition: header(parked::PARTITION).parse().ok()?,
+            offset: header(parked::OFFSET).parse().ok()?,
+            failures: header(parked::FAILURES).parse().unwrap_or(0),
+            reason: header(parked::REASON).to_owned(),
+            parked_ms: header(parked::PARKED_MS).parse().unwrap_or(0),
+            event,
+            place,
+        })
+    }
+}
+
+fn is_acked(cursor: &GroupCursor, offset: u64) -> bool {
+    offset < cursor.acked_below || cursor.acked.iter().any(|range| (range.first..=range.last).contains(&offset))
+}
