@@ -54,6 +54,7 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
     let producer = match publish.compression {
         Compression::None => producer,
         Compression::Lz4 => producer.compression(weft_sdk::Compression::Lz4),
+        Compression::Zstd => producer.compression(weft_sdk::Compression::Zstd),
     };
     let producer = producer.batch_bytes(publish.batch_bytes).timeout(publish.timeout).open().await?;
     let (json, topic) = (output.json, publish.topic.clone());
@@ -109,6 +110,7 @@ fn single(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failu
 fn outcome(handled: &Handled) -> String {
     let Handled { group, reason, result, .. } = handled;
     match handled.outcome() {
+        HandledAs::Acked if !reason.is_empty() => format!("{group} has handled it; {reason}"),
         HandledAs::Acked if result.is_empty() => format!("{group} has handled it"),
         HandledAs::Acked => format!("{group} has handled it: {}", encode::show(result)),
         HandledAs::Parked => format!("{group} has parked it: {reason}"),

@@ -110,6 +110,11 @@ impl Dispatcher {
         self.windows.values().map(Window::len).sum()
     }
 
+    /// Partitions of which no further events are looked at, whatever their keys, until some of those that take long are done.
+    pub fn stalled(&self) -> usize {
+        self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
+    }
+
     fn trim(&mut self, partition: u32, start: u64) {
         let Some(last) = start.checked_sub(1) else { return };
         self.committed(partition, &[(0, last)]);
@@ -424,7 +429,7 @@ impl Dispatcher {
         if enough || self.config.paused {
             return;
         }
-        let quarter = self.config.lookahead_events.div_ceil(4);
+        let quarter = self.quarter();
         for (partition, window) in &mut self.windows {
             if window.wanted || self.held_back.contains_key(partition) {
                 continue;
@@ -435,6 +440,10 @@ impl Dispatcher {
                 effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
             }
         }
+    }
+
+    fn quarter(&self) -> usize {
+        self.config.lookahead_events.div_ceil(4)
     }
 
     fn phase(&self, place: Place) -> Option<Phase> {

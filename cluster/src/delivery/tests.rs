@@ -342,13 +342,15 @@ fn what_has_expired_is_skipped_and_its_lane_goes_on() {
 
 #[test]
 fn one_stuck_key_stops_no_other() {
-    assert_eq!(with_a_stuck_key(100).0, 901, "all but those that wait behind the first of their key");
+    let (delivered, _, stalled) = with_a_stuck_key(100);
+    assert_eq!((delivered, stalled), (901, 0), "all but those that wait behind the first of their key");
     // When no more may step aside, the window is full but for less than the quarter that is asked for, and stays so.
-    assert_eq!(with_a_stuck_key(20), (253, 100));
+    assert_eq!(with_a_stuck_key(20), (253, 100, 1));
 }
 
-/// One of ten events is of a key whose first event is never acked. Returns how many are given out, and how many are looked at.
-fn with_a_stuck_key(aside_events: usize) -> (usize, usize) {
+/// One of ten events is of a key whose first event is never acked. Returns how many are given out, how many are looked at, and how
+/// many partitions stall.
+fn with_a_stuck_key(aside_events: usize) -> (usize, usize, usize) {
     let config = Config { lookahead_events: 100, aside_events, ..Config::default() };
     let mut bench = Bench::new(config, Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 1_000, room: i64::MAX });
@@ -375,7 +377,7 @@ fn with_a_stuck_key(aside_events: usize) -> (usize, usize) {
             | Effect::Pass { .. } => {}
         }
     }
-    (delivered, bench.dispatcher.looked_at())
+    (delivered, bench.dispatcher.looked_at(), bench.dispatcher.stalled())
 }
 
 #[test]

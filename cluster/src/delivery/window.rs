@@ -151,6 +151,11 @@ impl Window {
         config.lookahead_events.saturating_sub(self.slots.len())
     }
 
+    /// No more events may step aside, and there is no room for `wanted` others.
+    pub(super) fn is_stalled(&self, wanted: usize, config: &Config) -> bool {
+        self.aside.len() >= config.aside_events && self.room(config) < wanted
+    }
+
     /// Events that are out.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::handlers::{HandleResponse, PushedEvent, Verdict, accepted, handled, park, service};
-use weft_sdk::{Client, ErrorCode, GroupSettings, event};
+use weft_sdk::{Client, ErrorCode, GroupSettings, HandledAs, event};
 
 use super::{Break, TIMEOUT, kill_an_owner, until};
 
@@ -134,6 +134,7 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     ensure!(listed().await?.len() == bad, "nothing else is parked, though nobody was there for a while");
     until("it is ready", async || state().await.is_some_and(|(state, _)| state.ends_with("READY"))).await?;
     drop(serving);
+    results(&client, address).await?;
     figures.insert("later".into(), finished_later(&client, address).await?);
     Ok(figures.into())
 }
@@ -143,6 +144,20 @@ async fn lag(client: &Client) -> Option<u64> {
     let group = client.groups().describe(TOPIC, GROUP).await.ok()?;
     let known = group.cursors.len() == PARTITIONS as usize;
     known.then(|| group.cursors.iter().map(|cursor| cursor.lag).sum())
+}
+
+/// A publisher that waits is told a handler's result, or that it is too long.
+async fn results(client: &Client, at: SocketAddr) -> Result<()> {
+    let _serving = Served::start(at, |pushed| HandleResponse { result: pushed.event, ..handled() }).await?;
+    let producer = client.producer(TOPIC).handled(&[GROUP], TIMEOUT).open().await?;
+    let left_out = "its result of 4097 bytes is left out: result_bytes_max is 4096";
+    for (bytes, told_bytes, reason) in [(4_096, 4_096, ""), (4_097, 0, left_out)] {
+        let receipt = producer.send(event("k", vec![b'x'; bytes])).await?.await?;
+        let said = receipt.handled.first().context("the group has handled it")?;
+        let told = (said.outcome(), said.result.len(), said.reason.as_str());
+        ensure!(told == (HandledAs::Acked, told_bytes, reason), "of a result of {bytes} bytes is told: {told:?}");
+    }
+    Ok(())
 }
 
 /// A handler that accepts events and says later, through any node, what has become of them.

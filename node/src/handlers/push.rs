@@ -20,7 +20,6 @@ use weft_cluster::delivery::Config;
 use weft_cluster::ids::InstanceId;
 use weft_cluster::registry::HANDLE;
 use weft_cluster::route;
-use weft_cluster::shard::RESULT_BYTES_MAX;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, deliver_response};
 use weft_proto::v1::{
@@ -488,9 +487,8 @@ impl<'a> Session<'a> {
             }
             Verdict::Handled => {
                 metrics.handled.inc();
-                // Publishers that wait for the group are told it, too, if it is short.
-                let result = response.result.map(|event| event.data).filter(|data| data.len() <= RESULT_BYTES_MAX);
-                self.due.ack(range, result.unwrap_or_default());
+                // Publishers that wait for the group are told it, too, or that it is too long.
+                self.due.ack(range, response.result.map(|event| event.data).unwrap_or_default());
             }
             _ => {
                 metrics.refused.inc();

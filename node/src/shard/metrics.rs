@@ -47,6 +47,10 @@ pub(crate) struct Metrics {
     pub acks: Counter,
     /// Events given up by groups.
     pub parked: Counter,
+    /// Results that publishers were not told, for their length.
+    pub results_left_out: Counter,
+    /// Partitions on which a group has as many events aside as it may, once for each group.
+    pub stalled: Gauge,
     /// What the shards that this node owns hold of what has a limit.
     pub(super) held: Gauges,
     /// Delayed events whose time came.
@@ -95,6 +99,8 @@ impl Metrics {
             deliveries: Counter::default(),
             acks: Counter::default(),
             parked: Counter::default(),
+            results_left_out: Counter::default(),
+            stalled: Gauge::default(),
             held: Gauges::default(),
             delayed_delivered: Counter::default(),
             schedule_ticks: Counter::default(),
@@ -140,6 +146,7 @@ impl Metrics {
         add("weft_shard_deliveries", "Events given out to consumers of groups", &self.deliveries);
         add("weft_shard_acks", "Ack commands committed", &self.acks);
         add("weft_shard_parked", "Events given up by groups, for their dead-letter topics", &self.parked);
+        add("weft_shard_results_left_out", "Results too long for publishers that wait", &self.results_left_out);
         add("weft_shard_delayed_delivered", "Delayed events whose time came", &self.delayed_delivered);
         add("weft_shard_schedule_ticks", "Ticks of schedules published", &self.schedule_ticks);
         add("weft_shard_expired", "Events that groups skipped: their time to live was over", &self.expired);
@@ -153,6 +160,7 @@ impl Metrics {
         gauge("weft_shard_tail_bytes", "Bytes in the tail cache", &self.tail_bytes);
         gauge("weft_shard_deliver_streams", "Deliver streams that are open", &self.deliver_streams);
         gauge("weft_shard_observers", "Partitions observed, once for each observer", &self.observers);
+        gauge("weft_shard_stalled_partitions", "Partitions on which a group is at aside_events_max", &self.stalled);
         self.held.register(registry);
         self.named.register(registry);
         let mut histogram = |name: &str, help: &str, histogram: &Histogram| {

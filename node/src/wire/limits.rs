@@ -4,6 +4,7 @@ use weft_batch::{
     ATTRIBUTE_BYTES_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
     KEY_BYTES_MAX,
 };
+use weft_cluster::delivery::ASIDE_EVENTS_MAX;
 use weft_cluster::registry::limits::{DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
 use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, RESULT_BYTES_MAX};
 
@@ -13,7 +14,7 @@ use super::checks::{
 };
 
 /// Name, value, and what it limits.
-pub(super) const LIMITS: [(&str, u64, &str); 23] = [
+pub(super) const LIMITS: [(&str, u64, &str); 24] = [
     ("publish_events_max", PUBLISH_EVENTS_MAX as u64, "events of one `Publish`, or of one frame of a publish stream"),
     ("ack_ranges_max", ACK_RANGES_MAX as u64, "ranges of one ack, nack or extend"),
     (
@@ -48,6 +49,11 @@ pub(super) const LIMITS: [(&str, u64, &str); 23] = [
         "awaited_max",
         AWAITED_MAX as u64,
         "events of a shard whose publishers wait for groups (`HANDLED`), each counted once for every group",
+    ),
+    (
+        "aside_events_max",
+        ASIDE_EVENTS_MAX as u64,
+        "events of a partition that a group has not finished while later ones go on; past it no error comes, but those wait",
     ),
     ("batch_bytes_max", BATCH_BYTES_MAX as u64, "bytes of a packed batch"),
     ("batch_events_max", BATCH_EVENTS_MAX as u64, "events of a packed batch"),

@@ -17,8 +17,8 @@ use weft_cluster::delivery::{
 use weft_cluster::errors::error;
 use weft_cluster::filter::Filter;
 use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
-use weft_cluster::shard::Failed;
-use weft_proto::internal::v1::ParkedEvent;
+use weft_cluster::shard::{Failed, RESULT_BYTES_MAX};
+use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 
 use super::super::refusal;
@@ -27,6 +27,7 @@ use super::events::Events;
 use super::flow::{Flow, Given};
 use super::round::{Ended, Round};
 use super::{Message, room_of};
+use crate::telemetry::Counted;
 
 /// Bytes of events in one delivery frame; one event may exceed it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
@@ -50,6 +51,7 @@ pub(super) async fn run(
     let mut acks: OptionFuture<BoxFuture<'static, Ended>> = None.into();
     let mut acks_run = false;
     let mut messages = Vec::new();
+    let mut stalled = Vec::new();
     loop {
         if let Err(error) = task.work().await {
             tracing::error!(shard = %replica.shard, %topic, %group, %error, "read events for a group");
@@ -57,6 +59,7 @@ pub(super) async fn run(
         }
         task.park();
         task.flow.look(&replica, topic, &task.core);
+        stalled.resize_with(task.core.stalled(), || Counted::new(replica.shared.metrics.stalled.clone()));
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();
@@ -410,7 +413,8 @@ impl Task {
         self.round.add(propose, Vec::new(), oneshot::channel().0);
     }
 
-    /// Keeps what was said with an ack for those events whose publishers wait.
+    /// Keeps what was said with an ack for those events whose publishers wait. A handler's result may be over the limit, since it
+    /// is a reply, too: then they are told how long it was.
     fn note_result(&mut self, acked: &[ProposedRange], result: &Bytes) {
         if result.is_empty() {
             return;
@@ -419,7 +423,14 @@ impl Task {
         for range in acked {
             let id = PartitionId { topic: self.topic, index: range.partition };
             for offset in state.shard.awaited().within(id, range.first, range.last) {
-                self.round.result(range.partition, offset, result.clone());
+                let mut said = WorkResult { offset, ..WorkResult::default() };
+                if result.len() <= RESULT_BYTES_MAX {
+                    said.result = result.clone();
+                } else {
+                    said.left_out_bytes = result.len() as u64;
+                    self.replica.shared.metrics.results_left_out.inc();
+                }
+                self.round.result(range.partition, said);
             }
         }
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 use weft_cluster::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
 use weft_cluster::ids::{Epoch, GroupId, TopicId};
@@ -122,8 +121,8 @@ impl Round {
     }
 
     /// Adds what was said with the ack of an event.
-    pub(super) fn result(&mut self, partition: u32, offset: u64, result: Bytes) {
-        self.part(partition).results.push(WorkResult { offset, result });
+    pub(super) fn result(&mut self, partition: u32, said: WorkResult) {
+        self.part(partition).results.push(said);
     }
 
     /// Adds an event that is given up.

@@ -76,6 +76,7 @@ fn numbers_of_enums_and_counts_are_checked() {
     assert_eq!(handled(Ack::Handled, &[], 0).expect("the default"), Some(Duration::from_secs(30)));
     assert!(handled(Ack::Handled, &["no group".into()], 0).is_err());
     assert!(handled(Ack::Handled, &[], 3_600_001).is_err());
+    assert_eq!(ack_result(&[0; 4_096]), Ok(()));
     assert_eq!(ack_result(&[0; 4_097]).expect_err("too long").code(), ErrorCode::TooLarge);
     let asks = |timeout_ms, replies_max| {
         let event = Some(Event::default());
