@@ -54,6 +54,12 @@ pub enum What {
     GivenUp { partition: u32, offset: u64, epoch: u64 },
     /// An event in the group's dead-letter topic at the end: where it was published.
     Parked { partition: u32, offset: u64, id: u64, intact: bool },
+    /// The group may be through with an event that no consumer has seen: for its filter, its time to live, or its failures.
+    Spared { partition: u32, offset: u64 },
+    /// A delayed event's ticket has ended as this offset.
+    Fired { id: u64, partition: u32, offset: u64 },
+    /// So many events the group counts as expired at the end.
+    Expired { events: u64 },
     /// A publisher was told that the group has handled its event, or given it up.
     Handled { id: u64, partition: u32, offset: u64, parked: bool },
     /// The ack is committed.

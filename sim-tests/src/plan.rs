@@ -50,6 +50,8 @@ pub struct Plan {
     pub feature_level: u32,
     /// The topic knows the ids of its events, and publishers wait until the group has handled theirs.
     pub work: bool,
+    /// The group has a filter and a limit for deliveries, and its events come from `workload::picky` alone.
+    pub picky: bool,
     /// Thrift clients call a service, too.
     pub thrift: bool,
     /// How long their calls may take.
@@ -201,6 +203,7 @@ impl Plan {
             gauges: false,
             feature_level: FEATURE_LEVEL,
             work: false,
+            picky: false,
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,
@@ -248,6 +251,7 @@ impl Plan {
             gauges: false,
             feature_level: FEATURE_LEVEL,
             work: false,
+            picky: false,
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,

@@ -14,8 +14,10 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     // When the ack was confirmed, and the newest delivery by then.
     let mut acked: BTreeMap<Place, (u64, (u64, Given))> = BTreeMap::new();
     let mut delivered: BTreeMap<Place, (u64, Given)> = BTreeMap::new();
+    let mut spared = BTreeSet::new();
     for entry in entries {
         match &entry.what {
+            What::Spared { partition, offset } => drop(spared.insert((*partition, *offset))),
             What::AckOk { partition, offset, .. } => {
                 let place = (*partition, *offset);
                 let newest = delivered.get(&place).copied().unwrap_or_default();
@@ -38,7 +40,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     }
     // A history without a group has nothing to deliver.
     if !delivered.is_empty() {
-        for (place, id) in final_log(entries).iter().filter(|(place, _)| !delivered.contains_key(*place)) {
+        let is_missing = |place: &Place| !delivered.contains_key(place) && !spared.contains(place);
+        for (place, id) in final_log(entries).iter().filter(|(place, _)| is_missing(place)) {
             broken.push(format!("event {id} at {}/{} never reached the group", place.0, place.1));
         }
     }
@@ -103,5 +106,7 @@ mod tests {
         assert_eq!(check(&history(vec![again((1, 2)), acked(0, 1), again((2, 1))])).len(), 1);
         assert!(check(&history(vec![again((2, 1)), acked(0, 1), again((1, 2))])).is_empty());
         assert_eq!(check(&history(vec![delivered(1, 0, 1), stored(1, 0), stored(2, 1)])).len(), 1);
+        let spared = What::Spared { partition: 0, offset: 1 };
+        assert_eq!(check(&history(vec![delivered(1, 0, 1), spared, stored(2, 1), stored(3, 2)])).len(), 1);
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use weft_sdk::{Client, Delivery, ErrorCode, StartAt};
 
+use super::picky::{self, Kind};
 use super::{AGAIN, Phase, Shared, TOPIC, identify};
 use crate::history::{Place, What};
 
@@ -38,6 +39,10 @@ pub(super) async fn consumer(shared: Shared, number: usize) {
                 continue;
             }
             note(&shared, &who, &delivery);
+            if shared.picky && Kind::of(identify(&delivery.event).0) == Kind::Failing {
+                picky::refuse(&shared, &who, &delivery);
+                continue;
+            }
             let work = Duration::from_millis(rng.random_range(0..15));
             match rng.random_range(0..1000u32) {
                 rng if clumsy && rng < forgets => continue,

@@ -5,6 +5,7 @@ mod audit;
 pub mod calls;
 mod consume;
 mod gauges;
+pub mod picky;
 mod publish;
 mod registry;
 pub mod thrift;
@@ -69,6 +70,7 @@ pub struct Shared {
     producers: u64,
     gauges: bool,
     work: bool,
+    picky: bool,
     thrift: bool,
     seed: u64,
     /// Where nodes want to know who asks.
@@ -83,7 +85,7 @@ impl Shared {
     /// For a run of `plan` against nodes at `servers`, with instances of the service to call at `instances`.
     pub fn new(plan: &Plan, servers: Vec<String>, instances: Vec<IpAddr>, history: History) -> Shared {
         let phase = watch::Sender::new(Phase::Found);
-        let Plan { seed, group: habits, one_home, producers, gauges, work, thrift, guarded, .. } = *plan;
+        let Plan { seed, group: habits, one_home, producers, gauges, work, picky, thrift, guarded, .. } = *plan;
         let token = guarded.then(|| Token::new(ADMIN_TOKEN).expect("its form is right"));
         let (next_id, open) = (Arc::default(), Arc::default());
         Shared {
@@ -95,6 +97,7 @@ impl Shared {
             producers,
             gauges,
             work,
+            picky,
             thrift,
             seed,
             token,
@@ -189,12 +192,18 @@ pub async fn conduct(shared: Shared, partitions: u32) -> Result<()> {
         }
         tokio::time::sleep(AGAIN).await;
     }
+    if shared.picky {
+        picky::create_group(&shared, &client).await;
+    }
     shared.phase.send_replace(Phase::Storm);
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..shared.producers {
         tasks.spawn(publish::idempotent(shared.clone(), number as usize));
     }
-    tasks.spawn(publish::plain(shared.clone(), 2));
+    match shared.picky {
+        true => tasks.spawn(picky::publisher(shared.clone())),
+        false => tasks.spawn(publish::plain(shared.clone(), 2)),
+    };
     if shared.work {
         tasks.spawn(work::waiting(shared.clone(), 0));
         tasks.spawn(work::repeating(shared.clone()));
@@ -273,6 +282,9 @@ async fn read_final(shared: &Shared) -> Result<()> {
         shared.history.add("reader", What::Final { partition, offset, epoch, id, key, intact });
     }
     read_parked(shared).await;
+    if shared.picky {
+        picky::read_spared(shared).await;
+    }
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use weft_sdk::{Client, Event, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::{Phase, Shared};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{conduct, ms, plan, random, seeds};
 
 const TOPIC: &str = "readings";
 const GROUP: &str = "alarms";
@@ -130,5 +130,12 @@ fn filters_let_through_all_that_is_wanted_while_owners_die_and_are_cut_off() {
         let cut = |at, node| (ms(at), Fault::Partition { side: vec![node], clients: true, lasts: ms(2_000) });
         let faults = vec![kill(1_500, 1), cut(3_500, 2), kill(7_500, 0), cut(9_500, 1)];
         conduct(plan(seed, ms(12_000), faults), client);
+    }
+}
+
+#[test]
+fn filters_let_through_all_that_is_wanted_under_random_faults() {
+    for seed in seeds([1310, 1311, 1312, 1313, 1314, 1315]) {
+        conduct(random(seed), client);
     }
 }

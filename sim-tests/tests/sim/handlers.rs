@@ -19,10 +19,10 @@ use weft_sdk::{Client, Event, GroupDescription, GroupSettings};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::Shared;
+use weft_sim::workload::{Phase, Shared};
 
 use super::host::seeded;
-use super::scenarios::{ms, seeds};
+use super::scenarios::{ms, random, seeds};
 
 /// The host of the service's instance or of the webhook, and its port.
 const BILLING: &str = "billing";
@@ -147,6 +147,7 @@ async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
         sleep(ms(100)).await;
     }
     let producer = client.producer(TOPIC).linger(ms(1)).open().await?;
+    shared.phase.send_replace(Phase::Storm);
     for number in 0..EVENTS {
         producer.push(event(number)).await?;
         sleep(ms(6)).await;
@@ -167,11 +168,15 @@ async fn client(shared: Shared, seen: Seen, target: Target) -> turmoil::Result {
     Ok(())
 }
 
-/// Owners die one after the other, and whoever takes the events in between.
-fn pushed_through_failover(seed: u64, target: Target) {
+/// Owners die one after the other.
+fn failovers(seed: u64) -> Plan {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(900) });
-    let faults = vec![kill(3_000, 0), kill(5_500, 1), kill(8_000, 2)];
-    let (plan, history) = (Plan { faults, ..Plan::calm(seed) }, History::default());
+    Plan { faults: vec![kill(2_000, 0), kill(4_500, 1), kill(7_000, 2)], ..Plan::calm(seed) }
+}
+
+/// Whoever takes the events dies, too, in the midst of the plan's faults.
+fn pushed_through(plan: Plan, target: Target) {
+    let history = History::default();
     let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
     let seen = Seen::default();
     let noted = seen.clone();
@@ -180,11 +185,15 @@ fn pushed_through_failover(seed: u64, target: Target) {
         Target::Webhook => cluster.sim.host(BILLING, move || serve_webhook(noted.clone())),
     }
     let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
-    cluster.sim.client(CLIENTS, client(shared, seen, target));
+    cluster.sim.client(CLIENTS, client(shared.clone(), seen, target));
+    while *shared.phase.borrow() < Phase::Storm {
+        cluster.tick(false).expect("the client goes on");
+    }
     cluster.begin();
+    let bounce_at = cluster.sim.elapsed() + ms(6_000);
     let mut bounced = false;
     while !cluster.tick(true).expect("the client passes") {
-        if !bounced && cluster.sim.elapsed() > ms(7_000) {
+        if !bounced && cluster.sim.elapsed() > bounce_at {
             cluster.sim.bounce(BILLING);
             bounced = true;
         }
@@ -195,13 +204,21 @@ fn pushed_through_failover(seed: u64, target: Target) {
 #[test]
 fn pushed_events_are_all_handled_in_order_while_owners_and_instances_die() {
     for seed in seeds([61, 62]) {
-        seeded(seed, move || pushed_through_failover(seed, Target::Service));
+        seeded(seed, move || pushed_through(failovers(seed), Target::Service));
     }
 }
 
 #[test]
 fn events_that_a_webhook_fails_are_posted_again_by_the_next_owner() {
     for seed in seeds([63, 64]) {
-        seeded(seed, move || pushed_through_failover(seed, Target::Webhook));
+        seeded(seed, move || pushed_through(failovers(seed), Target::Webhook));
+    }
+}
+
+#[test]
+fn pushed_events_are_all_handled_in_order_under_random_faults() {
+    let (service, webhook) = (Target::Service, Target::Webhook);
+    for (seed, target) in seeds([(1320, service), (1321, webhook), (1322, service), (1323, webhook), (1324, service)]) {
+        seeded(seed, move || pushed_through(random(seed), target));
     }
 }

@@ -1,14 +1,16 @@
 //! Requests over topics: who replies sits at other nodes, and owners die in between.
 
+use std::collections::BTreeSet;
+
 use tokio::time::{Instant, sleep};
-use weft_sdk::{Client, ErrorCode, StartAt, event};
+use weft_sdk::{Ack, Client, ErrorCode, StartAt, event};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::Shared;
+use weft_sim::workload::{Phase, Shared};
 
 use super::host::seeded;
-use super::scenarios::{ms, seeds};
+use super::scenarios::{conduct, ms, random, seeds};
 
 const TOPIC: &str = "prices";
 /// Observers that all reply.
@@ -94,5 +96,58 @@ fn requests_find_all_who_reply_while_owners_die() {
             cluster.begin();
             while !cluster.tick(true).expect("the client passes") {}
         });
+    }
+}
+
+/// Asks a group, durably and not, for longer than faults go on. A request may fail; it is never stored twice (P3), one with a reply
+/// is stored (P1), and no reply is that to another request.
+async fn persistent(shared: Shared) -> turmoil::Result {
+    let client = shared.connect_surely(0).await;
+    while client.topics().create(TOPIC, 2).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    let responder = shared.connect_surely(1).await;
+    let mut consumer = responder.subscriber(TOPIC).group("pricing").await?;
+    tokio::spawn(async move {
+        loop {
+            let delivery = consumer.next().await.expect("it goes on through any node");
+            // Whoever asked may have given up.
+            let _ = responder.reply(&delivery.event, event("", delivery.event.data.clone())).await;
+            delivery.handle.ack();
+        }
+    });
+    shared.phase.send_replace(Phase::Storm);
+    let (began, mut answered, mut is_answered) = (Instant::now(), BTreeSet::new(), false);
+    for number in 0u64.. {
+        if is_answered && began.elapsed() > ms(20_000) {
+            break;
+        }
+        assert!(began.elapsed() < ms(90_000), "requests are answered again once the faults are over");
+        let (data, ack) = (number.to_string(), if number % 2 == 0 { Ack::Accepted } else { Ack::Committed });
+        let replies = client.request_with(TOPIC, event(data.clone(), data.clone()), ms(800), 1, ack).await;
+        is_answered = replies.is_ok();
+        match replies {
+            Ok(replies) => {
+                assert_eq!(replies[0].data, data, "the reply to this request");
+                answered.insert(replies[0].data.clone());
+            }
+            Err(error) => assert_ne!(error.code(), ErrorCode::NoResponder, "the group is there"),
+        }
+        sleep(ms(40)).await;
+    }
+    let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await?;
+    let mut stored = BTreeSet::new();
+    while let Some(observed) = observer.next().await? {
+        let data = observed.event()?.data;
+        assert!(stored.insert(data.clone()), "request {data:?} is stored twice");
+    }
+    assert!(answered.len() > 20 && answered.is_subset(&stored), "{answered:?} were answered, {stored:?} are stored");
+    Ok(())
+}
+
+#[test]
+fn requests_get_their_own_replies_under_random_faults() {
+    for seed in seeds([1330, 1331, 1332, 1333, 1334, 1335]) {
+        conduct(random(seed), persistent);
     }
 }

@@ -20,6 +20,13 @@ pub(crate) fn plan(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -
     Plan { storm, faults, ..Plan::calm(seed) }
 }
 
+/// The cluster and the random faults of a seed, without clocks that jump: for scenarios about when things happen.
+pub(crate) fn random(seed: u64) -> Plan {
+    let Plan { nodes, shards, partitions, mut faults, storm, .. } = Plan::of(seed);
+    faults.retain(|(_, fault)| !matches!(fault, Fault::Clock { .. }));
+    Plan { nodes, shards, partitions, ..plan(seed, storm, faults) }
+}
+
 /// The runs of a scenario, by their seeds: the first of them, or all where `WEFT_SIM_SEEDS=all` is set, as `cargo xtask proof` does.
 pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
     let count = if std::env::var("WEFT_SIM_SEEDS").is_ok_and(|which| which == "all") { N } else { 1 };

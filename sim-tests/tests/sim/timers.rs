@@ -9,7 +9,7 @@ use weft_sdk::{Client, Event, Schedule, StartAt, TicketState};
 use weft_sim::plan::Fault;
 use weft_sim::workload::{Phase, Shared};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{conduct, ms, plan, random, seeds};
 
 const DELAYED: &str = "delayed";
 const TICKS: &str = "ticks";
@@ -101,5 +101,12 @@ fn ticks_and_tickets_end_once_while_owners_die() {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(3_000, 0), kill(5_000, 1), kill(7_000, 2), kill(9_000, 0), kill(20_000, 1)];
         conduct(plan(seed, ms(60_000), faults), client);
+    }
+}
+
+#[test]
+fn ticks_and_tickets_end_once_under_random_faults() {
+    for seed in seeds([1300, 1301, 1302, 1303, 1304, 1305]) {
+        conduct(random(seed), client);
     }
 }

@@ -1,11 +1,13 @@
-//! Publishers that wait for the group, and one that repeats itself, while owners die.
+//! Publishers that wait for the group, and one that repeats itself, while owners die; and events that a group does not
+//! simply ack, under random faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_sim::history::What;
 use weft_sim::plan::{Fault, Habits, Plan};
+use weft_sim::workload::picky::Kind;
 
-use super::scenarios::{ms, plan, seeds, sound};
+use super::scenarios::{ms, plan, random, seeds, sound};
 
 /// What is told agrees with what consumers did, and no id is stored twice: the promises say so. Here is that it happens.
 #[test]
@@ -36,5 +38,35 @@ fn outcomes_are_told_and_repeated_events_stored_once_while_owners_die() {
             }
         }
         assert!(repeated > 10 && places.values().all(|places| places.len() == 1), "{seed}: {repeated} {places:?}");
+    }
+}
+
+/// All promises are checked. P4 lets the group spare consumers some events; here is that it spares them the right ones.
+#[test]
+fn events_are_filtered_delayed_expired_and_parked_under_random_faults() {
+    // An event that a consumer leaves unanswered could expire, or be parked, without anybody's knowing.
+    let group = Habits { leaves_per_mille: 0, forgets_per_mille: 0, nacks_per_mille: 0, ..Habits::default() };
+    for seed in seeds([1340, 1341, 1342, 1343, 1344, 1345, 1346, 1347]) {
+        let verdict = sound(Plan { group, picky: true, producers: 0, ..random(seed) });
+        let (mut stored, mut fired) = (BTreeMap::new(), BTreeMap::new());
+        let (mut delivered, mut parked, mut expired) = (BTreeSet::new(), BTreeSet::new(), 0);
+        for entry in &verdict.history {
+            match entry.what {
+                What::Final { id, partition, offset, .. } => drop(stored.insert(id, (partition, offset))),
+                What::Fired { id, partition, offset } => drop(fired.insert(id, (partition, offset))),
+                What::Delivered { id, .. } => drop(delivered.insert(id)),
+                What::Parked { id, .. } => drop(parked.insert(id)),
+                What::Expired { events } => expired = events as usize,
+                _ => {}
+            }
+        }
+        let of = |kind| stored.keys().copied().filter(|id| Kind::of(*id) == kind).collect::<BTreeSet<u64>>();
+        let (unwanted, failing, perishable) = (of(Kind::Unwanted), of(Kind::Failing), of(Kind::Perishable));
+        assert!(!unwanted.is_empty() && unwanted.is_disjoint(&delivered), "{seed}: the filter lets through too much");
+        assert!(!failing.is_empty() && failing.is_subset(&parked), "{seed}: of {failing:?}, {parked:?} are parked");
+        let unseen = perishable.iter().filter(|id| !delivered.contains(id) && !parked.contains(id)).count();
+        assert!(unseen > 0 && (unseen..=perishable.len()).contains(&expired), "{seed}: {unseen}, {expired} expired");
+        assert!(!fired.is_empty(), "{seed}: some were delayed");
+        assert!(fired.iter().all(|(id, place)| stored.get(id) == Some(place)), "{seed}: tickets say where events are");
     }
 }
