@@ -96,6 +96,11 @@ service:
   type: ClusterIP
   annotations: {}
 
+# The door for Thrift clients: one more port of the pods and of both Services, for those whom the NetworkPolicy lets in as clients.
+thrift:
+  enabled: false
+  port: 7402
+
 # Pods that may be away at once by a planned eviction (a machine that is drained).
 maxUnavailable: 1
 

@@ -50,7 +50,7 @@ pub(super) fn options() -> Value {
         "podAnnotations": {"a": "b"}, "podLabels": {"c": "d"}, "nodeSelector": {"topology.kubernetes.io/zone": "east"},
         "tolerations": [{"key": "dedicated", "operator": "Exists"}], "imagePullSecrets": [{"name": "registry"}],
         "affinity": {"podAntiAffinity": {}}, "priorityClassName": "system-cluster-critical",
-        "access": {"enforce": true},
+        "access": {"enforce": true}, "thrift": {"enabled": true},
     })
 }
 
@@ -104,6 +104,15 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
         ),
         (options(), vec!["WEFT_LINK__MTU", "\"1400\"", "\"10000000\"", "value: \"cellar\"", "weft.dev/test-of: weft"]),
         (json!({"certificates": {"certManager": {"enabled": true}}}), vec!["kind: Certificate", "selfSigned"]),
+        (
+            json!({"thrift": {"enabled": true, "port": 9090}}),
+            vec![
+                "WEFT_THRIFT__LISTEN, value: \"0.0.0.0:9090\"",
+                "name: thrift, containerPort: 9090",
+                "h2c}\n    - {name: thrift, port: 9090, targetPort: thrift}",
+                "{port: clients, protocol: TCP}\n        - {port: thrift, protocol: TCP}",
+            ],
+        ),
         (json!({"certificates": {"caSecret": "ours"}}), vec!["secretName: ours"]),
         (
             json!({"tls": {"secretName": "ports"}, "metrics": {"serviceMonitor": {"enabled": true}}}),
@@ -152,6 +161,8 @@ fn refuses_what_is_wrong(render: Render<'_>, report: &mut Report) -> Result<()> 
         (json!({"config": {"lnk": {"mtu": 1400}}}), "lnk"),
         (json!({"config": {"link": {"mut": 1400}}}), "mut"),
         (json!({"config": {"link": {"mtu": "large"}}}), "mtu"),
+        (json!({"thrift": {"port": 7400}}), "port"),
+        (json!({"thrift": {"enabled": true}, "config": {"thrift": {"listen": "0.0.0.0:9090"}}}), "thrift.port"),
         (json!({"storage": {"size": "lots"}}), "size"),
         (json!({"backup": {"to": "/backup"}}), "s3://"),
         (json!({"certificates": {"caSecret": "ours", "certManager": {"enabled": true}}}), "not both"),

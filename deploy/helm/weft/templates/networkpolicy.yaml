@@ -18,6 +18,9 @@ spec:
             matchLabels: {{- include "weft.selector" . | nindent 14 }}
     - ports:
         - {port: clients, protocol: TCP}
+        {{- if .Values.thrift.enabled }}
+        - {port: thrift, protocol: TCP}
+        {{- end }}
       # Nodes that go for good ask others; so do `helm test` and backups. A rule without any peer would let everybody in.
       from:
         - podSelector:

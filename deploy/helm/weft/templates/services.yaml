@@ -12,6 +12,9 @@ spec:
   ports:
     - {name: clients, port: 7400, targetPort: clients}
     - {name: links, port: 7401, protocol: UDP, targetPort: links}
+    {{- if .Values.thrift.enabled }}
+    - {name: thrift, port: {{ int .Values.thrift.port }}, targetPort: thrift}
+    {{- end }}
     - {name: admin, port: 7403, targetPort: admin}
 ---
 # Where clients connect: any node that is ready.
@@ -28,3 +31,6 @@ spec:
   selector: {{- include "weft.selector" . | nindent 4 }}
   ports:
     - {name: clients, port: 7400, targetPort: clients, appProtocol: {{ ternary "https" "kubernetes.io/h2c" (not (empty .Values.tls.secretName)) }}}
+    {{- if .Values.thrift.enabled }}
+    - {name: thrift, port: {{ int .Values.thrift.port }}, targetPort: thrift}
+    {{- end }}

@@ -107,6 +107,12 @@ spec:
             - {name: WEFT_TLS__CA, value: /etc/weft/ca.pem}
             - {name: WEFT_TLS__CERT, value: /certificate/$(POD_NAME).pem}
             - {name: WEFT_TLS__KEY, value: /certificate/$(POD_NAME).key}
+            {{- if .Values.thrift.enabled }}
+            {{- if hasKey (default dict .Values.config.thrift) "listen" }}
+            {{- fail "thrift.enabled and config.thrift.listen both say where Thrift clients connect: leave out the second, and set thrift.port" }}
+            {{- end }}
+            - {name: WEFT_THRIFT__LISTEN, value: "0.0.0.0:{{ int .Values.thrift.port }}"}
+            {{- end }}
             {{- if .Values.tls.secretName }}
             {{- range $door := list "API" "ADMIN" "THRIFT" }}
             - {name: WEFT_{{ $door }}__TLS__CERT, value: /ports/tls.crt}
@@ -139,6 +145,9 @@ spec:
           ports:
             - {name: clients, containerPort: 7400}
             - {name: links, containerPort: 7401, protocol: UDP}
+            {{- if .Values.thrift.enabled }}
+            - {name: thrift, containerPort: {{ int .Values.thrift.port }}}
+            {{- end }}
             - {name: admin, containerPort: 7403}
           # The disk is read before the door opens. Probes are answered without TLS in any case.
           startupProbe:
