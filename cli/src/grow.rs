@@ -90,24 +90,35 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         return output.say(&json!({"leaders_moved": leaders}), text);
     }
     let (mut seen, mut still): (BTreeMap<u32, Shard>, _) = (BTreeMap::new(), Instant::now());
+    let (bar, mut most) = (bar(output.json), 0);
     while still.elapsed() < STILL_AFTER {
         let members = cluster.members().await?;
         let up = |name: &str| members.iter().any(|member| member.name == name && is_up(member));
-        for shard in cluster.shards().await? {
-            let leads = shard.owner == shard.preferred || !up(&shard.preferred);
-            if !shard.moving.is_empty() || !leads {
-                still = Instant::now();
-            }
-            if let Some(before) = seen.get(&shard.shard) {
-                show(before, &shard, output)?;
-            } else if !shard.moving.is_empty() {
-                show(&Shard { moving: Vec::new(), ..shard.clone() }, &shard, output)?;
-            }
-            seen.insert(shard.shard, shard);
+        let moves =
+            |shard: &&Shard| !shard.moving.is_empty() || (shard.owner != shard.preferred && up(&shard.preferred));
+        let shards = cluster.shards().await?;
+        let left = shards.iter().filter(moves).count() as u64;
+        if left > 0 {
+            still = Instant::now();
         }
-        output.flush()?;
+        most = most.max(left);
+        bar.set_length(most);
+        bar.set_position(most - left);
+        bar.set_message(format!("{left} shards still move or change their leader"));
+        bar.suspend(|| {
+            for shard in shards {
+                if let Some(before) = seen.get(&shard.shard) {
+                    show(before, &shard, output)?;
+                } else if !shard.moving.is_empty() {
+                    show(&Shard { moving: Vec::new(), ..shard.clone() }, &shard, output)?;
+                }
+                seen.insert(shard.shard, shard);
+            }
+            output.flush()
+        })?;
         tokio::time::sleep(LOOK_EVERY).await;
     }
+    bar.finish_and_clear();
     output.say(&json!({"event": "done"}), "nothing moves any more")
 }
 

@@ -23,8 +23,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use tempfile::TempDir;
-use weft_e2e::cluster::binary;
+use weft_e2e::cluster::{binary, largest_mib};
 
+use crate::containers::{IDLE, IDLE_MIB_MAX};
 use crate::flights::load::Load;
 use crate::grpc::{SERVICE, callable};
 use crate::python::Python;
@@ -146,6 +147,9 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
     let began = Instant::now();
     let release = Release::install(plane, machines, 3).await?;
     report.aim("install_s", seconds(began), READY_S_MAX);
+    tokio::time::sleep(IDLE).await;
+    let pods: Vec<u32> = machines.processes.lock().expect("nobody panics with it").values().copied().collect();
+    report.aim("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
     release.test(release::NAME).await?;
     let zones = release.zones().await?;
     report.check(zones == kubelet::ZONES, || format!("the nodes say that they are in the zones {zones:?}"));
