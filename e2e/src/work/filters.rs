@@ -1,12 +1,11 @@
-//! Subscribers that want a few events of many get these and no others, also when the owner is killed; and observers that share a
-//! feed cost the links no more than one.
+//! Subscribers that want a few events of many get these and no others, also when the owner is killed.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
-use weft_sdk::{Client, Event, StartAt};
+use weft_sdk::{Client, Event};
 
 use super::{Break, TIMEOUT, kill_an_owner, until};
 
@@ -16,8 +15,6 @@ const EVENTS: usize = 10_000;
 /// One of so many is wanted.
 const WANTED_EVERY: usize = 50;
 const FILTER: &str = "type = alarm and subject = eu/* and header.sensor";
-/// Observers at one node.
-const OBSERVERS: usize = 30;
 const EVENT_BYTES: usize = 1_000;
 
 fn reading(number: usize) -> Event {
@@ -69,48 +66,5 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     let wrong = weft(&["--server", &nodes[1], "subscribe", TOPIC, "--filter", "type = a or key = b"]);
     let wrong = wrong.err().context("a filter that is none is refused")?.to_string();
     ensure!(wrong.contains("character 10"), "{wrong}");
-    let ratio = shared(cluster, &client).await?;
-    Ok(json!({ "wanted": wanted.len(), "link_bytes_ratio": ratio }))
-}
-
-/// Bytes that a node has received from others.
-async fn received(cluster: &Cluster, node: usize) -> Result<f64> {
-    let metrics = cluster.metrics(node).await?;
-    let lines = metrics.lines().filter(|line| line.starts_with("weft_link_received_bytes_total"));
-    Ok(lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
-}
-
-/// What comes over the links to a node with many observers, compared with what is published.
-async fn shared(cluster: &Cluster, client: &Client) -> Result<f64> {
-    let there = Client::connect([&cluster.addresses()[2]]).await?;
-    let mut observers = Vec::new();
-    for number in 0..OBSERVERS {
-        let name = format!("board-{number}");
-        observers.push(there.subscriber(TOPIC).start(StartAt::Now).name(&name).observe().await?);
-    }
-    let listed = async || client.topics().describe(TOPIC).await.map_or(0, |topic| topic.observers.len());
-    until("all observers are listed", async || listed().await == OBSERVERS).await?;
-    let before = received(cluster, 2).await?;
-    let producer = client.producer(TOPIC).open().await?;
-    for number in 0..EVENTS {
-        producer.push(reading(number)).await?;
-    }
-    producer.flush().await?;
-    for observer in &mut observers {
-        for _ in 0..EVENTS {
-            tokio::time::timeout(TIMEOUT, observer.next()).await.context("each observer sees all")??;
-        }
-    }
-    let bytes = received(cluster, 2).await? - before;
-    let ratio = bytes / (EVENTS * EVENT_BYTES) as f64;
-    // Once as a replica, once for the observers, and what goes with it.
-    ensure!(ratio < 4.0, "{OBSERVERS} observers cost {ratio:.1} times the events on the links");
-    drop(observers);
-    until("they are remembered", async || {
-        let observers = client.topics().describe(TOPIC).await.map(|topic| topic.observers).unwrap_or_default();
-        let away = |name: &str| observers.iter().any(|it| it.name == name && it.since_ms == 0 && it.seen_ms > 0);
-        away("board-0") && away("board-29")
-    })
-    .await?;
-    Ok(ratio)
+    Ok(json!({ "wanted": wanted.len() }))
 }

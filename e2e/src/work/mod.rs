@@ -8,6 +8,7 @@ mod filters;
 mod handled;
 mod handlers;
 mod ids;
+mod observers;
 mod requests;
 mod retries;
 mod schemas;
@@ -36,6 +37,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("ids", |cluster, how| Box::pin(ids::check(cluster, how))),
     ("handlers", |cluster, how| Box::pin(handlers::check(cluster, how))),
     ("filters", |cluster, how| Box::pin(filters::check(cluster, how))),
+    ("observers", |cluster, how| Box::pin(observers::check(cluster, how))),
     ("requests", |cluster, how| Box::pin(requests::check(cluster, how))),
     ("schemas", |cluster, how| Box::pin(schemas::check(cluster, how))),
     ("timers", |cluster, how| Box::pin(timers::check(cluster, how))),
@@ -65,6 +67,8 @@ pub(crate) enum Break {
     Schema,
     /// A subscriber's filter lets through what is not wanted.
     Filter,
+    /// An observer begins anew when its owner is killed.
+    Observe,
     /// Events are published without compression.
     Compress,
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::{Client, Event, StartAt, TicketState, event};
 
-use super::{Break, TIMEOUT, found, owner_of, until};
+use super::{Break, TIMEOUT, found, kill_an_owner, owner_of, until};
 
 const TOPIC: &str = "reminders";
 const PULSES: &str = "pulses";
@@ -49,8 +49,10 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     ])?;
     let due = tokio::time::Instant::now() + FIRST;
     let cancelled = delay(&client).await.context("publish what is delayed")?;
+    let far = far_ticket(&client).await?;
     // There is time for it until the first of them is due.
-    let expired = expiring(&client, how).await?;
+    let expired = expiring(cluster, &client, how).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     tokio::time::sleep_until(due + SPREAD / 4).await;
     kill_the_owner(cluster, &client).await?;
 
@@ -64,6 +66,7 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     })
     .await?;
     let lateness = delivered_once(&client, &cancelled).await?;
+    cancel_by_hand(&nodes[0], &far).await?;
     let ticks = dense(&client, how).await.context("the schedule's ticks")?;
     let within = |share: f64| lateness[((lateness.len() - 1) as f64 * share) as usize];
     Ok(json!({
@@ -93,8 +96,8 @@ fn refusals(node: &str) -> Result<()> {
     Ok(())
 }
 
-/// A group that comes late is not given what is over. Returns how many events it skipped.
-async fn expiring(client: &Client, how: Option<Break>) -> Result<u64> {
+/// A group that comes late is not given what is over, by whichever owner. Returns how many events it skipped.
+async fn expiring(cluster: &mut Cluster, client: &Client, how: Option<Break>) -> Result<u64> {
     let topic = "offers";
     client.topics().create(topic, 1).await?;
     let producer = client.producer(topic).open().await?;
@@ -105,10 +108,19 @@ async fn expiring(client: &Client, how: Option<Break>) -> Result<u64> {
     producer.close().await?;
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     let mut consumer = client.subscriber(topic).group("late").await?;
-    for number in (0..20).step_by(2) {
+    let mut acked = 0;
+    while acked < 10 {
         let delivery = tokio::time::timeout(TIMEOUT, consumer.next()).await.context("an event without an end")??;
-        ensure!(delivery.event.data == number.to_string(), "{:?} came in place of {number}", delivery.event.data);
-        delivery.handle.ack_confirmed().await?;
+        let number: usize = String::from_utf8_lossy(&delivery.event.data).parse()?;
+        ensure!(number == acked * 2, "{number} came in place of {}", acked * 2);
+        // Where that fails the owner has changed, and the event comes again.
+        if delivery.handle.ack_confirmed().await.is_err() {
+            continue;
+        }
+        acked += 1;
+        if acked == 5 {
+            kill_an_owner(cluster, client, topic).await?;
+        }
     }
     consumer.close().await?;
     let settled = async || {
@@ -150,6 +162,24 @@ async fn delay(client: &Client) -> Result<Vec<usize>> {
         states.into_iter().filter(|(_, state)| *state == TicketState::Cancelled).map(|(number, _)| number).collect();
     ensure!(cancelled.len() > EVENTS / CANCEL_EVERY / 2, "{} events were cancelled in time", cancelled.len());
     Ok(cancelled)
+}
+
+/// The ticket of an event that is not due within this check, as the command line takes it.
+async fn far_ticket(client: &Client) -> Result<String> {
+    let event = Event { deliver_at_ms: wall_ms() + 86_400_000, ..event("k", "tomorrow") };
+    let receipt = client.producer(TOPIC).open().await?.send(event).await?.await?;
+    Ok(format!("{}/{}", receipt.partition, receipt.ticket.context("a ticket")?))
+}
+
+/// It has outlived the kills, and ends as a cancellation.
+async fn cancel_by_hand(node: &str, ticket: &str) -> Result<()> {
+    let ask = |command| weft(&["--server", node, "event", "ticket", command, TOPIC, ticket, "--json"]);
+    until("the node is back", async || ask("show").is_ok()).await?;
+    for (command, state) in [("show", "waiting"), ("cancel", "cancelled"), ("show", "cancelled")] {
+        let said: Value = serde_json::from_str(&ask(command)?)?;
+        ensure!(said["state"] == state, "weft event ticket {command} says {said}, not {state}");
+    }
+    Ok(())
 }
 
 async fn kill_the_owner(cluster: &mut Cluster, client: &Client) -> Result<()> {
