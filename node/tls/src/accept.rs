@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -11,7 +12,8 @@ use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 use weft_host::{Disk, Host, Io, hang_up};
 
-use crate::credentials::client_name;
+use crate::credentials::{client_name, end_of};
+use crate::expiring::{Expiring, expired};
 use crate::{
     Ahead, Certificate, CertificateMetrics, Credentials, PkiError, ServerTlsConfig, load_server, server, watch,
 };
@@ -66,17 +68,23 @@ impl ServerTls {
     }
 
     /// The handshake with a client, of which `read` has come already. Returns also the name in the certificate that it has shown, if
-    /// it has: one that `client_ca` has signed.
+    /// it has: one that `client_ca` has signed. The connection ends when that certificate does.
     ///
     /// # Errors
     /// Those of the connection and of the handshake.
     pub async fn accept(&self, read: Bytes, io: Box<dyn Io>) -> io::Result<(Box<dyn Io>, Option<Arc<str>>)> {
         let config = self.config.read().clone();
         match TlsAcceptor::from(config).accept(Ahead::new(read, io)).into_fallible().await {
-            Ok(io) => {
+            Ok(mut io) => {
                 let shown = io.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let name = shown.and_then(client_name).map(Arc::from);
-                Ok((Box::new(io), name))
+                let Some(shown) = shown else { return Ok((Box::new(io), None)) };
+                let (name, left_ms) = (client_name(shown), end_of(shown).0.saturating_sub(self.host.wall().0));
+                // A session that is resumed brings its certificate along, and rustls does not look at it again.
+                let Ok(left_ms @ 1..) = u64::try_from(left_ms) else {
+                    hang_up(&mut io).await;
+                    return Err(expired());
+                };
+                Ok((Box::new(Expiring::new(io, Duration::from_millis(left_ms))), name.map(Arc::from)))
             }
             Err((error, mut io)) => {
                 // The alert that says why is on its way.

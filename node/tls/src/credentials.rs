@@ -49,10 +49,15 @@ pub struct Certificate {
 impl Credentials {
     /// Them without the key.
     pub fn certificate(&self) -> Certificate {
-        let parsed = self.chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
-        let until = parsed.map_or(0, |(_, leaf)| leaf.validity().not_after.timestamp().saturating_mul(1_000));
-        Certificate { chain: self.chain.clone(), roots: self.roots.clone(), until: Millis(until) }
+        let until = self.chain.first().map_or(Millis(0), end_of);
+        Certificate { chain: self.chain.clone(), roots: self.roots.clone(), until }
     }
+}
+
+/// Until when a certificate is good; one that cannot be read never was.
+pub(crate) fn end_of(cert: &CertificateDer<'_>) -> Millis {
+    let parsed = x509_parser::parse_x509_certificate(cert);
+    Millis(parsed.map_or(0, |(_, cert)| cert.validity().not_after.timestamp().saturating_mul(1_000)))
 }
 
 impl Certificate {

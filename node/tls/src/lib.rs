@@ -9,6 +9,7 @@ mod ahead;
 mod authority;
 mod config;
 mod credentials;
+mod expiring;
 mod metrics;
 mod rollover;
 mod speak;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -10,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 use weft_host::blocking::may_block;
 use weft_host::{Host, Io};
 
-use crate::{Authority, Keys, ServerTls, ServerTlsConfig, client, roots_in};
+use crate::{Authority, Clock, Keys, ServerTls, ServerTlsConfig, client, credentials, provider, roots_in};
 
 /// The name in the port's certificate.
 const NAME: &str = "port.example";
@@ -53,6 +54,22 @@ impl Port {
         Arc::new(opened.expect("good files"))
     }
 
+    /// The name in its certificate.
+    pub fn name() -> ServerName<'static> {
+        ServerName::try_from(NAME).expect("a name")
+    }
+
+    /// A client that believes the authority, and shows a certificate of it that is `valid` for so long.
+    pub fn client(&self, name: &str, valid: Duration) -> TlsConnector {
+        let issued = self.authority.issue_for(&*self.host, name, &[], &[], valid).expect("a good name");
+        let shown = credentials(&self.authority.issued().cert_pem, &issued).expect("they fit");
+        let builder = ClientConfig::builder_with_details(provider(), Arc::new(Clock(self.host.clone())));
+        let builder = builder.with_safe_default_protocol_versions().expect("the provider has them");
+        let builder = builder.with_root_certificates(shown.roots.clone());
+        let config = builder.with_client_auth_cert(shown.chain.clone(), shown.key.clone_key());
+        TlsConnector::from(Arc::new(config.expect("they fit")))
+    }
+
     /// Connects as a client that believes the authority.
     ///
     /// # Errors
@@ -60,6 +77,6 @@ impl Port {
     pub async fn connect(&self, io: impl Io, alpn: &[&[u8]]) -> std::io::Result<TlsStream<impl Io>> {
         let roots = Arc::new(roots_in(&self.authority.issued().cert_pem).expect("a CA"));
         let config: ClientConfig = client(&self.host, roots, alpn).expect("a client");
-        TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(NAME).expect("a name"), io).await
+        TlsConnector::from(Arc::new(config)).connect(Port::name(), io).await
     }
 }

@@ -71,3 +71,40 @@ async fn clients_show_certificates_where_they_are_asked_for_them() {
     port.files.client_optional = true;
     greet(&port, &port.tls(&[HTTP1])).await.expect("it need not show one");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
+    const VALID: Duration = Duration::from_secs(3_600);
+    let host = TestHost::new(MemoryDisk::default(), 1);
+    let mut port = Port::new(host.clone());
+    port.files.client_ca = "/tls/clients.pem".into();
+    port.store_authority(&port.files.client_ca);
+    let (tls, alice) = (port.tls(&[HTTP1]), port.client("alice", VALID));
+    let connect = async || {
+        let (near, far) = duplex(1 << 16);
+        let asking = async {
+            let mut io = alice.connect(Port::name(), near).await.expect("the port is believed");
+            // With the first byte it reads the tickets by which it comes back.
+            let _ = io.read_u8().await;
+            io
+        };
+        let serving = async {
+            let (mut io, name) = tls.accept(Bytes::new(), Box::new(far)).await?;
+            io.write_u8(7).await?;
+            io.flush().await?;
+            io::Result::Ok((io, name))
+        };
+        tokio::join!(asking, serving)
+    };
+    let (began, (_client, served)) = (tokio::time::Instant::now(), connect().await);
+    let (mut io, name) = served.expect("its certificate is good");
+    assert_eq!(name.as_deref(), Some("alice"));
+    let ended = tokio::time::timeout(2 * VALID, io.read_u8()).await.expect("it ends").expect_err("nothing was sent");
+    assert_eq!((ended.to_string(), began.elapsed()), (expired().to_string(), VALID));
+    io.write_u8(7).await.expect_err("nothing goes out either");
+
+    host.set_wall(host.wall().0 + VALID.as_millis() as i64 + 1_000);
+    let (client, served) = connect().await;
+    assert_eq!(client.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed));
+    assert_eq!(served.map(drop).expect_err("its certificate is over").to_string(), expired().to_string());
+}
