@@ -1,5 +1,7 @@
 //! TLS on the ports for clients and operators: by Python's clients, curl and the command line, while certificates are replaced; and
-//! those who come without it.
+//! those who come without it. And the authority of the nodes, replaced while they run.
+
+mod rollover;
 
 use std::path::Path;
 use std::process::Command;
@@ -75,7 +77,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         report.cases(python.program("tls_client.py", &arguments)?.lines::<Case>()?, CASES);
         by_command_line(&node, &believed, report);
         by_curl(&node, &believed, report)?;
-        replaced_under_load(&python, &ports, &believed, cluster, report).await
+        replaced_under_load(&python, &ports, &believed, cluster, report).await?;
+        rollover::check(cluster, report).await
     };
     frame::on(cluster, args.keep, report, check).await;
     Ok(())

@@ -16,7 +16,7 @@ const READ_MAX: Duration = Duration::from_secs(300);
 const RECEIPT_MAX: Duration = Duration::from_secs(900);
 
 /// Events that are being published to one topic.
-pub(super) struct Load {
+pub(crate) struct Load {
     client: Client,
     topic: &'static str,
     going: Arc<AtomicBool>,
@@ -24,16 +24,16 @@ pub(super) struct Load {
 }
 
 /// What a load has come to.
-pub(super) struct Published {
+pub(crate) struct Published {
     /// Receipts.
-    pub(super) events: u64,
+    pub(crate) events: u64,
     /// The longest time between two of them.
-    pub(super) longest_gap: Duration,
+    pub(crate) longest_gap: Duration,
 }
 
 impl Load {
     /// Makes the topic and starts.
-    pub(super) async fn start(nodes: Vec<String>, topic: &'static str, partitions: u32) -> Result<Load> {
+    pub(crate) async fn start(nodes: Vec<String>, topic: &'static str, partitions: u32) -> Result<Load> {
         let client = Client::connect(nodes).await.context("connect")?;
         client.topics().create(topic, partitions).await.context("create the topic")?;
         let going = Arc::new(AtomicBool::new(true));
@@ -42,7 +42,7 @@ impl Load {
     }
 
     /// Ends it and reads all back: every event with a receipt is there, once.
-    pub(super) async fn finish(self) -> Result<Published> {
+    pub(crate) async fn finish(self) -> Result<Published> {
         self.going.store(false, Ordering::Relaxed);
         let published = self.task.await??;
         let mut reader = self.client.subscriber(self.topic).start(StartAt::Earliest).until_end().observe().await?;
