@@ -46,6 +46,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             hosts,
             paths,
             descriptors,
+            timeout,
             none_idempotent,
             force,
         } => {
@@ -72,7 +73,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 file => schema::descriptors(file.as_ref()).map(Bytes::from),
             });
             let descriptors = descriptors.transpose()?;
-            let wanted = ServiceSettings { balance, idempotent_methods: methods, call_keys, routes, descriptors };
+            let wanted =
+                ServiceSettings { balance, idempotent_methods: methods, call_keys, routes, descriptors, timeout };
             let service = client.services().configure(&name, wanted).await?;
             output.say(&service_json(&service), format_args!("configured {name}: {}", settings(&service)))
         }
@@ -177,6 +179,9 @@ fn settings(service: &Service) -> String {
     if !service.call_keys.is_empty() {
         text.push_str(&format!("; keys: {}", service.call_keys.join(", ")));
     }
+    if service.timeout_ms > 0 {
+        text.push_str(&format!("; timeout: {:?}", Duration::from_millis(service.timeout_ms.into())));
+    }
     if service.name.starts_with(HTTP) {
         text.push_str(&format!("; takes {}", service.grpc_services.join(", ")));
     }
@@ -191,6 +196,7 @@ fn service_json(service: &Service) -> Value {
         "name": service.name, "namespace": service.namespace, "grpc_services": service.grpc_services,
         "balance": balance_name(service), "idempotent_methods": service.idempotent_methods,
         "call_keys": service.call_keys, "descriptors_bytes": service.descriptors_bytes,
+        "timeout_ms": service.timeout_ms,
         "instances": service.instances, "instances_healthy": service.instances_healthy,
     })
 }
@@ -272,6 +278,10 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
     }
     if !service.call_keys.is_empty() {
         output.line(format_args!("keys of calls: {}", service.call_keys.join(", ")))?;
+    }
+    if service.timeout_ms > 0 {
+        let timeout = Duration::from_millis(service.timeout_ms.into());
+        output.line(format_args!("calls without a deadline may take {timeout:?}"))?;
     }
     if service.descriptors_bytes > 0 {
         let bytes = service.descriptors_bytes;

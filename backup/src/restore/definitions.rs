@@ -163,6 +163,7 @@ async fn set_service(client: &Client, service: &v1::Service) -> Result<(), Refus
     let is_http = service.name.starts_with("http:");
     let is_set = !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
         || !service.idempotent_methods.is_empty()
+        || service.timeout_ms > 0
         || !service.call_keys.is_empty();
     if !is_set {
         // Its instances bring all that there is.
@@ -172,6 +173,7 @@ async fn set_service(client: &Client, service: &v1::Service) -> Result<(), Refus
         balance: Some(service.balance()),
         idempotent_methods: Some(service.idempotent_methods.clone()),
         call_keys: Some(service.call_keys.clone()),
+        timeout: Some(std::time::Duration::from_millis(service.timeout_ms.into())),
         routes: is_http.then(|| service.grpc_services.clone()),
         ..ServiceSettings::default()
     };

@@ -65,6 +65,9 @@ pub(crate) enum Service {
         /// --include_imports --descriptor_set_out` writes; - reads that from stdin. '' has the instances asked again.
         #[arg(long, value_name = "FILE")]
         descriptors: Option<String>,
+        /// How long a call may take whose client names no deadline, like 5s; 0s: the service sets no limit.
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        timeout: Option<Duration>,
         /// No method may.
         #[arg(long, conflicts_with_all = ["idempotent", "add_idempotent", "remove_idempotent"])]
         none_idempotent: bool,

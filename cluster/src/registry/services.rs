@@ -94,6 +94,7 @@ impl Service {
             || !record.idempotent_methods.is_empty()
             || !record.call_keys.is_empty()
             || !record.descriptors.is_empty()
+            || record.timeout_ms > 0
     }
 }
 
@@ -277,6 +278,7 @@ impl State {
             self.check_descriptors(&record, &command.descriptors)?;
             record.descriptors = command.descriptors.clone();
         }
+        record.timeout_ms = command.timeout_ms.unwrap_or(record.timeout_ms);
         if command.set_routes {
             record.grpc_services = self.routes(&record, &command.routes)?;
             self.forget_names(&namespace, &command.service);

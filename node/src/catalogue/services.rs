@@ -147,6 +147,7 @@ impl Services {
             set_routes: request.set_routes,
             descriptors,
             set_descriptors: request.set_descriptors,
+            timeout_ms: request.timeout_ms,
         };
         let Outcome::Service(record) = self.catalogue.change(caller, Command::ConfigureService(command)).await? else {
             return Err(unexpected());

@@ -83,6 +83,7 @@ impl Services {
             call_keys: none(),
             routes: None,
             descriptors: Some(bytes::Bytes::new()),
+            timeout: Some(Duration::ZERO),
         };
         self.configure(&name, settings).await?;
         for instance in instances {
@@ -100,7 +101,7 @@ impl Services {
     /// # Errors
     /// `UnknownService`, `InvalidArgument` (a method that it does not have), and those of any request.
     pub async fn configure(&self, service: &str, settings: ServiceSettings) -> Result<Service, Error> {
-        let ServiceSettings { balance, idempotent_methods, call_keys, routes, descriptors } = settings;
+        let ServiceSettings { balance, idempotent_methods, call_keys, routes, descriptors, timeout } = settings;
         let request = ConfigureServiceRequest {
             service: service.to_owned(),
             namespace: self.client.namespace().to_owned(),
@@ -113,6 +114,7 @@ impl Services {
             routes: routes.unwrap_or_default(),
             set_descriptors: descriptors.is_some(),
             descriptors: descriptors.unwrap_or_default(),
+            timeout_ms: timeout.map(|timeout| timeout.as_micros().div_ceil(1_000).try_into().unwrap_or(u32::MAX)),
         };
         self.client
             .rpc("configure a service", request, |channel, request| async move {
@@ -147,6 +149,8 @@ pub struct ServiceSettings {
     /// What a gRPC service is, for instances without reflection: a `google.protobuf.FileDescriptorSet` with all imports, at most
     /// 128 KiB without its comments; empty: the instances are asked.
     pub descriptors: Option<bytes::Bytes>,
+    /// How long a call may take whose client names no deadline, at most 49 days; zero: the service sets no limit.
+    pub timeout: Option<Duration>,
 }
 
 /// An instance that is about to be registered.

@@ -317,6 +317,24 @@ fn keys_of_thrift_calls_are_checked_and_found() {
 }
 
 #[test]
+fn a_timeout_stays_until_another_is_given() {
+    let configure = |timeout_ms| {
+        Command::ConfigureService(ConfigureService { service: "shop.Cart".into(), timeout_ms, ..Default::default() })
+    };
+    let mut log = Log::founded_at(2);
+    log.put("shop.Cart", &[], "h:1");
+    for (given, wanted) in [(Some(1_500), 1_500), (None, 1_500), (Some(0), 0)] {
+        log.ok(configure(given));
+        let service = log.0.service("", "shop.Cart").expect("there");
+        assert_eq!((service.record().timeout_ms, service.has_settings()), (wanted, wanted > 0));
+    }
+
+    let mut old = Log::founded();
+    old.put("shop.Cart", &[], "h:1");
+    old.refused(configure(Some(1_500)), ErrorCode::FeatureLevel, "feature level 2");
+}
+
+#[test]
 fn bad_registrations_are_refused_with_what_would_be_right() {
     let mut log = Log::founded();
     for address in ["", "host", ":80", "host:0", "host:99999", "http://h:1", "a b:1"] {

@@ -235,6 +235,14 @@ fn descriptors_of_services_keep_their_bytes() {
     golden("registry-descriptors", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
 }
 
+/// Services had no timeouts before.
+#[test]
+fn timeouts_of_services_keep_their_bytes() {
+    let configure = ConfigureService { timeout_ms: Some(1_500), ..ConfigureService::default() };
+    let record = ServiceRecord { timeout_ms: 1_500, ..ServiceRecord::default() };
+    golden("registry-timeouts", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
+}
+
 /// Routes could not be replaced before.
 #[test]
 fn routes_keep_their_bytes() {

@@ -22,6 +22,7 @@ pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<
         idempotent_methods: record.idempotent_methods.clone(),
         call_keys: record.call_keys.clone(),
         descriptors_bytes: count(record.descriptors.len()),
+        timeout_ms: record.timeout_ms,
         instances: count(instances().count()),
         instances_healthy: count(instances().filter(|instance| callable(view, instance)).count()),
     }

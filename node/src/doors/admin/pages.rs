@@ -55,6 +55,7 @@ fn service(view: &ClusterView, service: &Service) -> Value {
         "balance": record.balance().as_str_name(),
         "idempotent_methods": record.idempotent_methods,
         "call_keys": record.call_keys,
+        "timeout_ms": record.timeout_ms,
         "instances": view.registry.instances_of(service).map(|instance| json!({
             "id": InstanceId(instance.id).to_string(),
             "address": instance.address,
