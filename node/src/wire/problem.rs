@@ -7,12 +7,16 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::{Value, json};
+use weft_cluster::errors::retry_of;
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
-use super::{error, reason, retry_name, row_of, status};
+use super::{code_of, error, reason, retry_name, row_of, status};
 
 /// The media type of its body.
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
+
+/// What the types of Weft's own problems begin with.
+const TYPE: &str = "urn:weft:error:";
 
 /// An answer that says what was wrong.
 #[derive(Clone, Debug)]
@@ -50,13 +54,25 @@ impl Problem {
         self.status
     }
 
+    /// The error in a body that `json` has written; `None` for that of anybody else.
+    pub(crate) fn read(body: &Value) -> Option<Error> {
+        let text = |name: &str| body[name].as_str().unwrap_or_default();
+        let code = code_of(text("type").strip_prefix(TYPE)?)?;
+        Some(Error {
+            retry: retry_of(text("retry"))?.into(),
+            limit: text("limit").to_owned(),
+            limit_max: body["limit_max"].as_u64().unwrap_or_default(),
+            ..error(code, text("detail"))
+        })
+    }
+
     /// Its body: also what a part of an answer says that has failed by itself.
     pub fn json(&self) -> Value {
         let error = &self.error;
         let row = row_of(error.code());
         let retry = retry(error);
         let mut body = json!({
-            "type": format!("urn:weft:error:{}", reason(row.code)),
+            "type": format!("{TYPE}{}", reason(row.code)),
             "title": row.meaning(),
             "status": self.status.as_u16(),
             "detail": error.message,

@@ -5,8 +5,8 @@ use weft_proto::v1;
 use weft_thrift_wire::Tree;
 
 use crate::records::{
-    Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule, ScheduleDescription,
-    TopicDescription,
+    CallResult, Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule,
+    ScheduleDescription, TopicDescription,
 };
 use crate::value::{Fields, Form, Misfit, Value};
 
@@ -124,6 +124,7 @@ service! {
     "deregisterInstance" deregister_instance(1 instance: u64) -> ();
     "listInstances" list_instances(1 service_name: String) -> Vec<v1::Instance>;
     "listServices" list_services(1 name_space: String) -> Vec<v1::Service>;
+    "callMethod" call_method(1 method: String, 2 json: String, 3 timeout_ms: u32) -> CallResult;
     "createSchedule" create_schedule(1 schedule: Schedule) -> Schedule;
     "describeSchedule" describe_schedule(1 schedule: String) -> ScheduleDescription;
     "listSchedules" list_schedules(1 name_space: String) -> Vec<Schedule>;

@@ -11,13 +11,13 @@ use weft_cluster::registry::names::shown;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, ExtendFrame, NackFrame, Settlement};
 use weft_thrift::{
-    Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule, ScheduleDescription,
-    TopicDescription, Weft,
+    CallResult, Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule,
+    ScheduleDescription, TopicDescription, Weft,
 };
 
 use super::names::{Group, Named, Names};
 use super::subscriptions::Subscriptions;
-use super::{Api, registry};
+use super::{Api, call, registry};
 use crate::wire::{checks, error};
 
 /// A connected client.
@@ -315,6 +315,11 @@ impl Weft for Client {
         let named =
             |service: v1::Service| v1::Service { name: self.names.write(&service.namespace, &service.name), ..service };
         Ok(services.into_iter().map(named).collect())
+    }
+
+    async fn call_method(&mut self, method: String, json: String, timeout_ms: u32) -> Result<CallResult, Error> {
+        let request = call::request(&self.names, &method, json, timeout_ms)?;
+        call::make(self.api.json.clone(), self.caller.clone(), request).await
     }
 
     async fn create_schedule(&mut self, schedule: Schedule) -> Result<Schedule, Error> {

@@ -1,5 +1,6 @@
 //! Weft's own API for Thrift clients, `weft.thrift`: calls of the service `Weft` go to the rooms, as those of gRPC do.
 
+mod call;
 mod client;
 mod names;
 mod registry;
@@ -41,6 +42,8 @@ pub(crate) struct Api {
     pub(crate) schedules: Schedules,
     pub(crate) bindings: Bindings,
     pub(crate) cluster: Cluster,
+    /// Calls gRPC services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
+    pub(crate) json: axum::Router,
     /// Where subscriptions run.
     pub(crate) tasks: Tasks,
 }
@@ -83,7 +86,8 @@ impl Served<'_> {
             served = Box::pin(serve(&mut own, asked.method(), tree, form)) => served,
             // Dropped, the client leaves its groups.
             gone = client.due() => return Err(gone.err().unwrap_or(Failure::Gone)),
-            () = due(asked.own_deadline()) => Some(Err(Wrong::Thrown(late()))),
+            // Without a deadline of the client's, each method has its own limits.
+            () = due(asked.named_deadline()) => Some(Err(Wrong::Thrown(late()))),
         };
         self.own = Some(own);
         let result = match served {

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, Uri};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::caller::Caller;
@@ -15,7 +17,7 @@ use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::{self, Error, ErrorCode, Event, GroupSettings, Receipt, Retry};
 use weft_thrift::{
-    Delivery, Form, Instance, ObserveRequest, Observed, PollRequest, PublishResult, TopicDescription, Value,
+    CallResult, Delivery, Form, Instance, ObserveRequest, Observed, PollRequest, PublishResult, TopicDescription, Value,
 };
 use weft_thrift_wire::{Envelope, Head, Header, Http, Limits, MessageType, Protocol, Transport, Tree};
 
@@ -34,6 +36,7 @@ use crate::doors::thrift::{Door, ThriftConfig};
 use crate::forward::tests::{Node, node};
 use crate::handlers::Handlers;
 use crate::sessions::{EventsConfig, Inboxes, Sessions};
+use crate::wire::{Problem, over};
 
 /// More than anything here takes.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -77,6 +80,22 @@ impl cluster::Backend for Nobody {
     }
 }
 
+/// Answers calls with JSON as their method says, and others with what was asked.
+async fn called(_: axum::Extension<Caller>, uri: Uri, body: String) -> Response {
+    match uri.path() {
+        "/v1/call/shop.Cart/Lost" => {
+            let theirs = r#"{"type": "urn:grpc:status:NOT_FOUND", "code": "NOT_FOUND", "detail": "no such cart"}"#;
+            (StatusCode::NOT_FOUND, theirs).into_response()
+        }
+        "/v1/call/shop.Cart/Large" => Problem::from(too_large()).into_response(),
+        _ => format!("{uri} {body}").into_response(),
+    }
+}
+
+fn too_large() -> Error {
+    over(ErrorCode::TooLarge, "api.message_bytes_max", 7, "it is too large")
+}
+
 struct World {
     node: Node,
     door: Door,
@@ -109,6 +128,7 @@ impl World {
             bindings: Bindings::new(catalogue.clone(), handlers),
             cluster: Cluster::new(catalogue, Arc::new(Nobody), topics),
             sessions,
+            json: axum::Router::new().fallback(called),
             tasks: node.tasks.clone(),
         };
         let carrier = Carrier::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
@@ -412,5 +432,28 @@ async fn what_fails_is_the_declared_exception() {
     assert_eq!((described.groups, described.partitions.len()), (vec!["g".to_owned()], 1));
     let status: v1::ClusterStatus = client.call("getStatus", vec![]).await.expect("a status");
     assert_eq!((status.node.as_str(), status.topics), ("n1", 1));
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn grpc_services_are_called_by_name() {
+    let world = World::start().await;
+    let mut user = world.connect();
+    let mut call = async |method: &str, timeout_ms: u32| -> Result<CallResult, Error> {
+        user.call("callMethod", vec![text(method), text("{}"), timeout_ms.write(Form::Plain)]).await
+    };
+    for (method, timeout_ms, asked) in [
+        ("shop.Cart/Get", 0, "/v1/call/shop.Cart/Get?namespace=default {}"),
+        ("eu/shop.Cart/Get", 250, "/v1/call/shop.Cart/Get?namespace=eu&timeout=250ms {}"),
+    ] {
+        let answered = call(method, timeout_ms).await.expect("an answer");
+        assert_eq!((&*answered.status, &*answered.json), ("OK", asked));
+    }
+    let lost = call("shop.Cart/Lost", 0).await.expect("the service's own status");
+    assert_eq!((&*lost.status, &*lost.detail), ("NOT_FOUND", "no such cart"));
+    assert_eq!(call("shop.Cart/Large", 0).await.err(), Some(too_large()));
+    for wrong in ["Get", "thrift:Cart/get", "shop.Cart/Get?namespace=other", "a/b/c/Get"] {
+        assert_eq!(call(wrong, 0).await.err().map(|it| it.code()), Some(ErrorCode::InvalidArgument), "{wrong}");
+    }
     world.node.stop().await;
 }
