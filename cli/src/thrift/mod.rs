@@ -134,13 +134,11 @@ fn result(idl: &Idl, method: &Method<'_>, answer: &bytes::Bytes) -> Result<Value
 }
 
 async fn connect(call: &ThriftCall, tls: &Tls) -> Result<Box<dyn Io>, Failure> {
-    let (address, host) = (&call.address, Production::new(Arc::new(OsDisk)));
-    let unreachable = |error: std::io::Error| {
-        Failure::unreachable(format!("{address}: {error}; is it the Thrift port of a node (thrift.listen)?"))
-    };
-    let found = host.resolve(address).await.map_err(unreachable)?;
-    let first = found.first().ok_or_else(|| Failure::unreachable(format!("{address} has no address")))?;
-    let stream = host.connect(*first).await.map_err(unreachable)?.io;
+    let address = &call.address;
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let unreachable =
+        |error| Failure::unreachable(format!("{address}: {error}; is it the Thrift port of a node (thrift.listen)?"));
+    let stream = host.connect_to(address).await.map_err(unreachable)?.io;
     if !tls.is_set() {
         return Ok(stream);
     }

@@ -50,7 +50,8 @@ pub struct CallsConfig {
     /// A connection on which an instance said nothing for so long, though it was asked, is closed: its calls end.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// The names of instances are looked up again so often; connections that lead elsewhere take no new calls.
+    /// The names of instances are looked up again so often; connections that lead elsewhere take no new calls. Those of Thrift
+    /// and HTTP/1 are opened anew for that.
     #[serde(with = "humantime_serde")]
     pub resolve_interval: Duration,
     /// Bytes that an instance may send on one call before they have been passed on.

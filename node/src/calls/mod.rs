@@ -16,6 +16,7 @@ mod failure;
 mod frames;
 mod http1;
 mod http2;
+mod idle;
 mod linked;
 mod local;
 mod metrics;
@@ -103,6 +104,8 @@ pub(crate) struct Parts {
     pub newest: Newest,
     /// Settings.
     pub config: CallsConfig,
+    /// `thrift.message_bytes_max`.
+    pub thrift_bytes_max: u64,
     /// How they are seen from outside.
     pub telemetry: Telemetry,
     /// Told when an instance whose home is here could not be reached, or a connection to it broke. Must not block.
@@ -152,6 +155,8 @@ pub(crate) struct Shared {
     dialer: Dialer,
     tasks: Tasks,
     config: CallsConfig,
+    /// `thrift.message_bytes_max`.
+    thrift_bytes_max: u64,
     metrics: Metrics,
     /// What calls may hold of what nobody reads.
     unread: Budget,
@@ -163,13 +168,35 @@ pub(crate) struct Shared {
 impl Router {
     /// A router that has seen nothing yet.
     pub(crate) fn new(parts: Parts) -> Arc<Router> {
-        let Parts { host, tasks, links, dialer, view, newest, config, telemetry, failed, decisions, audit } = parts;
+        let Parts {
+            host,
+            tasks,
+            links,
+            dialer,
+            view,
+            newest,
+            config,
+            thrift_bytes_max,
+            telemetry,
+            failed,
+            decisions,
+            audit,
+        } = parts;
         let metrics = Metrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
         let rotations = Rotations::new(config.clone(), metrics.clone());
         let unread = Budget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
         let places = Arc::new(Semaphore::new(config.connections_total_max as usize));
-        let shared = Arc::new(Shared { dialer, tasks: tasks.clone(), config, metrics, unread, places, failed });
+        let shared = Arc::new(Shared {
+            dialer,
+            tasks: tasks.clone(),
+            config,
+            thrift_bytes_max,
+            metrics,
+            unread,
+            places,
+            failed,
+        });
         let enforces_access = view.borrow().enforces_access;
         Arc::new(Router {
             me: links.me().id,
@@ -243,6 +270,12 @@ impl<P: Protocol> Calls<P> {
         let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service).ok()?;
         service.key_fields(call.service, call.method)
+    }
+
+    /// When a call that begins now has taken too long, if its client names no deadline and its service has a timeout.
+    pub(crate) fn default_deadline(&self, namespace: &str, service: &str) -> Option<Instant> {
+        let timeout_ms = route::service(&self.router.view.borrow(), namespace, service).ok()?.record().timeout_ms;
+        (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms.into()))
     }
 
     /// Closes what is idle and forgets what is gone, until the node stops.

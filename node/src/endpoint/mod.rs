@@ -70,6 +70,11 @@ impl Endpoint {
             && self.tls_name == instance.tls_name
     }
 
+    /// Whether its address has a name that is looked up.
+    pub(crate) fn is_named(&self) -> bool {
+        self.address.parse::<SocketAddr>().is_err()
+    }
+
     fn server_name(&self) -> Result<ServerName<'static>, String> {
         let host = names::host_and_port(&self.address).map_or(&*self.address, |(host, _)| host);
         let name = if self.tls_name.is_empty() { host } else { &self.tls_name };
@@ -113,9 +118,9 @@ impl Dialer {
 
     /// The addresses that an instance's name has now; none if it is an address itself, or cannot be looked up.
     pub(crate) async fn look_up(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
-        match endpoint.address.parse::<SocketAddr>() {
-            Ok(_) => Vec::new(),
-            Err(_) => self.host.resolve(&endpoint.address).await.unwrap_or_default(),
+        match endpoint.is_named() {
+            false => Vec::new(),
+            true => self.host.resolve(&endpoint.address).await.unwrap_or_default(),
         }
     }
 

@@ -33,6 +33,15 @@ impl Http {
         [head.as_bytes(), message].concat()
     }
 
+    /// Takes the head of a message from the buffer, however large its body is, and returns that body's length beside it. `None`:
+    /// no head is there that gives one.
+    pub fn begin(buffer: &mut BytesMut) -> Option<(Http, usize)> {
+        match Coming::begin(buffer, Limits { message_bytes_max: usize::MAX, ..Limits::default() }) {
+            Ok(Coming { http, body: Body::Length(length) }) => Some((http, length)),
+            _ => None,
+        }
+    }
+
     /// The answer to this request, with `message`; empty for a oneway call.
     pub(crate) fn answer(&self, message: &[u8]) -> Vec<u8> {
         let connection = if self.keep_alive { "keep-alive" } else { "close" };

@@ -7,7 +7,6 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, TRANSFER_ENCODING};
@@ -21,6 +20,7 @@ use weft_host::BoxFuture;
 
 use super::pool::Http;
 use super::sent::Sent;
+use crate::calls::idle::Age;
 use crate::endpoint::Wire;
 use crate::telemetry::Counted;
 
@@ -29,7 +29,7 @@ pub(super) struct Connection {
     requests: SendRequest<Sent>,
     /// hyper's side of it, until it ends.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
-    idle_since: Instant,
+    pub(super) age: Age,
 }
 
 impl Connection {
@@ -37,10 +37,10 @@ impl Connection {
     ///
     /// # Errors
     /// hyper's own.
-    pub(super) async fn new(wire: Wire<Counted>, head_bytes_max: usize) -> hyper::Result<Connection> {
+    pub(super) async fn new(wire: Wire<Counted>, head_bytes_max: usize, age: Age) -> hyper::Result<Connection> {
         let shaken = http1::Builder::new().max_buf_size(head_bytes_max).handshake(TokioIo::new(wire)).await;
         let (requests, connection) = shaken?;
-        Ok(Connection { requests, driver: Some(Box::pin(connection.with_upgrades())), idle_since: Instant::now() })
+        Ok(Connection { requests, driver: Some(Box::pin(connection.with_upgrades())), age })
     }
 
     /// Whether it can take another request: the instance has neither closed it nor said anything that nobody asked for.
@@ -49,15 +49,17 @@ impl Connection {
         self.requests.is_ready()
     }
 
-    pub(super) fn is_idle(&self, now: Instant, timeout: Duration) -> bool {
-        now.saturating_duration_since(self.idle_since) >= timeout
-    }
-
     fn poll(&mut self, cx: &mut Context<'_>) {
         if self.driver.as_mut().is_some_and(|driver| driver.as_mut().poll(cx).is_ready()) {
             // What went wrong is told to its request.
             self.driver = None;
         }
+    }
+}
+
+impl AsRef<Age> for Connection {
+    fn as_ref(&self) -> &Age {
+        &self.age
     }
 }
 
@@ -109,7 +111,7 @@ impl Drop for Lease {
         let Some(mut connection) = self.connection.take().filter(|_| !self.is_last) else { return };
         // After an answer without a body nobody has let hyper see that it is over.
         if connection.is_quiet() {
-            connection.idle_since = Instant::now();
+            connection.age.rest(Instant::now());
             self.pool.keep(connection);
         }
     }

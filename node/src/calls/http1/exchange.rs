@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::Body;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use weft_proto::v1::ErrorCode;
 
 use super::bodies::Given;
@@ -19,6 +19,9 @@ use super::{Request, TIMEOUT, sent, upgrade};
 use crate::calls::body::{Client, Opening, Part, Source, pass_and_stay};
 use crate::calls::failure::Failure;
 use crate::calls::relay::{beside, relay};
+
+/// How long the head of an answer waits for the beginning of a body whose length it gives.
+const HEAD_WAIT: Duration = Duration::from_millis(500);
 
 /// Brings a request to the instance, and its answer to `client`. An instance that fails it is checked at once.
 pub(super) async fn carry(
@@ -54,32 +57,48 @@ async fn ask(
     let (mut parts, body) = sent::body(whole);
     let begin = async {
         let mut lease = pool.lease().await?;
+        let probe = pool.probe();
         let answer = lease.ask(head.map(|()| body)).await;
         let (head, body) = answer.map_err(|error| failure(&error))?.into_parts();
+        probe.passed();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(Failure::unknown("the instance has changed to another protocol unasked"));
         }
         let mut answer = Response::new(());
         (*answer.status_mut(), *answer.headers_mut()) = (head.status, head.headers);
         let end = body.is_end_stream();
-        Ok((answer, Driven(Given::new(Answer { body, lease }, broken)), end))
+        // Many servers write the head by itself. Once that has gone out, a failure can neither be told nor tried again. Streams
+        // give no length, and may have nothing to say for long.
+        let waits = !end && body.size_hint().exact().is_some();
+        let mut body = Driven { first: None, rest: Given::new(Answer { body, lease }, broken) };
+        if waits {
+            body.first = timeout(HEAD_WAIT, body.next()).await.ok().transpose()?;
+        }
+        Ok((answer, body, end))
     };
     relay(pin!(pass_and_stay(request, &mut parts, ended)), pin!(begin), client, on_head).await
 }
 
 /// An answer on its way to the client.
-struct Driven(Given<Answer>);
+struct Driven {
+    /// What has come before the head went out.
+    first: Option<Part<Http>>,
+    rest: Given<Answer>,
+}
 
 impl Source<Http> for Driven {
     async fn next(&mut self) -> Result<Part<Http>, Failure> {
-        Source::<Http>::next(&mut self.0).await
+        match self.first.take() {
+            Some(part) => Ok(part),
+            None => Source::<Http>::next(&mut self.rest).await,
+        }
     }
 
     fn release(&mut self, _: usize) {}
 
     async fn read_ahead(&mut self) -> Failure {
         // The request may still be going out on the connection, which nobody else drives.
-        self.0.body().lease.drive(pending()).await
+        self.rest.body().lease.drive(pending()).await
     }
 }
 

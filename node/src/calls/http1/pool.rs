@@ -14,6 +14,7 @@ use super::exchange;
 use super::head::Request;
 use crate::calls::body::{Client, Opening, Source};
 use crate::calls::failure::Failure;
+use crate::calls::idle::{Age, Probe};
 use crate::calls::room::ConcurrencyLimit;
 use crate::calls::{Protocol, Shared};
 use crate::endpoint::{Endpoint, Speaks, Wire};
@@ -58,7 +59,7 @@ impl Protocol for Http {
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
         let now = Instant::now();
-        self.idle.lock().retain_mut(|it| healthy && !it.is_idle(now, IDLE_TIMEOUT) && it.is_quiet());
+        self.idle.lock().retain_mut(|it| healthy && !it.age.is_over(now, IDLE_TIMEOUT) && it.is_quiet());
     }
 }
 
@@ -81,10 +82,15 @@ impl Http {
         self.idle.lock().push(connection);
     }
 
+    /// Of a request that is sent now.
+    pub(super) fn probe(&self) -> Probe<'_, Connection> {
+        Probe::new(&self.idle)
+    }
+
     fn take_idle(&self) -> Option<Connection> {
         let (mut idle, now) = (self.idle.lock(), Instant::now());
         while let Some(mut connection) = idle.pop() {
-            if !connection.is_idle(now, IDLE_TIMEOUT) && connection.is_quiet() {
+            if !connection.age.is_over(now, IDLE_TIMEOUT) && connection.is_quiet() {
                 return Some(connection);
             }
         }
@@ -100,7 +106,9 @@ impl Http {
                 metrics.connects.inc();
                 let wire = Wire::new(opened.io, Counted::new(metrics.connections_open.clone()));
                 let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
-                Connection::new(wire, head_bytes_max).await.map_err(|error| error.to_string())
+                Connection::new(wire, head_bytes_max, Age::new(&self.endpoint, config))
+                    .await
+                    .map_err(|error| error.to_string())
             }
             Err(reason) => {
                 metrics.connect_failures.inc();

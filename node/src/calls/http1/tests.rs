@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
@@ -12,14 +13,14 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::InstanceId;
-use weft_proto::internal::v1::CallHead;
+use weft_proto::internal::v1::{CallHead, InstanceRecord};
 use weft_proto::v1::ErrorCode;
 
 use super::exchange::frame;
 use super::testing::serve;
 use super::{Http, Request};
 use crate::calls::frames::{request_of, whole_call};
-use crate::calls::testing::{Node, SERVICE, pair};
+use crate::calls::testing::{MemoryNet, Node, SERVICE, authority, pair, record, view};
 use crate::calls::{Call, CallsConfig, Failure, Whole};
 
 const GOLDEN: &str = "08ac0212092f636172743f783d311a00220e0a073a6d6574686f64120350555422140a04686f7374120c73686f702e6578616d706c65310100000000000000d00502";
@@ -104,6 +105,35 @@ async fn only_what_may_run_twice_is_sent_again() {
 }
 
 #[tokio::test]
+async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() {
+    for (is_home, method, wanted) in [
+        (true, Method::PUT, Ok("ok")),
+        (false, Method::PUT, Ok("ok")),
+        (true, Method::POST, Err(ErrorCode::OutcomeUnknown)),
+    ] {
+        let (net, near, far) = pair::<Http>(2).await;
+        let mut taken = net.take(80);
+        tokio::spawn(async move {
+            for body in ["", "ok"] {
+                let Some(mut io) = taken.recv().await else { return };
+                let mut asked = Vec::new();
+                while !asked.ends_with(b"\r\n\r\nx") {
+                    asked.push(io.read_u8().await.expect("a request"));
+                }
+                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{body}");
+                io.write_all(answer.as_bytes()).await.expect("there is room");
+            }
+        });
+        let found = match ask(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
+            Ok(whole) => Ok(whole.data),
+            Err(Failure::Failed(failed)) => Err(failed.error.code()),
+            Err(_) => panic!("the client is there"),
+        };
+        assert_eq!(found, wanted.map(Bytes::from), "{method}, at home: {is_home}");
+    }
+}
+
+#[tokio::test]
 async fn a_connection_that_has_ended_takes_no_request() {
     let (net, _near, far) = pair::<Http>(2).await;
     let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
@@ -158,6 +188,41 @@ async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
         }
         assert_eq!(connections.load(Ordering::Relaxed), wanted, "{method} {body:?}, {answer:?}");
     }
+}
+
+/// A node that is the home of an instance whose name leads to port 80.
+async fn home() -> (Arc<MemoryNet>, Node<Http>) {
+    let net = MemoryNet::new();
+    net.name("shop.example:1", &[80]);
+    let node = Node::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let instance = InstanceRecord { address: "shop.example:1".into(), ..record(1, node.id(), 80) };
+    node.view.send_replace(Arc::new(view(node.id(), &[instance], &[])));
+    (net, node)
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_have_gone_silent_cost_one_request() {
+    let (net, node) = home().await;
+    let (relay, seen) = (net.relay(80, 90), serve(&net, 90));
+    let post = || tokio::time::timeout(Duration::from_millis(100), ask(&node, Method::POST, "/", "x"));
+    futures::future::join_all([post(), post(), post()]).await;
+    assert_eq!(*seen.connections.lock(), 3);
+    relay.send_replace(());
+    assert!(post().await.is_err());
+    assert_eq!(post().await.expect("in time").expect("an answer").data, "x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_follow_the_name_of_their_instance() {
+    let (net, node) = home().await;
+    let [old, new] = [80, 81].map(|port| serve(&net, port));
+    let seconds = CallsConfig::default().resolve_interval.as_secs() as usize;
+    for _ in 0..seconds + 2 {
+        ask(&node, Method::GET, "/", "").await.expect("an answer");
+        net.name("shop.example:1", &[81]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!((old.requests.lock().len(), new.requests.lock().len()), (seconds, 2));
 }
 
 /// Other nodes may be older or newer: they read these bytes.

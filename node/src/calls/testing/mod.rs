@@ -37,6 +37,8 @@ use weft_tls::Authority;
 pub(crate) const SERVICE: &str = "t.Echo";
 /// Bytes in a connection of memory.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
+/// `thrift.message_bytes_max` towards instances.
+pub(crate) const THRIFT_BYTES_MAX: usize = 17 << 20;
 
 /// The door for peers, as far as calls need it.
 struct PeerDoor<P: Protocol>(Calls<P>);
@@ -92,6 +94,7 @@ impl<P: Protocol> Node<P> {
             view: view.subscribe(),
             newest: Arc::new(move || Box::pin(std::future::ready(Ok(committed.load(Ordering::Relaxed))))),
             config,
+            thrift_bytes_max: THRIFT_BYTES_MAX as u64,
             telemetry: Telemetry::default(),
             failed: Arc::new(move |id, reason: &str| told.lock().push((id, reason.to_owned()))),
             audit: crate::access::Audit::default(),
@@ -102,6 +105,15 @@ impl<P: Protocol> Node<P> {
 
     pub(crate) fn id(&self) -> NodeId {
         self.links.me().id
+    }
+
+    /// Changes the settings of the service, as this node knows them.
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut ServiceRecord)) {
+        self.view.send_modify(|view| {
+            let mut state = view.registry.to_proto();
+            change(&mut state.services[0]);
+            Arc::make_mut(view).registry = Arc::new(State::from_proto(state).expect("a good state"));
+        });
     }
 
     pub(crate) fn links(&self) -> &Links {

@@ -6,8 +6,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::io::DuplexStream;
-use tokio::sync::mpsc;
+use tokio::io::{DuplexStream, copy_bidirectional};
+use tokio::sync::{mpsc, watch};
 
 use super::PIPE_BYTES;
 use weft_host::testing::{MemoryDisk, TestHost};
@@ -45,6 +45,29 @@ impl MemoryNet {
         let (door, taken) = mpsc::unbounded_channel();
         self.doors.lock().insert(address(port), door);
         taken
+    }
+
+    /// Passes connections to one port on to another. At each send those that are open go silent; all end when the sender drops.
+    pub(crate) fn relay(self: &Arc<Self>, from: u16, to: u16) -> watch::Sender<()> {
+        let (net, mut taken, (relay, mut told)) = (self.clone(), self.take(from), watch::channel(()));
+        tokio::spawn(async move {
+            loop {
+                let mut near = tokio::select! {
+                    biased;
+                    changed = told.changed() => if changed.is_ok() { continue } else { return },
+                    near = taken.recv() => near.expect("the port is this one's"),
+                };
+                let (mut far, mut told) = (net.connect(address(to)).await.expect("it is served").io, told.clone());
+                tokio::spawn(async move {
+                    tokio::select! {
+                        biased;
+                        _ = told.changed() => while told.changed().await.is_ok() {},
+                        _ = copy_bidirectional(&mut near, &mut far) => {}
+                    }
+                });
+            }
+        });
+        relay
     }
 }
 

@@ -8,13 +8,16 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use weft_proto::v1::ErrorCode;
-use weft_thrift_wire::{Error, Limits, Message, Messages, Transport};
+use weft_thrift_wire::{Error, Message, Messages};
 
 use crate::budget::{Budget, Grant};
 use crate::calls::failure::Failure;
+use crate::calls::idle::Age;
 use crate::telemetry::Counted;
 use weft_host::Io;
 
+/// The limit of messages, as the configuration has it.
+pub(super) const BYTES_MAX: &str = "thrift.message_bytes_max";
 /// Room that is made for each read.
 const READ_BYTES: usize = 16 << 10;
 /// Each answer may hold so many bytes, whatever the others hold.
@@ -26,16 +29,15 @@ pub(super) struct Connection {
     buffer: BytesMut,
     messages: Messages,
     seqid: i32,
-    idle_since: Instant,
+    pub(super) age: Age,
     free_from: Instant,
     _open: Counted,
 }
 
 impl Connection {
-    pub(super) fn new(io: Box<dyn Io>, transport: Transport, open: Gauge) -> Connection {
-        let messages = Messages::new(transport, Limits::default());
-        let (buffer, idle_since) = (BytesMut::new(), Instant::now());
-        Connection { io, buffer, messages, seqid: 0, idle_since, free_from: idle_since, _open: Counted::new(open) }
+    pub(super) fn new(io: Box<dyn Io>, messages: Messages, age: Age, open: Gauge) -> Connection {
+        let (buffer, free_from) = (BytesMut::new(), Instant::now());
+        Connection { io, buffer, messages, seqid: 0, age, free_from, _open: Counted::new(open) }
     }
 
     /// The number of the next call on it.
@@ -51,17 +53,14 @@ impl Connection {
 
     /// No call is on it any more, or will not be after `pause`.
     pub(super) fn rest(&mut self, pause: Duration) {
-        self.idle_since = Instant::now();
-        self.free_from = self.idle_since + pause;
+        let now = Instant::now();
+        self.age.rest(now);
+        self.free_from = now + pause;
     }
 
     /// Whether a call on it would be served at once.
     pub(super) fn is_free(&self, now: Instant) -> bool {
         now >= self.free_from
-    }
-
-    pub(super) fn is_idle(&self, now: Instant, timeout: Duration) -> bool {
-        now.saturating_duration_since(self.idle_since) >= timeout
     }
 
     /// Sends a message.
@@ -95,7 +94,7 @@ impl Connection {
             match self.messages.next(&mut self.buffer) {
                 Ok(message) => return Ok((message, grant)),
                 Err(Error::Incomplete) => {}
-                Err(error) => return Err(Failure::unknown(format!("the instance's answer cannot be read: {error}"))),
+                Err(error) => return Err(unreadable(error)),
             }
             if !grant.resize(self.buffer.len().saturating_sub(FREE_BYTES) as u64) {
                 return Err(no_room(unread));
@@ -113,6 +112,23 @@ impl Connection {
                 }
             }
         }
+    }
+}
+
+impl AsRef<Age> for Connection {
+    fn as_ref(&self) -> &Age {
+        &self.age
+    }
+}
+
+/// Why a call ends whose answer is none that can be passed on.
+pub(super) fn unreadable(error: Error) -> Failure {
+    match error {
+        Error::TooLarge { max, what, .. } if what != "an HTTP head" => {
+            let message = format!("the call has run, but its answer is too large: {error} ({BYTES_MAX})");
+            Failure::over(BYTES_MAX, max as u64, message)
+        }
+        _ => Failure::unknown(format!("the instance's answer cannot be read: {error}")),
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_cluster::errors::error;
+use weft_cluster::errors::{error, over};
 use weft_proto::v1::ErrorCode;
-use weft_thrift_wire::{Envelope, Head, Limits, Message, MessageType, Transport, translate};
+use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, Transport, translate};
 
-use super::connection::Gathered;
+use super::connection::{BYTES_MAX, Gathered, unreadable};
 use super::head::{Answer, Request};
 use super::pool::{Lease, Thrift};
 use crate::budget::Grant;
@@ -34,12 +34,15 @@ pub(super) async fn carry(
     let message = message(pool, head, &arguments, seqid)?;
     drop(arguments);
     let begin = async {
+        let probe = pool.probe();
         lease.connection.send(&message).await?;
         drop(message);
         if !head.is_oneway {
             let (answer, result) = receive(pool, lease, head, seqid).await?;
+            probe.passed();
             return Ok((answer, result, false));
         }
+        probe.passed();
         match thrift::transport(&pool.speaks) {
             Transport::Http => pool.hear_out(lease),
             _ => lease.keep_after_oneway(),
@@ -50,6 +53,8 @@ pub(super) async fn carry(
     let relayed = relay(pin!(up), pin!(begin), client, on_head).await;
     if let Err(Failure::Failed(failed)) = &relayed
         && !failed.not_sent
+        // A limit of this node's says nothing against the instance.
+        && failed.error.limit.is_empty()
     {
         pool.failed(&format!("{}: {}", pool.endpoint, failed.error.message));
     }
@@ -81,9 +86,14 @@ async fn gather(pool: &Thrift, request: &mut Opening<'_, Thrift, impl Source<Thr
 /// The instance does not speak what the client does, and it cannot be translated.
 fn message(pool: &Thrift, request: &Request, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, Failure> {
     let (from, to) = (request.protocol, thrift::protocol(&pool.speaks));
-    let arguments = translate(from, to, arguments, Limits::default()).map_err(|reason| {
+    let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
         let message = format!("the arguments are not good for {}, which speaks {}: {reason}", pool.endpoint, to.name());
-        Failure::refused(ErrorCode::InvalidArgument, message)
+        match reason {
+            Error::TooLarge { max, .. } => {
+                over(ErrorCode::TooLarge, BYTES_MAX, max as u64, format!("{message} ({BYTES_MAX})"))
+            }
+            _ => error(ErrorCode::InvalidArgument, message),
+        }
     })?;
     let name = thrift::method(&pool.speaks, request.service(), request.method());
     let kind = if request.is_oneway { MessageType::Oneway } else { MessageType::Call };
@@ -102,10 +112,9 @@ async fn receive(pool: &Thrift, mut lease: Lease, request: &Request, seqid: i32)
         Envelope::Header(header) => (header.info, true),
         Envelope::Framed | Envelope::Unframed => (Vec::new(), true),
     };
-    let unreadable = |reason| Failure::unknown(format!("the instance's answer cannot be read: {reason}"));
     let (head, result) = Head::split(&payload).map_err(unreadable)?;
     check(&head, request, seqid)?;
-    let result = translate(head.protocol, request.protocol, &result, Limits::default()).map_err(unreadable)?;
+    let result = translate(head.protocol, request.protocol, &result, pool.limits()).map_err(unreadable)?;
     if keeps {
         lease.keep();
     }

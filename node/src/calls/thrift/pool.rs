@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use weft_cluster::ids::InstanceId;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
-use weft_thrift_wire::Transport;
+use weft_thrift_wire::{Limits, Messages, Transport};
 
 use super::connection::Connection;
 use super::exchange;
@@ -17,6 +17,7 @@ use super::head::{Answer, NoTrailers, Request};
 use crate::budget::Budget;
 use crate::calls::body::{Client, Opening, Source};
 use crate::calls::failure::Failure;
+use crate::calls::idle::{Age, Probe};
 use crate::calls::room::ConcurrencyLimit;
 use crate::calls::{Protocol, Shared};
 use crate::endpoint::{Endpoint, Speaks, thrift};
@@ -76,7 +77,9 @@ impl Protocol for Thrift {
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
         let (now, timeout) = (Instant::now(), self.idle_timeout());
-        self.idle.lock().retain_mut(|connection| healthy && !connection.is_idle(now, timeout) && connection.is_quiet());
+        self.idle
+            .lock()
+            .retain_mut(|connection| healthy && !connection.age.is_over(now, timeout) && connection.is_quiet());
     }
 }
 
@@ -105,7 +108,7 @@ impl Thrift {
             let longest_ago = (open > max && !idle.is_empty()).then_some(0);
             let place = idle.iter().rposition(|connection| connection.is_free(now)).or(longest_ago)?;
             let mut connection = idle.remove(place);
-            if connection.is_quiet() {
+            if !connection.age.is_over(now, self.idle_timeout()) && connection.is_quiet() {
                 return Some(connection);
             }
         }
@@ -118,7 +121,9 @@ impl Thrift {
         match opened {
             Ok(opened) => {
                 shared.metrics.connects.inc();
-                Ok(Connection::new(opened.io, thrift::transport(&self.speaks), shared.metrics.connections_open.clone()))
+                let messages = Messages::new(thrift::transport(&self.speaks), self.limits());
+                let age = Age::new(&self.endpoint, &shared.config);
+                Ok(Connection::new(opened.io, messages, age, shared.metrics.connections_open.clone()))
             }
             Err(reason) => {
                 shared.metrics.connect_failures.inc();
@@ -133,6 +138,17 @@ impl Thrift {
     pub(super) fn failed(&self, reason: &str) {
         tracing::debug!(instance = %self.id, reason, "an instance cannot be reached");
         (self.shared.failed)(self.id, reason);
+    }
+
+    /// Of a call that is sent now.
+    pub(super) fn probe(&self) -> Probe<'_, Connection> {
+        Probe::new(&self.idle)
+    }
+
+    /// What a message may have.
+    pub(super) fn limits(&self) -> Limits {
+        let message_bytes_max = usize::try_from(self.shared.thrift_bytes_max).unwrap_or(usize::MAX);
+        Limits { message_bytes_max, ..Limits::default() }
     }
 
     /// What calls may hold of what is not whole, or not read.

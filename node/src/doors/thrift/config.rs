@@ -28,7 +28,7 @@ pub struct ThriftConfig {
     pub memory_max: ByteSize,
     /// The largest message of a client, and the largest answer.
     pub message_bytes_max: ByteSize,
-    /// How long a call may take whose client names no deadline.
+    /// How long a call may take whose client names no deadline, and whose service has no timeout.
     #[serde(with = "humantime_serde")]
     pub call_timeout: Duration,
     /// A client that has not made its TLS handshake after this is cut off.

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,6 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_cluster::caller::Caller;
 use weft_cluster::connections;
+use weft_cluster::registry::names::shown;
 use weft_cluster::route;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift_wire::{
@@ -27,7 +27,7 @@ use super::wrong;
 use crate::budget::Grant;
 use crate::calls::{Call, Failure, ThriftAnswer};
 use crate::telemetry::Counted;
-use crate::wire::error;
+use crate::wire::{error, reason};
 use weft_host::{Connection, Io, Place, hang_up};
 
 /// What a connection costs beside its messages: its task, and what is read behind a call.
@@ -44,6 +44,7 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) {
     let Connection { mut io, remote } = connection;
+    let mut fault = None;
     let ended = match door.budget.take(CONNECTION_BYTES) {
         Some(grant) => {
             let buffer = BytesMut::new();
@@ -61,16 +62,18 @@ pub(super) async fn serve(
                 grant,
                 own,
                 stop: leaving,
+                fault: None,
             };
             let ended = served.run(place, &stop).await;
-            io = served.io;
+            (io, fault) = (served.io, served.fault);
             ended
         }
         None => Err(Ending::Memory),
     };
     if let Err(why) = ended {
         door.metrics.ended(why);
-        tracing::debug!(%remote, ?why, "a Thrift client's connection is ended");
+        let reason = fault.as_deref().unwrap_or(why.reason());
+        tracing::info!(%remote, service, reason, "a Thrift client's connection is ended");
         if why == Ending::Handshake {
             // Others wait for its place, and it has been told nothing that it must read.
             return;
@@ -91,7 +94,7 @@ pub(super) struct Served<'a> {
     pub(super) remote: SocketAddr,
     connected: connections::Connection,
     /// That of calls that name none.
-    service: &'a str,
+    pub(super) service: &'a str,
     /// What has come and is no whole message.
     pub(super) buffer: BytesMut,
     /// What it holds.
@@ -100,6 +103,8 @@ pub(super) struct Served<'a> {
     pub(super) own: Option<api::Client>,
     /// The node leaves.
     pub(super) stop: CancellationToken,
+    /// What its client has done that ends it, for the log.
+    pub(super) fault: Option<String>,
 }
 
 /// What becomes of a connection.
@@ -160,7 +165,7 @@ impl Served<'_> {
                     }
                 }
                 Err(reason) => {
-                    tracing::debug!(remote = %self.remote, %reason, "a client of the Thrift port does not speak Thrift");
+                    self.fault = Some(reason.to_string());
                     return Err(Ending::Protocol);
                 }
             }
@@ -169,13 +174,8 @@ impl Served<'_> {
 
     /// Makes the handshake that the client has begun; what it says next is within TLS.
     async fn encrypt(&mut self) -> Result<(), Ending> {
-        let (door, remote) = (self.door, self.remote);
-        let Some(tls) = door.tls.as_ref().filter(|_| !self.is_encrypted) else {
-            if !door.tls_told.swap(true, Ordering::Relaxed) {
-                tracing::warn!(%remote, "a Thrift client begins with TLS, and this port has none (thrift.tls); this is logged once");
-            }
-            return Err(Ending::Tls);
-        };
+        let door = self.door;
+        let tls = door.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
         match timeout(door.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
             Ok(Ok((io, certified))) => {
@@ -183,7 +183,7 @@ impl Served<'_> {
                 Ok(())
             }
             Ok(Err(error)) => {
-                tracing::debug!(%remote, %error, "a Thrift client's TLS handshake failed");
+                self.fault = Some(format!("its TLS handshake failed: {error}"));
                 Err(Ending::Tls)
             }
             Err(_) => Err(Ending::Handshake),
@@ -239,7 +239,7 @@ impl Served<'_> {
         };
         let door = self.door;
         door.metrics.called(head.protocol, transport);
-        let _open = Counted::new(&door.metrics.open);
+        let _open = (door.open.subscribe(), Counted::new(&door.metrics.open));
         let asked = match self.refusal() {
             Some(refusal) => Err(refusal),
             None => Asked::read(&head, &envelope, self.service, Instant::now(), door.config.call_timeout),
@@ -291,6 +291,8 @@ impl Served<'_> {
         arguments: Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
         let mut call = asked.call(caller);
+        let default = || self.door.calls.default_deadline(call.namespace, call.service);
+        call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.door.limits().message_bytes_max;
@@ -302,11 +304,12 @@ impl Served<'_> {
     }
 
     /// Weft's own failure as an answer.
-    fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
+    pub(super) fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
         let door = self.door;
         door.calls.metrics().failed(failure.code());
         let (remote, method, is_oneway) = (self.remote, head.name, head.kind == MessageType::Oneway);
-        tracing::debug!(%remote, service, method, is_oneway, reason = failure.message, "a Thrift call failed");
+        let (service, code) = (shown(service), reason(failure.code()));
+        tracing::info!(%remote, %service, method, is_oneway, code, reason = failure.message, "a Thrift call failed");
         if is_oneway {
             door.metrics.oneway_failures.inc();
         }

@@ -27,6 +27,21 @@ pub(super) enum Ending {
     Protocol,
 }
 
+impl Ending {
+    /// For the log, where nothing more is known.
+    pub(super) fn reason(self) -> &'static str {
+        match self {
+            Ending::Idle => "it had no call for thrift.idle_timeout",
+            Ending::Handshake => "its TLS handshake took too long (thrift.handshake_timeout, thrift.handshakes_max)",
+            Ending::Slow => "its client stopped within a message for thrift.read_timeout",
+            Ending::Stalled => "its client took nothing of an answer for thrift.write_timeout",
+            Ending::Memory => "there is no room for it (thrift.memory_max)",
+            Ending::Tls => "its client begins with TLS, and this port has none (thrift.tls) or is within it already",
+            Ending::Protocol => "its client does not speak Thrift",
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Ended {
     reason: Ending,

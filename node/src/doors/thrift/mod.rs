@@ -14,12 +14,10 @@ mod tests;
 mod wrong;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use prometheus_client::registry::Registry;
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_thrift_wire::Limits;
 
@@ -32,9 +30,6 @@ use crate::calls::{Calls, Thrift};
 use metrics::Metrics;
 use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
 use weft_tls::ServerTls;
-
-/// How often it is looked whether all calls have ended.
-const FINISHED_POLL: Duration = Duration::from_millis(10);
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
@@ -56,8 +51,8 @@ struct Inner {
     tasks: Tasks,
     /// `None`: the ports have none.
     tls: Option<Arc<ServerTls>>,
-    /// That a client has tried TLS is in the log.
-    tls_told: AtomicBool,
+    /// Each call that is open holds a receiver.
+    open: watch::Sender<()>,
 }
 
 impl Inner {
@@ -79,7 +74,7 @@ impl Door {
     ) -> Door {
         let metrics = Metrics::default();
         let budget = Budget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone());
-        let (node, accept_metrics, tls_told) = (name.to_owned(), AcceptMetrics::default(), AtomicBool::new(false));
+        let (node, accept_metrics, open) = (name.to_owned(), AcceptMetrics::default(), watch::Sender::new(()));
         Door {
             inner: Arc::new(Inner {
                 node,
@@ -92,7 +87,7 @@ impl Door {
                 budget,
                 tasks,
                 tls,
-                tls_told,
+                open,
             }),
         }
     }
@@ -136,10 +131,8 @@ impl Door {
 
     /// Waits, after the door was told to stop, until all calls have ended, or until `deadline`. Returns how many have not.
     pub(crate) async fn finished(&self, deadline: Instant) -> u32 {
-        let open = || u32::try_from(self.inner.metrics.open.get()).unwrap_or(0);
-        while open() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(FINISHED_POLL).await;
-        }
-        open()
+        let open = &self.inner.open;
+        let _ = timeout_at(deadline, open.closed()).await;
+        u32::try_from(open.receiver_count()).unwrap_or(u32::MAX)
     }
 }

@@ -121,8 +121,8 @@ impl Asked {
         self.service == THRIFT_OWN
     }
 
-    /// When a call of Weft's own has taken too long; without a deadline of the client's, each method has its own limits.
-    pub(super) fn own_deadline(&self) -> Option<Instant> {
+    /// The deadline, if its client has named it.
+    pub(super) fn named_deadline(&self) -> Option<Instant> {
         self.is_limited.then_some(self.deadline)
     }
 

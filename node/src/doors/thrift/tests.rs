@@ -2,6 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+mod instances;
+mod limits;
+
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
@@ -31,6 +34,7 @@ use weft_tls::{HTTP1, ServerTls, ServerTlsConfig};
 
 /// The struct {1: "tea"} in binary.
 const TEA: &[u8] = b"\x0b\x00\x01\x00\x00\x00\x03tea\x00";
+const ANY_SIZE: Limits = Limits { message_bytes_max: usize::MAX, depth_max: 64, values_max: usize::MAX };
 const TRANSPORTS: [ThriftTransport; 4] =
     [ThriftTransport::Framed, ThriftTransport::Unframed, ThriftTransport::Header, ThriftTransport::Http];
 
@@ -44,17 +48,17 @@ fn door(node: &Node<Thrift>, config: ThriftConfig) -> Door {
     Door::new("n1", node.calls.clone(), (None, Access::off()), config, tls, node.tasks.clone())
 }
 
-/// A port that has one client.
-struct One(Option<DuplexStream>);
+/// A port with its clients, the first to come at the end.
+struct Port(Vec<DuplexStream>);
 
-impl Listener for One {
+impl Listener for Port {
     fn local_addr(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 1))
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async {
-            match self.0.take() {
+            match self.0.pop() {
                 Some(client) => Ok(Connection { io: Box::new(client), remote: self.local_addr() }),
                 None => std::future::pending().await,
             }
@@ -75,19 +79,30 @@ impl Client {
     }
 
     /// To a port of `service`.
-    pub(super) fn connect_to(
-        door: &Door,
-        transport: Transport,
-        service: &'static str,
-        stop: CancellationToken,
-    ) -> Client {
+    pub(super) fn connect_to(door: &Door, transport: Transport, service: &str, stop: CancellationToken) -> Client {
         let (near, far) = duplex(64 << 10);
-        door.serve(Box::new(One(Some(far))), service.to_owned(), stop);
-        Client { io: near, buffer: BytesMut::new(), messages: Messages::new(transport, Limits::default()) }
+        door.serve(Box::new(Port(vec![far])), service.to_owned(), stop);
+        Client::over(near, transport)
+    }
+
+    fn over(io: DuplexStream, transport: Transport) -> Client {
+        Client { io, buffer: BytesMut::new(), messages: Messages::new(transport, ANY_SIZE) }
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) {
         self.io.write_all(bytes).await.expect("the door reads");
+    }
+
+    /// Makes a call in framed binary. An exception's message is the error.
+    async fn ask(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
+        self.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, body))).await;
+        self.outcome().await
+    }
+
+    async fn outcome(&mut self) -> Result<(), String> {
+        let answer = self.next().await.expect("an answer");
+        let is_reply = Head::split(&answer.payload).expect("a message").0.kind == MessageType::Reply;
+        if is_reply { Ok(()) } else { Err(exception(&answer)) }
     }
 
     pub(super) async fn next(&mut self) -> Option<Message> {
@@ -126,7 +141,7 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
         while let Some(mut io) = taken.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
-                let (mut messages, mut buffer) = (Messages::new(transport, Limits::default()), BytesMut::new());
+                let (mut messages, mut buffer) = (Messages::new(transport, ANY_SIZE), BytesMut::new());
                 while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
                     let (head, body) = Head::split(&payload).expect("a call");
                     seen.lock().push(head.name.to_owned());
@@ -147,6 +162,19 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
 
 fn instances(node: &Node<Thrift>, records: &[InstanceRecord]) {
     node.view.send_replace(Arc::new(view(node.id(), records, &[])));
+}
+
+/// A node that is the home of instances at these ports.
+async fn home(ports: &[u16]) -> (Arc<MemoryNet>, Node<Thrift>) {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    instances(&node, &Vec::from_iter(ports.iter().map(|port| record((*port).into(), node.id(), *port))));
+    (net, node)
+}
+
+/// The struct {1: a string of so many bytes} in binary.
+fn string(bytes: usize) -> Vec<u8> {
+    [&b"\x0b\x00\x01"[..], &(bytes as u32).to_be_bytes(), &vec![0; bytes + 1]].concat()
 }
 
 #[tokio::test]
@@ -394,4 +422,86 @@ async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
             assert_eq!(door.inner.metrics.ended_count(Ending::Handshake), 1);
         }
     }
+}
+
+#[tokio::test]
+async fn a_new_certificate_is_taken_while_connections_stay() {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let folder = tempfile::tempdir().expect("a folder");
+    let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    // Writes a certificate of a new authority, and returns a client that believes no other.
+    let renew = || {
+        let ca = authority();
+        let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
+        std::fs::write(&cert, &issued.cert_pem).and_then(|()| std::fs::write(&key, &issued.key_pem)).expect("written");
+        let roots = Arc::new(weft_tls::roots_in(&ca.issued().cert_pem).expect("a CA"));
+        TlsConnector::from(Arc::new(weft_tls::client(&host, roots, &[]).expect("a client")))
+    };
+    let old = renew();
+    let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), ..Default::default() };
+    let (door, look) = (door(&node, ThriftConfig { tls, ..ThriftConfig::default() }), Arc::default());
+    door.watch_certificate(Arc::clone(&look));
+    let connect = |client: &TlsConnector| {
+        client.connect("weft.example".try_into().expect("a name"), Client::connect(&door, Transport::Framed).io)
+    };
+    let before = connect(&old).await.expect("a handshake");
+    let new = renew();
+    let taken = async {
+        loop {
+            look.notify_waiters();
+            match connect(&new).await {
+                Ok(io) => return io,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    let after = tokio::time::timeout(Duration::from_secs(50), taken).await.expect("the files are read again");
+    for io in [before, after] {
+        assert_eq!(Head::split(&echo(io).await.payload).expect("a message").0.kind, MessageType::Reply);
+    }
+    assert!(connect(&old).await.is_err(), "the old certificate is not shown any more");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_port_has_its_service() {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let text = "listen = '127.0.0.1:1'\nservice = 'Other'\n[[ports]]\nlisten = '127.0.0.1:2'\nservice = 'Echo'";
+    let config: ThriftConfig = toml::from_str(text).expect("a configuration");
+    let (ports, door) = (config.listening().expect("addresses"), door(&node, config));
+    assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
+    let connect = |port: usize| Client::connect_to(&door, Transport::Framed, &ports[port].1, CancellationToken::new());
+    assert!(connect(0).ask("echo", TEA).await.is_err_and(|told| told.contains("thrift:Other")));
+    assert_eq!(connect(0).ask("Echo:echo", TEA).await, Ok(()));
+    assert_eq!(connect(1).ask("echo", TEA).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_failure_has_one_line_in_the_log() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    // With one subscriber alone, another test's thread would decide whether a line is wanted.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().expect("a file")).finish();
+    let _of_this_thread = tracing::subscriber::set_default(logged);
+    let (_net, node) = home(&[]).await;
+    let door = door(&node, ThriftConfig { idle_timeout: Duration::from_secs(5), ..ThriftConfig::default() });
+    let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "Nobody:note", seqid: 0 };
+    let failing = [call(Protocol::Binary, "Nobody:get", 1, TEA), oneway.join(TEA)].concat();
+    for bytes in [&failing[..], b"\xde\xad\xbe\xef\xca\xfe", b"\x16\x03\x01\x02\x00\x01"] {
+        let mut client = Client::connect(&door, Transport::Unframed);
+        client.send(bytes).await;
+        client.io.read_to_end(&mut Vec::new()).await.expect("it ends");
+    }
+    let text = std::fs::read_to_string(log.path()).expect("a log");
+    let lines: Vec<&str> = text.lines().filter(|line| line.contains("remote=127.0.0.1:1 ")).collect();
+    let wanted = [
+        r#"service="thrift:Nobody" method="Nobody:get" is_oneway=false code="UNKNOWN_SERVICE" reason="nobody has"#,
+        r#"service="thrift:Nobody" method="Nobody:note" is_oneway=true code="UNKNOWN_SERVICE""#,
+        "thrift.idle_timeout",
+        r#"service="Echo" reason="bytes that begin with"#,
+        "this port has none (thrift.tls)",
+    ];
+    assert!(lines.len() == wanted.len() && lines.iter().zip(wanted).all(|(line, it)| line.contains(it)), "{text}");
 }

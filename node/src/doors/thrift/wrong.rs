@@ -4,7 +4,7 @@ use bytes::Buf;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::errors::{Thrift, thrift_of};
 use weft_proto::v1::{Error, ErrorCode};
-use weft_thrift_wire::{self as wire, Envelope, Exception, Head, Header, MessageType, NAME_BYTES_MAX, Transport};
+use weft_thrift_wire::{self as wire, Envelope, Exception, Head, Header, Http, MessageType, NAME_BYTES_MAX, Transport};
 
 use super::connection::{Served, Then};
 use super::metrics::Ending;
@@ -20,22 +20,26 @@ pub(super) fn exception(node: &str, failure: &Error) -> Exception {
     Exception { kind: thrift_of(code) as i32, message: format!("{}: {} (node {node})", reason(code), failure.message) }
 }
 
-/// Says what is wrong with what a client has sent, if it can be said. A frame that is too large is passed over, and its
-/// connection lives; after anything else nobody knows where the next message begins.
+/// Says what is wrong with what a client has sent, if it can be said. A frame or an HTTP body that is too large is passed
+/// over, and its connection lives; after anything else nobody knows where the next message begins.
 pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong: wire::Error) -> Result<Then, Ending> {
     if wrong == wire::Error::Fbthrift {
         let call = served.buffer.split();
         return answer_fbthrift(served, Envelope::Unframed, &call).await;
     }
-    tracing::debug!(remote = %served.remote, reason = %wrong, "a message of a Thrift client cannot be served");
-    if transport == Transport::Http {
-        let text = format!("{wrong}\n");
-        let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: ";
-        served.write(format!("{head}{}\r\n\r\n{text}", text.len()).as_bytes()).await?;
-        return Err(Ending::Protocol);
-    }
+    served.fault = Some(wrong.to_string());
     let (mut left, mut envelope) = (0, Envelope::Unframed);
-    if matches!(wrong, wire::Error::TooLarge { what: "a frame", .. }) {
+    if transport == Transport::Http {
+        let is_large = matches!(wrong, wire::Error::TooLarge { what: "a message", .. });
+        let Some((http, length)) = is_large.then(|| Http::begin(&mut served.buffer)).flatten() else {
+            let status = if is_large { "413 Content Too Large" } else { "400 Bad Request" };
+            let head = format!("HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nConnection: close");
+            let text = format!("{wrong}\n");
+            served.write(format!("{head}\r\nContent-Length: {}\r\n\r\n{text}", text.len()).as_bytes()).await?;
+            return Err(Ending::Protocol);
+        };
+        (left, envelope) = (length, Envelope::Http(http));
+    } else if matches!(wrong, wire::Error::TooLarge { what: "a frame", .. }) {
         (left, envelope) = (served.buffer.get_u32() as usize, Envelope::Framed);
     } else if transport != Transport::Unframed {
         // What was wrong has left the buffer with its frame.
@@ -82,15 +86,20 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
         _ => crate::wire::error(ErrorCode::InvalidArgument, wrong.to_string()),
     };
     debug_assert_eq!(thrift_of(failure.code()), Thrift::ProtocolError);
+    if goes_on {
+        served.fault = None;
+        let (told, exception) = served.failed(served.service, &head, failure);
+        return served.answer(&head, envelope, told, &exception).await;
+    }
     let told = ThriftAnswer { kind: MessageType::Exception, info: Vec::new() };
     let exception = exception(&served.door.node, &failure).write(head.protocol);
     served.answer(&head, envelope, told, &exception).await?;
-    if goes_on { Ok(Then::GoOn) } else { Err(Ending::Protocol) }
+    Err(Ending::Protocol)
 }
 
 /// Tells a client that speaks the compact protocol of fbthrift what it may speak, in that protocol, and ends its connection.
 pub(super) async fn answer_fbthrift(served: &mut Served<'_>, envelope: Envelope, call: &[u8]) -> Result<Then, Ending> {
-    tracing::debug!(remote = %served.remote, "a Thrift client speaks the compact protocol of fbthrift");
+    served.fault = Some(wire::Error::Fbthrift.to_string());
     let failure = crate::wire::error(ErrorCode::InvalidArgument, wire::Error::Fbthrift.to_string());
     if let Some(answer) = Head::refuse_fbthrift(call, &exception(&served.door.node, &failure)) {
         let envelope = match envelope {

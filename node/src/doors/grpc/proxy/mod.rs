@@ -64,7 +64,8 @@ impl Proxy {
         client: &mut impl Client<Http2>,
     ) -> Result<(), Failure> {
         let ended = match read::call(&mut head, caller, Instant::now()) {
-            Ok((call, head)) => {
+            Ok((mut call, head)) => {
+                call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, call.service));
                 let carried = self.calls.carry(&call, head, source, client);
                 until(call.deadline, pin!(carried)).await
             }

@@ -122,6 +122,40 @@ async fn the_deadline_is_passed_on_and_kept() {
     until(|| instance.cut() == 1).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_call_without_a_deadline_has_the_timeout_of_its_service() {
+    let (net, node) = world(&[80], &[]).await;
+    node.configure(|service| service.timeout_ms = 2_000);
+    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    for (named, seconds) in [(None, 2), (Some("7S"), 7)] {
+        let (mut head, began) = (request("Silent"), tokio::time::Instant::now());
+        if let Some(named) = named {
+            head.headers_mut().insert("grpc-timeout", HeaderValue::from_static(named));
+        }
+        assert_eq!(call(&client, head, "").await.expect("answered").code(), ErrorCode::Deadline);
+        assert_eq!((began.elapsed().as_secs(), left_us(&instance).div_ceil(1_000_000)), (seconds, seconds));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_with_the_same_key_go_to_the_same_instance() {
+    let ports = [80, 81, 82, 83];
+    let (net, node) = world(&ports, &[]).await;
+    node.configure(|service| service.balance = weft_proto::v1::Balance::Keyed.into());
+    let (instances, client) = (ports.map(|port| Instance::start(&net, port)), node.client().await);
+    let mut chosen = std::collections::BTreeSet::new();
+    for key in 0..12 {
+        for _ in 0..5 {
+            let mut head = request("Unary");
+            head.headers_mut().insert("weft-key", key.into());
+            call(&client, head, "").await.expect("answered");
+        }
+        let counts = instances.each_ref().map(|instance| std::mem::take(&mut instance.seen.lock().calls));
+        chosen.insert(counts.iter().position(|count| *count == 5).expect("one has all of them"));
+    }
+    assert!(chosen.len() > 1);
+}
+
 #[tokio::test]
 async fn a_cancelled_call_is_cancelled_at_the_instance() {
     let (net, node) = world(&[80], &[]).await;

@@ -73,6 +73,9 @@ impl Proxy {
         let noted = broken.clone();
         let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
         let calls = self.calls;
+        // A WebSocket is meant to stay.
+        let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &found.service))?;
+        let deadline = asked.deadline.or_else(default);
         let work = |mut client: Taker| async move {
             let call = Call {
                 caller,
@@ -80,14 +83,14 @@ impl Proxy {
                 namespace: &found.namespace,
                 service: &found.service,
                 method: head.0.method().as_str(),
-                deadline: asked.deadline,
+                deadline,
                 idempotent: asked.idempotent,
                 once: false,
                 key: found.key,
                 hops: asked.hops,
             };
             let carried = calls.carry(&call, &head, Given::new(body, |_| Failure::Gone), &mut client);
-            let ended = match asked.deadline {
+            let ended = match deadline {
                 Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(Failure::late())),
                 None => carried.await,
             };

@@ -54,6 +54,15 @@ async fn requests_to_a_host_go_to_its_service() {
     }
 }
 
+#[tokio::test]
+async fn a_request_without_a_deadline_has_the_timeout_of_its_service() {
+    let (net, _near, far) = pair::<Http>(2).await;
+    let _silent = net.take(80);
+    far.configure(|service| service.timeout_ms = 20);
+    let (status, problem) = ask(&routes(&far), Request::get("/").header("host", "shop.example"), "").await;
+    assert!(status == StatusCode::GATEWAY_TIMEOUT && problem.contains("DEADLINE"), "{status}: {problem}");
+}
+
 /// A connection to what a node serves.
 fn connect(routes: Router) -> tokio::io::DuplexStream {
     let (client, io) = tokio::io::duplex(1 << 16);
