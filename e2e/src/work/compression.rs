@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
-use weft_batch::{Batch, Compression};
+use weft_batch::{Batch, COMPRESSIONS, Compression};
 use weft_e2e::cluster::{Cluster, weft};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{StartAt, SubscribeOpen, SubscribeRequest, subscribe_request, subscribe_response};
@@ -31,16 +31,22 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
-    let compression = if how == Some(Break::Compress) { Compression::None } else { Compression::Lz4 };
-    let producer = client.producer(TOPIC).compression(compression).open().await?;
-    for number in 0..EVENTS {
+    // Each has every other event.
+    let mut producers = Vec::new();
+    for compression in COMPRESSIONS {
+        let compression = if how == Some(Break::Compress) { Compression::None } else { compression };
+        producers.push(client.producer(TOPIC).compression(compression).open().await?);
+    }
+    for (number, producer) in (0..EVENTS).zip(producers.iter().cycle()) {
         producer.push(entry(number)).await?;
         if number == EVENTS / 2 {
             producer.flush().await?;
             kill_an_owner(cluster, &client, TOPIC).await?;
         }
     }
-    producer.close().await.context("publish")?;
+    for producer in producers {
+        producer.close().await.context("publish")?;
+    }
     cluster.wait_healthy(TIMEOUT).await?;
 
     let all: BTreeSet<String> = (0..EVENTS).map(|number| number.to_string()).collect();
@@ -52,30 +58,32 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         delivery.handle.ack();
     }
     ensure!(given == all, "the group was given other events");
-    let (plain, plain_bytes) = read(&nodes[0], Vec::new()).await.context("read without compression")?;
-    let (compressed, bytes) = read(&nodes[1], vec![Compression::Lz4.into()]).await.context("read as it is stored")?;
+    let (plain, plain_bytes) = read(&nodes[0], &[]).await.context("read without compression")?;
+    let (compressed, bytes) = read(&nodes[1], &COMPRESSIONS).await.context("read as it is stored")?;
+    let (mixed, mixed_bytes) = read(&nodes[2], &[Compression::Lz4]).await.context("read with LZ4 alone")?;
+    ensure!(mixed == all, "an observer that knows LZ4 alone saw {} events", mixed.len());
     ensure!(plain == all && compressed == all, "observers saw {} and {} events", plain.len(), compressed.len());
     let ratio = plain_bytes as f64 / bytes as f64;
     ensure!(ratio > RATIO, "{plain_bytes} bytes of events are {bytes} on the disks");
+    ensure!(bytes < mixed_bytes && mixed_bytes < plain_bytes, "not both compressions were stored: {mixed_bytes} bytes");
 
     let text = "weft".repeat(99);
-    weft(&["--server", &nodes[2], "publish", TOPIC, "--data", &text, "--compression", "lz4"])?;
+    weft(&["--server", &nodes[2], "publish", TOPIC, "--data", &text, "--compression", "zstd"])?;
     let printed = weft(&["--server", &nodes[2], "subscribe", TOPIC, "--from", "earliest", "--until-end"])?;
     ensure!(printed.contains(&text), "what the command line has published is not there");
     Ok(json!({ "events": EVENTS, "bytes": plain_bytes, "bytes_compressed": bytes }))
 }
 
 /// The ids of all events, as a client sees them that reads these compressions, and the bytes of their batches.
-async fn read(address: &str, compressions: Vec<i32>) -> Result<(BTreeSet<String>, usize)> {
+async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<String>, usize)> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let mut events = EventsClient::new(channel).max_decoding_message_size(16 << 20);
-    let knows_none = compressions.is_empty();
     let open = SubscribeOpen {
         topic: TOPIC.into(),
         start: StartAt::Earliest.into(),
         credit: 64 << 20,
         until_end: true,
-        compressions,
+        compressions: compressions.iter().copied().map(i32::from).collect(),
         ..SubscribeOpen::default()
     };
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
@@ -87,8 +95,11 @@ async fn read(address: &str, compressions: Vec<i32>) -> Result<(BTreeSet<String>
                 bytes += frame.packed.len();
                 let batch = Batch::parse(frame.packed)?;
                 batch.check_body()?;
-                let is_plain = batch.header().compression == Compression::None;
-                ensure!(is_plain || !knows_none, "a client was sent what it does not know");
+                let sent = batch.header().compression;
+                ensure!(
+                    sent == Compression::None || compressions.contains(&sent),
+                    "a client was sent what it does not know"
+                );
                 let batch = batch.plain()?;
                 for index in 0..batch.count() {
                     ids.insert(batch.decode(index)?.id);

@@ -23,7 +23,7 @@ pub struct EventsConfig {
     pub publish_timeout: Duration,
     /// Bytes of a batch that the node packs from single events.
     pub batch_bytes_max: ByteSize,
-    /// How the node compresses what it packs: `none` or `lz4`.
+    /// How the node compresses what it packs: `none`, `lz4` or `zstd`.
     pub compression: Compression,
     /// Bytes of a file that a client uploads.
     pub file_bytes_max: ByteSize,
@@ -43,6 +43,8 @@ pub enum Compression {
     None,
     /// Fast, and to a half or less where events are alike.
     Lz4,
+    /// Smaller than that, for more processor time.
+    Zstd,
 }
 
 impl From<Compression> for weft_batch::Compression {
@@ -50,6 +52,7 @@ impl From<Compression> for weft_batch::Compression {
         match compression {
             Compression::None => Self::None,
             Compression::Lz4 => Self::Lz4,
+            Compression::Zstd => Self::Zstd,
         }
     }
 }

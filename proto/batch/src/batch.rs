@@ -82,7 +82,7 @@ impl Batch {
         let records = HEADER_BYTES + self.header.table_bytes();
         let mut bytes = BytesMut::zeroed(self.plain_len());
         bytes[HEADER_BYTES..records].copy_from_slice(&self.bytes[HEADER_BYTES..records]);
-        decompress(&self.bytes[records..], &mut bytes[records..])?;
+        decompress(self.header.compression, &self.bytes[records..], &mut bytes[records..])?;
         let header = Header {
             len: u32::try_from(bytes.len()).expect("at most BATCH_BYTES_MAX"),
             body_crc: crc32c::crc32c(&bytes[HEADER_BYTES..]),

@@ -4,21 +4,35 @@ use weft_proto::v1::Compression;
 
 use crate::BatchError;
 
+/// All that this build reads and writes.
+pub const COMPRESSIONS: [Compression; 2] = [Compression::Lz4, Compression::Zstd];
+
+/// Zstandard's own default.
+const ZSTD_LEVEL: i32 = 3;
+
 /// `None` if that makes them no smaller.
 pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
-    match compression {
-        Compression::None => None,
-        Compression::Lz4 => Some(lz4_flex::block::compress(records)).filter(|block| block.len() < records.len()),
-    }
+    let block = match compression {
+        Compression::None => return None,
+        Compression::Lz4 => lz4_flex::block::compress(records),
+        // It fails only for lack of memory, and the records are as good as they are.
+        Compression::Zstd => zstd::bulk::compress(records, ZSTD_LEVEL).ok()?,
+    };
+    (block.len() < records.len()).then_some(block)
 }
 
-/// Fills `records`, whose size the envelopes say, with what an LZ4 block holds.
+/// Fills `records`, whose size the envelopes say, with what a block holds. Nothing that the block says of itself makes this take
+/// more memory: `records` is Zstandard's window, too.
 ///
 /// # Errors
 /// `Decompress`: it holds something else, or more, or less.
-pub(crate) fn decompress(block: &[u8], records: &mut [u8]) -> Result<(), BatchError> {
-    let filled = lz4_flex::block::decompress_into(block, records);
-    let filled = filled.map_err(|error| BatchError::Decompress(error.to_string()))?;
+pub(crate) fn decompress(compression: Compression, block: &[u8], records: &mut [u8]) -> Result<(), BatchError> {
+    let filled = match compression {
+        Compression::None => Err("they are not compressed".to_owned()),
+        Compression::Lz4 => lz4_flex::block::decompress_into(block, records).map_err(|error| error.to_string()),
+        Compression::Zstd => zstd::bulk::decompress_to_buffer(block, records).map_err(|error| error.to_string()),
+    };
+    let filled = filled.map_err(BatchError::Decompress)?;
     if filled != records.len() {
         let message = format!("there are {filled} bytes of them, the envelopes say {}", records.len());
         return Err(BatchError::Decompress(message));
@@ -52,20 +66,21 @@ mod tests {
     }
 
     /// A batch whose sums are right, whatever it holds.
-    fn forged(lens: &[usize], block: &[u8]) -> Bytes {
+    fn forged(compression: Compression, lens: &[usize], block: &[u8]) -> Bytes {
         let rows = lens.iter().map(|len| Envelope { len: *len as u32, ..Envelope::default() }.write());
         let body = [rows.flatten().collect::<Vec<u8>>(), block.to_vec()].concat();
         let header = Header {
             len: (HEADER_BYTES + body.len()) as u32,
             body_crc: crc32c::crc32c(&body),
             count: lens.len() as u32,
+            compression,
             ..Header::read(&packed(Compression::Lz4, &[event("weft".repeat(10))])).unwrap()
         };
         [&header.write()[..], &body[..]].concat().into()
     }
 
-    fn refused(lens: &[usize], block: &[u8]) -> BatchError {
-        Batch::parse(forged(lens, block)).and_then(|batch| batch.plain()).unwrap_err()
+    fn refused(compression: Compression, lens: &[usize], block: &[u8]) -> BatchError {
+        Batch::parse(forged(compression, lens, block)).and_then(|batch| batch.plain()).unwrap_err()
     }
 
     #[test]
@@ -80,51 +95,69 @@ mod tests {
     }
 
     #[test]
+    fn a_frame_of_the_zstd_program_is_read() {
+        let frame = b"\x28\xb5\x2f\xfd\x04\x58\x75\x00\x00\x40\x12\x28weft\x40\x01\x01\x00\x27\x5d\x11\xe7\xb9\x82\x90";
+        let batch = Batch::parse(forged(Compression::Zstd, &[44], frame)).unwrap();
+        assert_eq!(batch.bytes()[13], 2);
+        assert_eq!(batch.decode(0).unwrap(), event("weft".repeat(10)));
+    }
+
+    #[test]
     fn only_what_gets_smaller_is_compressed() {
-        let noise: Vec<u8> = (0..1_000u32).flat_map(|it| it.wrapping_mul(0x9e37_79b9).to_le_bytes()).collect();
+        let noise: Vec<u8> = (0..500u64).flat_map(|it| crate::key_hash(&it.to_le_bytes()).to_le_bytes()).collect();
         let named = Event { id: "1".into(), ..event("weft".repeat(100)) };
-        for event in [event("short"), event(noise), named] {
-            let events = [event];
-            assert_eq!(packed(Compression::Lz4, &events), packed(Compression::None, &events));
+        for compression in COMPRESSIONS {
+            for event in [event("short"), event(noise.clone()), named.clone()] {
+                let events = [event];
+                assert_eq!(packed(compression, &events), packed(Compression::None, &events));
+            }
+            let many = vec![event("weft"); 1_000];
+            let (small, large) = (packed(compression, &many), packed(Compression::None, &many));
+            assert!(small.len() < large.len() - 5_000, "{} of {} bytes", small.len(), large.len());
+            assert_eq!(check(&small).unwrap().compression, compression);
         }
-        let many = vec![event("weft"); 1_000];
-        let (small, large) = (packed(Compression::Lz4, &many), packed(Compression::None, &many));
-        assert!(small.len() < large.len() - 5_000, "{} of {} bytes", small.len(), large.len());
     }
 
     #[test]
     fn no_batch_makes_its_reader_take_more_than_the_largest_has() {
-        // A byte of a block stands for up to 255 of its records.
-        let bomb = lz4_flex::block::compress(&vec![0; BATCH_BYTES_MAX]);
-        assert!(bomb.len() < 40_000);
-        assert!(matches!(refused(&[EVENT_BYTES_MAX; 2], &bomb), BatchError::TooLarge { .. }));
-        assert!(matches!(refused(&[BATCH_BYTES_MAX], &bomb), BatchError::EventTooLarge { .. }));
-        // It says that it is small.
-        assert!(matches!(refused(&[100], &bomb), BatchError::Decompress(_)));
-        let short = lz4_flex::block::compress(&[0; 99]);
-        assert!(refused(&[50, 50], &short).to_string().contains("99 bytes"));
-        assert!(matches!(refused(&[1], &[]), BatchError::Decompress(_)));
-        let mut damaged = packed(Compression::Lz4, &[event("weft".repeat(10))]).to_vec();
-        damaged[HEADER_BYTES + 30] ^= 1;
-        assert!(matches!(Batch::parse(damaged.into()).unwrap().records(), Err(BatchError::BodyCrc { .. })));
+        for compression in COMPRESSIONS {
+            let refused = |lens: &[usize], block: &[u8]| refused(compression, lens, block);
+            // A byte of a block stands for hundreds of its records, or thousands.
+            let bomb = compress(compression, &vec![0; BATCH_BYTES_MAX]).unwrap();
+            assert!(bomb.len() < 40_000);
+            assert!(matches!(refused(&[EVENT_BYTES_MAX; 2], &bomb), BatchError::TooLarge { .. }));
+            assert!(matches!(refused(&[BATCH_BYTES_MAX], &bomb), BatchError::EventTooLarge { .. }));
+            // It says that it is small.
+            assert!(matches!(refused(&[100], &bomb), BatchError::Decompress(_)));
+            let short = compress(compression, &[0; 99]).unwrap();
+            assert!(refused(&[50, 50], &short).to_string().contains("99 bytes"));
+            assert!(matches!(refused(&[1], &[]), BatchError::Decompress(_)));
+            let mut damaged = packed(compression, &[event("weft".repeat(10))]).to_vec();
+            damaged[HEADER_BYTES + 30] ^= 1;
+            assert!(matches!(Batch::parse(damaged.into()).unwrap().records(), Err(BatchError::BodyCrc { .. })));
+        }
     }
 
     #[test]
     fn fuzz_blocks() {
         let texts = ["weft".repeat(500), (0..500).map(|number| format!("{number},")).collect()];
-        let seeds = texts.map(|text| lz4_flex::block::compress(text.as_bytes()));
-        weft_fuzz::run(&seeds, |input| drop(decompress(input, &mut [0; 2_000])));
+        let seeds =
+            COMPRESSIONS.map(|how| texts.each_ref().map(|text| compress(how, text.repeat(2).as_bytes()).unwrap()));
+        weft_fuzz::run(seeds.as_flattened(), |input| {
+            COMPRESSIONS.into_iter().for_each(|compression| drop(decompress(compression, input, &mut [0; 4_000])));
+        });
     }
 
     proptest! {
         #[test]
         fn a_batch_comes_back_as_it_was(
+            compression in proptest::sample::select(&COMPRESSIONS[..]),
             words in proptest::collection::vec("[ab]{0,6}", 1..5),
             picks in proptest::collection::vec((any::<u8>(), 0usize..40), 1..60),
         ) {
             let text = |(word, times): &(u8, usize)| words[usize::from(*word) % words.len()].repeat(*times);
             let events: Vec<Event> = picks.iter().map(|pick| event(text(pick))).collect();
-            let (small, large) = (packed(Compression::Lz4, &events), packed(Compression::None, &events));
+            let (small, large) = (packed(compression, &events), packed(Compression::None, &events));
             prop_assert!(small.len() <= large.len());
             check(&small).unwrap();
             let batch = Batch::parse(small).unwrap();
@@ -147,10 +180,11 @@ mod tests {
 
         #[test]
         fn noise_is_an_error_or_fills_the_records(
+            compression in proptest::sample::select(&COMPRESSIONS[..]),
             lens in proptest::collection::vec(0usize..300, 1..4),
             block in proptest::collection::vec(any::<u8>(), 0..200),
         ) {
-            let batch = Batch::parse(forged(&lens, &block)).unwrap();
+            let batch = Batch::parse(forged(compression, &lens, &block)).unwrap();
             if let Ok(records) = batch.records() {
                 prop_assert_eq!(records.map(|(_, record)| record.len()).collect::<Vec<_>>(), lens);
             }

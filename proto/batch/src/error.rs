@@ -48,7 +48,7 @@ pub enum BatchError {
     #[error("batch version {0} is unknown, this build knows 1")]
     Version(u8),
     /// The records are compressed in a way that this build does not read.
-    #[error("compression {0} is unknown, this build knows 0 (none) and 1 (lz4)")]
+    #[error("compression {0} is unknown, this build knows 0 (none), 1 (lz4) and 2 (zstd)")]
     Compression(u8),
     /// What is compressed is not the records that the envelopes tell of.
     #[error("the records cannot be decompressed: {0}")]

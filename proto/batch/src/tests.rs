@@ -212,7 +212,7 @@ fn hostile_headers_are_errors() {
     };
     let len = small().len();
     assert_eq!(with(12, &[2]), Some(BatchError::Version(2)));
-    assert_eq!(with(13, &[2]), Some(BatchError::Compression(2)));
+    assert_eq!(with(13, &[3]), Some(BatchError::Compression(3)));
     assert_eq!(with(13, &[4]), Some(BatchError::Reserved { at: 13 }));
     assert_eq!(with(14, &[1]), Some(BatchError::Reserved { at: 14 }));
     assert_eq!(with(36, &[1]), Some(BatchError::Reserved { at: 36 }));

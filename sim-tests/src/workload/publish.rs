@@ -19,7 +19,7 @@ pub(super) async fn idempotent(shared: Shared, number: usize) {
     let mut rng = shared.rng(number as u64);
     let client = shared.connect_surely(number).await;
     // Some compress, and all must find the events of all.
-    let compression = if number.is_multiple_of(2) { Compression::None } else { Compression::Lz4 };
+    let compression = [Compression::None, Compression::Lz4, Compression::Zstd][number % 3];
     let producer = loop {
         let producer = client.producer(TOPIC).timeout(TIMEOUT).linger(Duration::from_millis(5));
         match producer.compression(compression).open().await {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use weft_batch::{Batch, Compression};
+use weft_batch::{Batch, COMPRESSIONS};
 use weft_cluster::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
@@ -47,7 +47,7 @@ impl Observer {
     pub(crate) async fn open(opener: &Opener, caller: Caller, open: SubscribeOpen) -> Result<Observer, Error> {
         let filter = open.filter.clone();
         // What waits for the client stays as it is stored: so it takes less, and all observers share it.
-        let open = SubscribeOpen { compressions: vec![Compression::Lz4.into()], ..open };
+        let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
         let (frames, opened) = Frames::open(opener, caller, open).await?;
         Ok(Observer { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
     }

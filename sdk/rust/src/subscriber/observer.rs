@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use weft_batch::{Batch, Compression};
+use weft_batch::{Batch, COMPRESSIONS};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
@@ -105,7 +105,7 @@ pub struct ObservedBatch {
 impl Observer {
     pub(super) async fn open(builder: SubscriberBuilder) -> Result<Observer, Error> {
         let credit = builder.credit.unwrap_or(CREDIT_BYTES);
-        let compressions = vec![Compression::Lz4.into()];
+        let compressions = COMPRESSIONS.map(i32::from).to_vec();
         let template = SubscribeOpen { credit, compressions, ..builder.frame() };
         // How far before the end it begins. The end moves on, and a feed that is opened again must not follow it.
         let before_end = match template.start() {
