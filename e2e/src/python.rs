@@ -319,9 +319,14 @@ fn fits(python: &Path) -> bool {
 
 /// A virtual environment in the target folder.
 fn own_folder() -> Result<PathBuf> {
+    in_target("e2e-python")
+}
+
+/// A folder of the target folder, for what checks install.
+pub(crate) fn in_target(name: &str) -> Result<PathBuf> {
     let executable = std::env::current_exe().context("find this executable")?;
     let target = executable.parent().and_then(Path::parent).context("the executable is in a target folder")?;
-    Ok(target.join("e2e-python"))
+    Ok(target.join(name))
 }
 
 /// What a virtual environment is made of: a version of Python, and packages.
@@ -351,7 +356,8 @@ fn install() -> Result<()> {
     run(Command::new(folder.join("bin/python")).args(pip).arg(requirements()))
 }
 
-fn run(command: &mut Command) -> Result<()> {
+/// Runs a program to its end, which has to be a good one.
+pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.stdin(Stdio::null()).stdout(Stdio::null()).status();
     let status = status.with_context(|| format!("start {:?}", command.get_program()))?;
     if !status.success() {

@@ -126,6 +126,6 @@ impl Greeter for Collector {
     }
 
     async fn count_down(&self, _: Request<CountDownRequest>) -> Result<Response<Self::CountDownStream>, Status> {
-        Err(Status::unimplemented("nobody asks for it"))
+        Err(Status::unimplemented("it is there to fail"))
     }
 }

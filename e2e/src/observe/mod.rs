@@ -1,39 +1,37 @@
-//! What operators see: metrics that keep to their format and that dashboards and alerts ask for, traces that join what several nodes
-//! do, and what `weft check` says of a cluster before and after a node is killed.
+//! What operators see: metrics that keep to their format, dashboards and alerts in a real Prometheus, traces that join what several
+//! nodes do, and what `weft check` says of a cluster before and after a node is killed.
 
+mod asked;
 mod collector;
 mod exposition;
-mod rules;
+pub(crate) mod prometheus;
 
 use std::collections::BTreeSet;
-use std::io::read_to_string;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tonic::Request;
-use weft_e2e::cluster::{Cluster, repository_file, weft};
-use weft_proto::demo::v1::GreetRequest;
+use weft_e2e::cluster::{Cluster, weft};
 use weft_proto::demo::v1::greeter_client::GreeterClient;
+use weft_proto::demo::v1::{CountDownRequest, GreetRequest};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Event, PublishRequest};
+use weft_sdk::{Client, StartAt};
 
 use crate::frame;
 use crate::grpc::callable;
 use crate::report::Report;
 use collector::Collector;
 use exposition::Sample;
+use prometheus::Prometheus;
 
 const GREETER: &str = "weft.demo.v1.Greeter";
 const BILLING: &str = "shop.Billing";
-/// Where dashboards and alerts are.
-const FILES: &str = "deploy/helm/weft/files";
 /// The span in which the client itself asks.
 const CLIENT_SPAN: u64 = 0xc11e;
-/// How long the others may take to see that a node is dead.
-const DEAD_MAX: Duration = Duration::from_secs(120);
-/// How long it may take until a cluster that has just begun is calm.
-const CALM_MAX: Duration = Duration::from_secs(120);
+/// How long anything may take that must come about.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Ways to spoil the check; each must make it fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -48,8 +46,6 @@ pub(crate) type Args = frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = frame::report("observe", args.how);
-    // There is none for a clean machine without a package manager.
-    report.figure("prometheus", "left out: only alerts of a plain form are answered, by this check itself");
     if let Err(error) = start(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -57,6 +53,7 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
+    let program = prometheus::find(report)?;
     let collector = Collector::default();
     let address = collector.start().await?;
     let endpoint = if args.how.is_some() { String::new() } else { format!("http://{address}") };
@@ -70,11 +67,20 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         }
         weft(&["--server", &nodes[0], "topic", "create", "orders", "--partitions", "1"])?;
         weft(&["--server", &nodes[0], "handler", "bind", "orders", "billing", &format!("{BILLING}/Handle")])?;
+        let (targets, rules) = (cluster.admin_addresses(), asked::read(asked::RULES)?);
+        // A call that fails, for the panels that show such. Prometheus sees it from the first, so it is no rate of failures.
+        let mut greeter = GreeterClient::connect(format!("http://{}", nodes[2])).await?;
+        greeter.count_down(CountDownRequest::default()).await.err().context("the instance counts down")?;
+        let mut prometheus = program.map(|program| Prometheus::start(&program, &targets, &rules)).transpose()?;
         a_call_is_one_trace(&nodes[0], &collector).await?;
         a_publish_is_one_trace(&nodes[0], &collector).await?;
         metrics_are_what_is_asked_for(cluster, report).await?;
         commands(cluster, report)?;
-        a_dead_node_is_seen(cluster, report).await
+        a_producer_gives_its_trace(&nodes[0], &collector).await?;
+        if let Some(prometheus) = &mut prometheus {
+            all_is_answered(prometheus, &rules, report).await?;
+        }
+        a_dead_node_is_seen(cluster, prometheus.as_ref()).await
     };
     frame::on(cluster, args.keep, report, check).await;
     Ok(())
@@ -83,8 +89,12 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
 /// A request that is part of a trace which its client records.
 fn traced<T>(trace: u128, message: T) -> Result<Request<T>> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("traceparent", format!("00-{trace:032x}-{CLIENT_SPAN:016x}-01").parse()?);
+    request.metadata_mut().insert("traceparent", traceparent(trace).parse()?);
     Ok(request)
+}
+
+fn traceparent(trace: u128) -> String {
+    format!("00-{trace:032x}-{CLIENT_SPAN:016x}-01")
 }
 
 async fn a_call_is_one_trace(node: &str, collector: &Collector) -> Result<()> {
@@ -104,6 +114,25 @@ async fn a_publish_is_one_trace(node: &str, collector: &Collector) -> Result<()>
     collector.is_whole(TRACE, CLIENT_SPAN, &names).await
 }
 
+/// By the SDK, whose batches no node reads: the trace goes on at the handler, and a subscriber has it.
+async fn a_producer_gives_its_trace(node: &str, collector: &Collector) -> Result<()> {
+    const TRACE: u128 = 0x5d4;
+    let client = Client::connect([node]).await?;
+    let producer = client.producer("orders").open().await?;
+    producer.push(weft_sdk::traced(weft_sdk::event("k", "two"), traceparent(TRACE))).await?;
+    producer.close().await?;
+    collector.is_whole(TRACE, CLIENT_SPAN, &["process orders", "shop.Billing/Handle"]).await?;
+    let mut observer = client.subscriber("orders").start(StartAt::Earliest).observe().await?;
+    loop {
+        let observed = tokio::time::timeout(TIMEOUT, observer.next()).await.context("the event comes")??;
+        let event = observed.context("the subscription goes on")?.event()?;
+        if event.data == "two" {
+            ensure!(weft_sdk::traceparent(&event) == Some(&traceparent(TRACE)), "it has another trace: {event:?}");
+            return Ok(());
+        }
+    }
+}
+
 /// The metrics of all nodes that run.
 async fn scrape(cluster: &Cluster, nodes: &[usize]) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
@@ -119,18 +148,17 @@ async fn metrics_are_what_is_asked_for(cluster: &Cluster, report: &mut Report) -
     let samples = scrape(cluster, &[0, 1, 2]).await?;
     report.figure("samples", samples.len());
     let names: BTreeSet<&str> = samples.iter().map(|sample| &*sample.name).collect();
-    let boards = ["cluster", "events", "calls"].map(|name| format!("dashboards/weft-{name}.json"));
-    for file in boards.into_iter().chain(["rules.yaml".to_owned()]) {
-        let text = read_to_string(repository_file(&format!("{FILES}/{file}"))?)?;
+    for file in asked::BOARDS.into_iter().chain([asked::RULES]) {
+        let text = asked::read(file)?;
         // These nodes have no TLS at their ports, and so no certificates there.
         let is_there = |name: &str| names.contains(name) || name.starts_with("weft_api_certificate");
-        let missing: Vec<&str> = rules::metrics(&text).into_iter().filter(|name| !is_there(name)).collect();
+        let missing: Vec<&str> = asked::metrics(&text).into_iter().filter(|name| !is_there(name)).collect();
         report.check(missing.is_empty(), || format!("{file} asks for what no node has: {missing:?}"));
     }
     let orders: f64 = values(&samples, "weft_shard_topic_events_total", ("topic", "orders")).sum();
     report.check(orders == 1.0, || format!("{orders} events of orders are counted, not 1"));
     let greeted: f64 = values(&samples, "weft_calls_seconds_count", ("service", GREETER)).sum();
-    report.check(greeted == 1.0, || format!("{greeted} calls of {GREETER} are timed, not 1"));
+    report.check(greeted == 2.0, || format!("{greeted} calls of {GREETER} are timed, not 2"));
     Ok(())
 }
 
@@ -157,38 +185,67 @@ fn commands(cluster: &Cluster, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-async fn a_dead_node_is_seen(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let rules = rules::read(&read_to_string(repository_file(&format!("{FILES}/rules.yaml"))?)?);
-    let (nodes, admin) = (cluster.addresses(), cluster.admin_addresses()[..2].join(","));
-    let check = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]);
+/// Waits until nothing is amiss any more.
+async fn until(what: &str, mut amiss: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
     let began = Instant::now();
     loop {
-        let (before, answered) = rules::firing(&rules, &scrape(cluster, &[0, 1, 2]).await?)?;
-        let found = check().err();
-        if before.is_empty() && found.is_none() {
-            report.figure("alerts_answered", answered);
-            break;
+        let found = amiss()?;
+        if found.is_empty() {
+            return Ok(());
         }
-        // A node that had no turn for a moment was held for silent, and rightly so.
-        ensure!(began.elapsed() < CALM_MAX, "all is well, and there are alerts {before:?}, a fault {found:?}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-
-    cluster.kill(2)?;
-    let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated"];
-    let killed = Instant::now();
-    loop {
-        let (firing, _) = rules::firing(&rules, &scrape(cluster, &[0, 1]).await?)?;
-        if wanted.iter().all(|alert| firing.contains(*alert)) {
-            break;
-        }
-        if killed.elapsed() > DEAD_MAX {
-            bail!("a node is dead, and of the alerts {wanted:?} only these fire: {firing:?}");
-        }
+        ensure!(began.elapsed() < TIMEOUT, "after {TIMEOUT:?} it is not so that {what}: {found:#?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let Err(found) = check() else { bail!("weft check finds nothing wrong with a dead node") };
-    let found = found.to_string();
-    ensure!(found.contains("nodes"), "weft check says nothing of the dead node: {found}");
-    Ok(())
+}
+
+/// Each panel has something to show, and each rule is evaluated.
+async fn all_is_answered(prometheus: &mut Prometheus, rules: &str, report: &mut Report) -> Result<()> {
+    until("Prometheus is ready", || Ok(Vec::from_iter((!prometheus.is_ready()?).then(String::new)))).await?;
+    let mut empty = asked::queries()?;
+    ensure!(!empty.is_empty(), "the dashboards have no queries");
+    report.figure("queries_answered", empty.len());
+    until("each query has an answer", || {
+        while let Some(query) = empty.last()
+            && prometheus.series(query)? > 0
+        {
+            empty.pop();
+        }
+        Ok(Vec::from_iter(empty.last().cloned()))
+    })
+    .await?;
+    let alerts = rules.matches("- alert: ").count();
+    ensure!(prometheus.rules()?.len() == 2 * alerts, "not all {alerts} alerts are loaded");
+    report.figure("alerts_evaluated", alerts);
+    until("each rule is evaluated", || {
+        Ok(prometheus.rules()?.iter().filter(|rule| rule["health"] != "ok").map(ToString::to_string).collect())
+    })
+    .await
+}
+
+fn firing(prometheus: Option<&Prometheus>) -> Result<Vec<String>> {
+    let rules = prometheus.map(Prometheus::rules).transpose()?.unwrap_or_default();
+    let firing = rules.iter().filter(|rule| rule["state"] == "firing");
+    Ok(firing.filter_map(|rule| rule["name"].as_str().map(str::to_owned)).collect())
+}
+
+async fn a_dead_node_is_seen(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
+    let (nodes, admin) = (cluster.addresses(), cluster.admin_addresses()[..2].join(","));
+    let fault = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]).err().map(|it| it.to_string());
+    // A node that had no turn for a moment was held for silent, and rightly so.
+    until("all is well", || Ok(firing(prometheus)?.into_iter().chain(fault()).collect())).await?;
+
+    cluster.kill(2)?;
+    if prometheus.is_some() {
+        let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
+        until("the alerts for a dead node fire", || {
+            let firing = firing(prometheus)?;
+            Ok(wanted.iter().filter(|alert| !firing.contains(alert)).cloned().collect())
+        })
+        .await?;
+    }
+    until("weft check tells of the dead node", || {
+        let found = fault().unwrap_or_default();
+        Ok(Vec::from_iter((!found.contains("nodes")).then_some(found)))
+    })
+    .await
 }

@@ -1,0 +1,45 @@
+//! What dashboards and alerts ask for.
+
+use std::collections::BTreeSet;
+use std::io::read_to_string;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use weft_e2e::cluster::repository_file;
+
+/// The alerts.
+pub(super) const RULES: &str = "rules.yaml";
+/// The dashboards.
+pub(super) const BOARDS: [&str; 3] =
+    ["dashboards/weft-cluster.json", "dashboards/weft-events.json", "dashboards/weft-calls.json"];
+
+/// The text of one of them.
+pub(super) fn read(file: &str) -> Result<String> {
+    read_to_string(repository_file(&format!("deploy/helm/weft/files/{file}"))?).with_context(|| format!("read {file}"))
+}
+
+/// The metrics that a text asks for.
+pub(super) fn metrics(text: &str) -> BTreeSet<&str> {
+    let letters = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    text.split(|letter| !letters(letter)).filter(|word| word.starts_with("weft_")).collect()
+}
+
+/// The queries of all dashboards, as Grafana sends them.
+pub(super) fn queries() -> Result<Vec<String>> {
+    let (mut queries, mut rest) = (Vec::new(), Vec::new());
+    for file in BOARDS {
+        rest.push(serde_json::from_str(&read(file)?).with_context(|| format!("read {file}"))?);
+    }
+    while let Some(value) = rest.pop() {
+        match value {
+            Value::Array(values) => rest.extend(values),
+            Value::Object(fields) => {
+                let query = fields.get("expr").and_then(Value::as_str);
+                queries.extend(query.map(|query| query.replace("$job", "weft").replace("$__rate_interval", "1m")));
+                rest.extend(fields.into_values());
+            }
+            _ => {}
+        }
+    }
+    Ok(queries)
+}
