@@ -2,6 +2,7 @@
 //! killed, too. All of it is there, each event once, at its offset, and groups are where they were.
 
 mod burnt;
+mod moto;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -9,12 +10,14 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, command, weft};
 use weft_sdk::Client;
 
 use self::burnt::{EVENTS, ORDERS, Was};
+use self::moto::Moto;
 use self::store::Store;
 use crate::frame;
 use crate::report::Report;
@@ -32,11 +35,26 @@ pub(crate) enum Break {
 }
 
 /// What the command line says.
-pub(crate) type Args = frame::Args<Break>;
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    frame: frame::Args<Break>,
+    /// Restores from a real S3 server, moto, which is installed for it: that takes a minute.
+    #[arg(long)]
+    moto: bool,
+}
+
+/// Where an S3 store is, and the key for it.
+#[derive(Clone, Deserialize)]
+struct Endpoint {
+    url: String,
+    key: String,
+    secret: String,
+}
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = frame::report("backup", args.how);
+    let mut report = frame::report("backup", args.frame.how);
     if let Err(error) = burn_down(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -47,24 +65,27 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
     let folder = TempDir::with_prefix("weft-e2e-backup-").context("make a folder for backups")?;
     let place = folder.path().to_str().context("a folder with a plain name")?;
     let store = Store::start().await?;
+    let moto = args.moto.then(|| Moto::start("burnt")).transpose()?;
+    let real = moto.as_ref().map(|(_, endpoint)| endpoint);
     let mut was = None;
     let old = async |cluster: &mut Cluster, report: &mut Report| {
         was = Some(back_up(cluster, place, &store, report).await?);
-        Ok(())
+        real.map_or(Ok(()), |real| back_up_to(real, &cluster.addresses(), report))
     };
-    frame::on(Cluster::start(3).await?, args.keep, report, old).await;
+    frame::on(Cluster::start(3).await?, args.frame.keep, report, old).await;
     let Some(was) = was else { return Ok(()) };
 
     let object = largest(&folder.path().join("events"))?;
     flip(&object)?;
-    if args.how.is_none() {
+    if args.frame.how.is_none() {
         let found = weft(&["backup", "verify", "--from", place]).err().context("a flipped byte is not seen")?;
         ensure!(found.to_string().contains("1 of"), "it is not told what is damaged: {found:#}");
         flip(&object)?;
         weft(&["backup", "verify", "--from", place])?;
     }
-    let new = async |cluster: &mut Cluster, report: &mut Report| restore(cluster, place, &store, &was, report).await;
-    frame::on(Cluster::start(3).await?, args.keep, report, new).await;
+    let s3 = real.unwrap_or(&store.endpoint);
+    let new = async |cluster: &mut Cluster, report: &mut Report| restore(cluster, place, s3, &was, report).await;
+    frame::on(Cluster::start(3).await?, args.frame.keep, report, new).await;
     Ok(())
 }
 
@@ -96,19 +117,36 @@ async fn back_up(cluster: &mut Cluster, place: &str, store: &Store, report: &mut
 
     store.limit(ROOM);
     let to_store = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
-    let refused = Running::start_with(&nodes, &to_store, Some(store))?.json().err().context("the store was full")?;
+    let refused =
+        Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json().err().context("the store was full")?;
     ensure!(refused.to_string().contains("QuotaExceeded"), "it is not told what the store said: {refused:#}");
     let list = ["backup", "list", "--from", "s3://burnt/weft"];
-    let none = Running::start_with(&nodes, &list, Some(store))?.json().err().context("half a backup is listed")?;
+    let none =
+        Running::start_with(&nodes, &list, Some(&store.endpoint))?.json().err().context("half a backup is listed")?;
     ensure!(none.to_string().contains("holds no backup"), "{none:#}");
     store.limit(usize::MAX);
-    let stored = Running::start_with(&nodes, &to_store, Some(store))?.json()?;
+    let stored = Running::start_with(&nodes, &to_store, Some(&store.endpoint))?.json()?;
     ensure!(stored["written"].as_u64() < stored["bytes"].as_u64(), "what was there was written again: {stored}");
     Was::read(&client).await
 }
 
+/// A topic goes to a real store, once, and only with the right key.
+fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result<()> {
+    let run = |arguments: &[&str], store| Running::start_with(nodes, arguments, Some(store))?.json();
+    let create = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
+    let wrong = Endpoint { secret: "wrong".into(), ..store.clone() };
+    let refused = run(&create, &wrong).err().context("a wrong key is taken")?;
+    ensure!(refused.to_string().contains("SignatureDoesNotMatch"), "it is not told what the store said: {refused:#}");
+    let (first, second) = (run(&create, store)?, run(&create, store)?);
+    ensure!(first["written"].as_u64() > Some(0) && second["written"] == 0, "written were {first}, then {second}");
+    report.figure("moto_bytes", first["written"].clone());
+    let listed = run(&["backup", "list", "--from", "s3://burnt/weft"], store)?;
+    ensure!(listed.as_array().is_some_and(|backups| backups.len() == 2), "listed is {listed}");
+    run(&["backup", "verify", "--from", "s3://burnt/weft"], store).map(drop)
+}
+
 /// Brings it back, over a restore and a node that are killed, and compares.
-async fn restore(cluster: &mut Cluster, place: &str, store: &Store, was: &Was, report: &mut Report) -> Result<()> {
+async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
     let arguments = ["backup", "restore", "--from", place];
@@ -155,12 +193,12 @@ impl Running {
     }
 
     /// With the variables of an S3 store.
-    fn start_with(nodes: &[String], arguments: &[&str], store: Option<&Store>) -> Result<Running> {
+    fn start_with(nodes: &[String], arguments: &[&str], store: Option<&Endpoint>) -> Result<Running> {
         let mut command = command()?;
         command.args(["--json", "--server", &nodes.join(",")]).args(arguments);
         if let Some(store) = store {
             command.env("AWS_ENDPOINT_URL", &store.url).env("AWS_REGION", "eu-central-1");
-            command.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret");
+            command.env("AWS_ACCESS_KEY_ID", &store.key).env("AWS_SECRET_ACCESS_KEY", &store.secret);
         }
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         Ok(Running(Some(process.context("start weft backup")?)))

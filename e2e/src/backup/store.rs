@@ -1,4 +1,5 @@
-//! As much of S3 as a backup speaks: objects by their keys, listed by how these begin. It can refuse to take more.
+//! As much of S3 as a backup speaks: objects by their keys, listed by how these begin. It can refuse to take more, which a real
+//! one cannot be made to do.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,6 +15,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
+use super::Endpoint;
+
 /// All objects are as old as that.
 const MODIFIED: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
 const MODIFIED_XML: &str = "2026-01-01T00:00:00.000Z";
@@ -21,8 +24,8 @@ const MODIFIED_XML: &str = "2026-01-01T00:00:00.000Z";
 /// A store that runs. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Store {
-    /// Its endpoint.
-    pub(super) url: String,
+    /// It takes any key.
+    pub(super) endpoint: Endpoint,
     held: Arc<Mutex<Held>>,
 }
 
@@ -36,7 +39,8 @@ impl Store {
     pub(super) async fn start() -> Result<Store> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("listen as an S3 store")?;
         let held = Arc::new(Mutex::new(Held { objects: BTreeMap::new(), room: usize::MAX }));
-        let store = Store { url: format!("http://{}", listener.local_addr()?), held };
+        let url = format!("http://{}", listener.local_addr()?);
+        let store = Store { endpoint: Endpoint { url, key: "key".into(), secret: "secret".into() }, held };
         let serving = store.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {

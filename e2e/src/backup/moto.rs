@@ -1,0 +1,39 @@
+//! An S3 store of others' making, which checks signatures: moto, in a Python of its own.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result};
+
+use super::Endpoint;
+use crate::python::{in_target, run};
+
+/// One that runs; dropped, it is killed.
+pub(super) struct Moto(Child);
+
+impl Moto {
+    /// Installs it in the target folder unless it is there, and starts it with this bucket.
+    pub(super) fn start(bucket: &str) -> Result<(Moto, Endpoint)> {
+        let (folder, programs) = (in_target("e2e-moto")?, Path::new(env!("CARGO_MANIFEST_DIR")).join("python"));
+        let python = folder.join("bin/python");
+        if !python.exists() {
+            run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+        }
+        let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "-r"];
+        run(Command::new(&python).args(pip).arg(programs.join("requirements-s3.txt")))?;
+        let mut command = Command::new(python);
+        command.arg(programs.join("s3_server.py")).arg(bucket).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut moto = Moto(command.spawn().context("start moto")?);
+        let mut said = String::new();
+        BufReader::new(moto.0.stdout.take().context("its stdout")?).read_line(&mut said)?;
+        Ok((moto, serde_json::from_str(&said).context("moto did not start")?))
+    }
+}
+
+impl Drop for Moto {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
