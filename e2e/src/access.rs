@@ -1,8 +1,14 @@
 //! Access that is enforced: each door wants to know who asks, roles bound what a token's holder may do, and what is open ends when the
 //! token is revoked at another node, or comes to its end.
 
+mod certificates;
+mod doors;
+mod instances;
 mod jwt;
 mod login;
+mod matrix;
+mod table;
+mod visit;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,9 +18,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use weft_e2e::cluster::{Cluster, weft};
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
 use weft_sdk::{Ack, Client, ErrorCode, StartAt, Token, event};
 
+use self::instances::Instances;
+use self::visit::Ports;
 use crate::frame;
 use crate::report::Report;
 
@@ -56,12 +64,15 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         ("WEFT_ACCESS__ADMIN_TOKEN_FILE", admin),
         ("WEFT_ACCESS__AUDIT_TOPIC", "weft.audit"),
     ];
-    let variables = [&variables[..], &provider.variables()?].concat();
+    let authorities = certificates::Authorities::make(folder.path())?;
+    let tls = authorities.variables();
+    let tls: Vec<(&str, &str)> = tls.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let variables = [&variables[..], &provider.variables()?, &tls, &SMALL_FOLDERS].concat();
     let cluster = Cluster::start_with(3, &variables).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let nodes = cluster.addresses();
         let ask = |args: &[&str]| weft(&[&["--server", &nodes[0], "--token-file", admin], args].concat());
-        for topic in ["orders", "salaries"] {
+        for topic in ["orders", "salaries"].into_iter().chain(doors::TOPICS) {
             ask(&["topic", "create", topic])?;
         }
         ask(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
@@ -74,17 +85,40 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         by_console(&cluster.admin_addresses()[1], &token, report).await?;
         let took = revoked(&nodes, &token, admin).await?;
         report.aim("revoked_s", took.as_secs_f64(), REVOKED_S);
-        // Both wait until a token has come to its end.
+        let instances = Instances::start(&ask).await?;
+        weft(&["--server", &nodes[1], "--token-file", admin, "grant", "add", "admin", certificates::HOLDER])?;
+        at_an_edge(cluster, admin, &instances, report).await?;
+        // All three wait until a token or a certificate has come to its end.
+        let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
+        let certified = tokio::spawn(certified);
         let (took, checked) =
             tokio::join!(Box::pin(ended(&nodes, admin)), Box::pin(jwt::check(&mut provider, cluster, &ask, report)));
         report.aim("ended_s", took?.as_secs_f64(), REVOKED_S);
         checked?;
+        let (table, took) = certified.await??;
+        table.end("certificates", report);
+        report.aim("certificate_ended_s", took.as_secs_f64(), REVOKED_S);
         audited(&ask, &token).await?;
         bounded(ask)?;
         crowded(&nodes[0], admin, &ask).await?;
         filled(ask)
     };
     frame::on(cluster, args.keep, report, check).await;
+    Ok(())
+}
+
+/// An edge node has all doors and holds nothing. It is the last to hear of a revocation: from the node that it follows.
+async fn at_an_edge(cluster: &mut Cluster, admin: &str, instances: &Instances, report: &mut Report) -> Result<()> {
+    cluster.add_edge().await.context("an edge node joins")?;
+    let (nodes, token) = (cluster.addresses(), Token::read(admin)?);
+    let edge = nodes.len() - 1;
+    let connect = |node: usize| Client::builder().servers([&nodes[node]]).token(token.clone()).connect();
+    let (here, elsewhere) = (connect(edge).await?, connect(0).await?);
+    matrix::check(Ports::of(cluster, edge), (&here.access(), &elsewhere.access()), instances, report).await?;
+    matrix::quota(cluster, edge, &here.access(), instances).await?;
+    let members = elsewhere.cluster().members().await?;
+    let member = members.iter().find(|member| member.client_address == nodes[edge]).context("it is a member")?;
+    ensure!(!member.voter && member.replicas == 0, "an edge node holds something: {member:?}");
     Ok(())
 }
 
@@ -240,7 +274,7 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     for _ in 0..3 {
         ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     }
-    // A third of the rate is this node's: the third event waits until the first two are paid for, but for a second.
+    // A quarter of the rate is this node's: the third event waits until the first two are paid for, but for a second.
     ensure!(since.elapsed() >= Duration::from_secs(1), "60 kB went through in {:?}", since.elapsed());
     ask(&["namespace", "quota", "set", "shop", "--publish-bytes", "1kB/s"])?;
     ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;

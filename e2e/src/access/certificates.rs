@@ -1,0 +1,143 @@
+//! Certificates of clients at every port: those that are not good get no connection, good ones open what the roles of their name
+//! allow, and what is open ends with them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{AlertDescription, ClientConfig, RootCertStore};
+use tokio::io::AsyncReadExt;
+use tokio::time::{sleep, timeout};
+use weft_e2e::cluster::weft;
+
+use super::doors::{Door, FOR_CLIENTS, METRICS};
+use super::matrix::{DENIED, UNKNOWN};
+use super::table::Table;
+use super::visit::{Outcome, Ports, Served, Shown, Visit};
+use super::{TIMEOUT, TTL};
+
+/// The name in certificates that has a role.
+pub(super) const HOLDER: &str = "spiffe://shop.example/cart";
+const HOUR_S: i64 = 3_600;
+
+/// The authority that has signed the certificate of the ports and those of their clients, and another one.
+pub(super) struct Authorities {
+    own: String,
+    foreign: String,
+}
+
+impl Authorities {
+    pub(super) fn make(folder: &Path) -> Result<Authorities> {
+        let folder = folder.to_str().context("a folder with a plain name")?;
+        let (own, foreign) = (format!("{folder}/clients"), format!("{folder}/foreign"));
+        for dir in [&own, &foreign] {
+            weft(&["ca", "init", "--dir", dir, "--for-clients"])?;
+        }
+        weft(&["ca", "issue", "ports", "--dir", &own, "--ip", "127.0.0.1"])?;
+        Ok(Authorities { own, foreign })
+    }
+
+    /// What nodes are told of them. Clients without TLS are served as well.
+    pub(super) fn variables(&self) -> Vec<(String, String)> {
+        let file = |name: &str| format!("{}/{name}", self.own);
+        let mut all = vec![("WEFT_THRIFT__TLS__CLIENT_CA".to_owned(), file("ca.pem"))];
+        for port in ["API", "ADMIN"] {
+            let keys = [("CERT", file("ports.pem")), ("KEY", file("ports.key")), ("CLIENT_CA", file("ca.pem"))];
+            let keys = keys.into_iter().chain([("PLAIN", "true".to_owned())]);
+            all.extend(keys.map(|(key, value)| (format!("WEFT_{port}__TLS__{key}"), value)));
+        }
+        all
+    }
+}
+
+/// Makes clients that believe the ports.
+struct Clients {
+    roots: Arc<RootCertStore>,
+    now_s: i64,
+}
+
+impl Clients {
+    fn builder(&self) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(self.roots.clone()))
+    }
+
+    /// One with a certificate of the authority in `folder`, which is good from so many seconds after now until so many.
+    fn showing(&self, folder: &str, name: &str, (from_s, until_s): (i64, i64)) -> Result<Shown> {
+        let read = |file: &str| std::fs::read_to_string(format!("{folder}/{file}"));
+        let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
+        let at = |after_s: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((self.now_s + after_s) as u64);
+        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        (params.not_before, params.not_after) = (at(from_s), at(until_s));
+        params.subject_alt_names = vec![SanType::URI(name.try_into()?)];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let chain = vec![params.signed_by(&key, &issuer)?.der().clone()];
+        let config = self.builder()?.with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
+        Ok(Shown::Certificate(Arc::new(config)))
+    }
+}
+
+/// The outcomes, and how long after a certificate's end the last of its connections has ended. `nodes_ca`: who has signed what the
+/// Thrift port shows.
+pub(super) async fn check(
+    Authorities { own, foreign }: Authorities,
+    nodes_ca: String,
+    ports: Ports,
+    served: Served,
+) -> Result<(Table, Duration)> {
+    let mut roots = RootCertStore::empty();
+    for file in [nodes_ca, format!("{own}/ca.pem")] {
+        roots.add(CertificateDer::from_pem_file(file)?)?;
+    }
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let (clients, good) = (Clients { roots: Arc::new(roots), now_s: now_s as i64 }, (-HOUR_S, HOUR_S));
+    let mut table = Table::new([&FOR_CLIENTS[..], &[METRICS]].concat(), ports.clone(), served.clone());
+
+    let ending = clients.showing(&own, HOLDER, (-HOUR_S, TTL.as_secs() as i64))?;
+    let end = UNIX_EPOCH + Duration::from_secs(now_s) + TTL;
+    let is_over = async {
+        sleep(end.duration_since(SystemTime::now()).context("it has ended before all were served")?).await;
+        Ok(())
+    };
+    let took = table.later("expires", ending, is_over, |_| Outcome::Ended).await?;
+
+    let but_metrics = |door: &Door, why: &Outcome| if door.name == METRICS.name { Outcome::In } else { why.clone() };
+    for (heading, name, wanted) in [
+        ("good", HOLDER, Outcome::In),
+        ("no role", "spiffe://shop.example/till", DENIED),
+        ("as a node", "node:n1", UNKNOWN),
+    ] {
+        let shown = clients.showing(&own, name, good)?;
+        table.at_first(heading, |door| (shown.clone(), but_metrics(door, &wanted))).await;
+    }
+
+    use AlertDescription::{CertificateExpired, CertificateRequired, DecryptError};
+    for (heading, shown, wanted) in [
+        ("none", Shown::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
+        ("expired", clients.showing(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
+        ("not valid yet", clients.showing(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
+        // Its authority has the name of the right one, so it is the signature that is wrong.
+        ("foreign", clients.showing(&foreign, HOLDER, good)?, DecryptError),
+    ] {
+        for address in [&ports.client, &ports.thrift, &ports.admin] {
+            let said = alert(Visit::new(&ports, shown.clone(), &served), address).await?;
+            ensure!(said == wanted, "{address} says {said:?} to a certificate that is {heading}");
+        }
+        table.at_first(heading, |_| (shown.clone(), Outcome::Ended)).await;
+    }
+    Ok((table, took))
+}
+
+/// Why a port ends a handshake. In TLS 1.3 its client reads that after it has finished its own part.
+async fn alert(visit: Visit, address: &str) -> Result<AlertDescription> {
+    let mut io = visit.connect(address).await?;
+    let read = timeout(TIMEOUT, io.read_u8()).await.with_context(|| format!("{address} takes a bad certificate"))?;
+    match read.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref()) {
+        Some(rustls::Error::AlertReceived(alert)) => Ok(*alert),
+        _ => anyhow::bail!("{address} answers a bad certificate with {read:?}"),
+    }
+}

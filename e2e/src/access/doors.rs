@@ -1,0 +1,240 @@
+//! All ways into a node. A visit of each says when it is served, and goes on over the same connection until the node ends that.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt;
+use tokio::time::sleep;
+use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Unspecified};
+use weft_proto::v1::{self, publish_answer, publish_result, publish_stream_request, subscribe_request};
+use weft_sdk::event;
+use weft_thrift_wire::Tree;
+
+use super::instances::{GRPC, THRIFT, mark};
+use super::visit::{Outcome, Visit, check_status, check_text};
+
+/// The topic that is published to, and the one that is subscribed to: nothing comes there.
+pub(super) const TOPICS: [&str; 2] = [WRITTEN, READ];
+const WRITTEN: &str = "vault-in";
+const READ: &str = "vault-out";
+/// Between two requests of a visit.
+const EVERY: Duration = Duration::from_millis(250);
+
+type Visiting = fn(Visit) -> BoxFuture<'static, Result<()>>;
+
+/// One way in.
+#[derive(Clone, Copy)]
+pub(super) struct Door {
+    pub(super) name: &'static str,
+    /// What a role has to allow; `Unspecified`: any role will do.
+    pub(super) needs: Permission,
+    pub(super) visit: Visiting,
+}
+
+const fn door(name: &'static str, needs: Permission, visit: Visiting) -> Door {
+    Door { name, needs, visit }
+}
+
+/// Those of the client port and of the Thrift port.
+pub(super) const FOR_CLIENTS: [Door; 21] = [
+    door("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
+    door("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
+    door("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
+    door("gRPC consumer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, "grpc"))),
+    door("gRPC register, renew", Register, |visit| Box::pin(grpc_register(visit))),
+    door("gRPC watch members", Unspecified, |visit| Box::pin(grpc_watch(visit))),
+    door("gRPC call", Call, |visit| Box::pin(grpc_call(visit))),
+    door("gRPC-Web call", Call, |visit| Box::pin(web_call(visit))),
+    door("HTTP publish", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/events", "x"))),
+    door("HTTP upload", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/files?name=x", "x"))),
+    door("HTTP list tokens", Admin, |visit| Box::pin(http_again(visit, "GET", "/v1/tokens", ""))),
+    door("HTTP page that waits", Subscribe, |visit| Box::pin(http_poll(visit, "events"))),
+    door("HTTP consumer", Subscribe, |visit| Box::pin(http_poll(visit, "groups/http/next"))),
+    door("server-sent events", Subscribe, |visit| Box::pin(server_sent(visit))),
+    door("WebSocket observer", Subscribe, |visit| Box::pin(socket(visit, "ws"))),
+    door("WebSocket consumer", Subscribe, |visit| Box::pin(socket(visit, "groups/socket/ws"))),
+    door("HTTP call", Call, |visit| Box::pin(http_call(visit))),
+    door("Thrift publish", Publish, |visit| Box::pin(thrift_publish(visit))),
+    door("Thrift observer", Subscribe, |visit| Box::pin(thrift_poll(visit, "Weft:observe", None, 7))),
+    door("Thrift consumer", Subscribe, |visit| Box::pin(thrift_poll(visit, "Weft:poll", Some("thrift"), 4))),
+    door("Thrift call", Call, |visit| Box::pin(thrift_call(visit))),
+];
+
+/// Those of the admin port that know roles.
+pub(super) const CONSOLE: [Door; 2] = [
+    door("console events", Subscribe, |visit| Box::pin(browse(visit, "GET", "/console/topics/vault-out/events", ""))),
+    door("console publish", Publish, |visit| {
+        Box::pin(browse(visit, "POST", "/console/topics/vault-in/publish", "data=x"))
+    }),
+];
+
+/// That of the admin port which knows none.
+pub(super) const METRICS: Door = door("metrics", Unspecified, |visit| Box::pin(browse(visit, "GET", "/metrics", "")));
+
+async fn grpc_publish(visit: Visit) -> Result<()> {
+    let grpc = visit.grpc().await?;
+    loop {
+        let request = v1::PublishRequest { topic: WRITTEN.into(), events: vec![event("k", "v")], ..Default::default() };
+        let mut answer: v1::PublishResponse = grpc.unary("weft.v1.Events/Publish", request).await?;
+        if let publish_result::Result::Error(error) =
+            answer.results.pop().and_then(|it| it.result).context("a result")?
+        {
+            bail!(Outcome::Refused(error.code()));
+        }
+        visit.is_in();
+        sleep(EVERY).await;
+    }
+}
+
+async fn grpc_publish_stream(visit: Visit) -> Result<()> {
+    use publish_stream_request::Frame;
+    let frame = |frame| v1::PublishStreamRequest { frame: Some(frame) };
+    let events = |id| frame(Frame::Events(v1::PublishEvents { first_request_id: id, events: vec![event("k", "v")] }));
+    let open = frame(Frame::Open(v1::PublishOpen { topic: WRITTEN.into(), ..Default::default() }));
+    let mut call = visit.grpc().await?.begin("weft.v1.Events/PublishStream", &[open, events(1)], false).await?;
+    let mut sent = 1;
+    while let Some(v1::PublishStreamResponse { answers }) = call.next().await? {
+        for answer in answers {
+            if let Some(publish_answer::Result::Error(error)) = answer.result {
+                bail!(Outcome::Refused(error.code()));
+            }
+            visit.is_in();
+            sleep(EVERY).await;
+            sent += 1;
+            call.send(&events(sent));
+        }
+    }
+    Ok(())
+}
+
+async fn grpc_subscribe(visit: Visit, group: &str) -> Result<()> {
+    let open = v1::SubscribeOpen { topic: READ.into(), group: group.into(), credit: 100, ..Default::default() };
+    let open = v1::SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
+    let mut call = visit.grpc().await?.begin("weft.v1.Events/Subscribe", &[open], false).await?;
+    while call.next::<v1::SubscribeResponse>().await?.is_some() {
+        visit.is_in();
+    }
+    Ok(())
+}
+
+async fn grpc_register(visit: Visit) -> Result<()> {
+    let grpc = visit.grpc().await?;
+    let (service, address) = ("vault.Leased".into(), "127.0.0.1:1".into());
+    let request = v1::RegisterInstanceRequest { service, address, ttl_ms: 300_000, ..Default::default() };
+    let v1::RegisterInstanceResponse { instance, .. } =
+        grpc.unary("weft.v1.Services/RegisterInstance", request).await?;
+    visit.is_in();
+    loop {
+        let request = v1::RenewInstanceRequest { instance };
+        grpc.unary::<v1::RenewInstanceResponse>("weft.v1.Services/RenewInstance", request).await?;
+        sleep(EVERY).await;
+    }
+}
+
+async fn grpc_watch(visit: Visit) -> Result<()> {
+    let mut call = visit.grpc().await?.begin("weft.v1.Cluster/WatchMembers", &[()], true).await?;
+    while call.next::<v1::WatchMembersResponse>().await?.is_some() {
+        visit.is_in();
+    }
+    Ok(())
+}
+
+async fn grpc_call(visit: Visit) -> Result<()> {
+    visit.grpc().await?.unary(&format!("{GRPC}/{}", mark(&visit)), ()).await
+}
+
+async fn web_call(visit: Visit) -> Result<()> {
+    let request = visit.request("POST", &format!("/{GRPC}/{}", mark(&visit)));
+    let request = request.header("content-type", "application/grpc-web+proto");
+    check_status(visit.http(&visit.ports.client).await?.begin(request, "\0\0\0\0\0").await?.headers())
+}
+
+async fn http_again(visit: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
+    let mut http = visit.http(&visit.ports.client).await?;
+    loop {
+        http.ask(visit.request(method, path), body).await?;
+        visit.is_in();
+        sleep(EVERY).await;
+    }
+}
+
+/// The second request waits for longer than anybody does for its end.
+async fn http_poll(visit: Visit, path: &str) -> Result<()> {
+    let mut http = visit.http(&visit.ports.client).await?;
+    for wait in ["1ms", "10m"] {
+        http.ask(visit.request("GET", &format!("/v1/topics/{READ}/{path}?wait={wait}")), "").await?;
+        visit.is_in();
+    }
+    bail!("it has not waited")
+}
+
+async fn server_sent(visit: Visit) -> Result<()> {
+    let request = visit.request("GET", &format!("/v1/topics/{READ}/events")).header("accept", "text/event-stream");
+    let (mut answer, mut read) = (visit.http(&visit.ports.client).await?.begin(request, "").await?, Vec::new());
+    visit.is_in();
+    while let Some(frame) = answer.frame().await {
+        read.extend(frame?.into_data().unwrap_or_default());
+        check_text(&read)?;
+    }
+    Ok(())
+}
+
+async fn socket(visit: Visit, path: &str) -> Result<()> {
+    let request = visit.request("GET", &format!("/v1/topics/{READ}/{path}"));
+    let request = request.header("connection", "upgrade").header("upgrade", "websocket");
+    let request = request.header("sec-websocket-version", "13").header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
+    let answer = visit.http(&visit.ports.client).await?.begin(request, "").await?;
+    let (mut socket, mut read) = (TokioIo::new(hyper::upgrade::on(answer).await?), Vec::new());
+    visit.is_in();
+    // Frames of servers are not masked.
+    while socket.read_buf(&mut read).await? > 0 {
+        check_text(&read)?;
+    }
+    Ok(())
+}
+
+async fn http_call(visit: Visit) -> Result<()> {
+    let request = visit.request("GET", &format!("/vault/{}", mark(&visit))).header("weft-timeout", "10m");
+    visit.http(&visit.ports.client).await?.ask(request, "").await
+}
+
+fn text(text: &'static str) -> Tree {
+    Tree::Bytes(text.into())
+}
+
+async fn thrift_publish(visit: Visit) -> Result<()> {
+    let mut thrift = visit.thrift().await?;
+    loop {
+        thrift.call("Weft:publish", vec![(1, text(WRITTEN)), (2, Tree::Struct(vec![(2, text("v"))]))]).await?;
+        visit.is_in();
+        sleep(EVERY).await;
+    }
+}
+
+/// As `http_poll`. `wait_field`: where the method's request has `wait_ms`.
+async fn thrift_poll(visit: Visit, method: &str, group: Option<&'static str>, wait_field: i16) -> Result<()> {
+    let mut thrift = visit.thrift().await?;
+    for wait_ms in [1, 300_000] {
+        let mut request = vec![(1, text(READ)), (wait_field, Tree::I32(wait_ms))];
+        request.extend(group.map(|group| (2, text(group))));
+        thrift.call(method, vec![(1, Tree::Struct(request))]).await?;
+        visit.is_in();
+    }
+    bail!("it has not waited")
+}
+
+async fn thrift_call(visit: Visit) -> Result<()> {
+    visit.thrift().await?.call(&format!("{THRIFT}:{}", mark(&visit)), Vec::new()).await
+}
+
+async fn browse(visit: Visit, method: &str, path: &str, form: &'static str) -> Result<()> {
+    let mut http = visit.http(&visit.ports.admin).await?;
+    loop {
+        http.ask(visit.browse(method, path), form).await?;
+        visit.is_in();
+        sleep(EVERY).await;
+    }
+}

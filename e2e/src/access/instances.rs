@@ -1,0 +1,77 @@
+//! Instances of services in each protocol. They note whose call has come, and never answer it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Result;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::visit::{Served, Visit};
+
+/// The service of gRPC, and that of Thrift. That of HTTP has the path `/vault`.
+pub(super) const GRPC: &str = "vault.Vault";
+pub(super) const THRIFT: &str = "Vault";
+
+/// The method or path by which a visit's call is known.
+pub(super) fn mark(visit: &Visit) -> String {
+    format!("Visit{}x", visit.number)
+}
+
+/// What has come to them. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Instances {
+    pub(super) served: Served,
+    has_token: Arc<AtomicBool>,
+}
+
+impl Instances {
+    /// Starts them, and registers them by `ask`, which runs the command line as an administrator.
+    pub(super) async fn start(ask: impl Fn(&[&str]) -> Result<String>) -> Result<Instances> {
+        let (instances, thrift) = (Instances::default(), format!("thrift:{THRIFT}"));
+        for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"]] {
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            let address = listener.local_addr()?.to_string();
+            let (noting, is_grpc) = (instances.clone(), service == [GRPC]);
+            tokio::spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    match is_grpc {
+                        true => tokio::spawn(noting.clone().hold_streams(stream)),
+                        false => tokio::spawn(noting.clone().hold_bytes(stream)),
+                    };
+                }
+            });
+            ask(&[&["service", "register"], service, &["--address", &address, "--check", "tcp"]].concat())?;
+        }
+        Ok(instances)
+    }
+
+    /// Whether a node has passed on a token of its own.
+    pub(super) fn has_token(&self) -> bool {
+        self.has_token.load(Ordering::Relaxed)
+    }
+
+    async fn hold_streams(self, stream: TcpStream) -> Result<()> {
+        let (mut connection, mut held) = (h2::server::handshake(stream).await?, Vec::new());
+        while let Some(call) = connection.accept().await.transpose()? {
+            let values = call.0.headers().values().map(|value| String::from_utf8_lossy(value.as_bytes()));
+            self.note(&format!("{} {}", call.0.uri(), values.collect::<String>()));
+            held.push(call);
+        }
+        Ok(())
+    }
+
+    async fn hold_bytes(self, mut stream: TcpStream) -> Result<()> {
+        let mut read = Vec::new();
+        while stream.read_buf(&mut read).await? > 0 {
+            self.note(&String::from_utf8_lossy(&read));
+        }
+        Ok(())
+    }
+
+    fn note(&self, call: &str) {
+        self.has_token.fetch_or(call.contains("weft_"), Ordering::Relaxed);
+        let numbers = call.split("Visit").skip(1).filter_map(|rest| rest.split_once('x')?.0.parse::<u32>().ok());
+        self.served.send_modify(|served| served.extend(numbers));
+    }
+}

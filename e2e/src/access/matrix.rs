@@ -1,0 +1,133 @@
+//! Every door with every kind of token that is not to open it, and with one that is revoked meanwhile; and the quota of calls.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use futures::future::join_all;
+use weft_e2e::cluster::{Cluster, weft};
+use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Unspecified};
+use weft_proto::v1::{Quota, Role};
+use weft_sdk::{Access, ErrorCode};
+
+use super::REVOKED_S;
+use super::doors::{CONSOLE, Door, FOR_CLIENTS};
+use super::instances::Instances;
+use super::table::{Table, enter};
+use super::visit::{Outcome, Ports, Shown, Visit};
+use crate::report::Report;
+
+pub(super) const UNKNOWN: Outcome = Outcome::Refused(ErrorCode::Unauthenticated);
+pub(super) const DENIED: Outcome = Outcome::Refused(ErrorCode::PermissionDenied);
+/// For how long a token is good that is shown when it is over.
+const SHORT: Duration = Duration::from_secs(4);
+const ALL: [Permission; 5] = [Publish, Subscribe, Call, Register, Admin];
+
+/// `here`: administers at the node of `ports`, which so knows each token when it is made. `elsewhere`: at another one.
+pub(super) async fn check(
+    ports: Ports,
+    (here, elsewhere): (&Access, &Access),
+    instances: &Instances,
+    report: &mut Report,
+) -> Result<()> {
+    let mut table = Table::new([&FOR_CLIENTS[..], &CONSOLE].concat(), ports, instances.served.clone());
+    let expired = administrator(here, "late", Some(SHORT)).await?;
+    let is_over = tokio::time::sleep(SHORT);
+    let good = administrator(here, "keeper", None).await?;
+    let wrong = format!("{}{}", &good[..good.len() - 1], if good.ends_with('0') { '1' } else { '0' });
+    let foreign = weft(&["token", "generate"])?.trim().to_owned();
+    table.at_first("none", |_| (Shown::Nothing, UNKNOWN)).await;
+    for (heading, token) in [("wrong", wrong), ("foreign", foreign)] {
+        table.at_first(heading, |_| (Shown::Token(token.clone()), UNKNOWN)).await;
+    }
+
+    let nobody = here.create_token("nobody", Vec::new(), None).await?.text;
+    table.at_first("no role", |door| (Shown::Token(nobody.clone()), without_role(door))).await;
+    let lacking = |door: &Door| if door.needs == Unspecified { Outcome::In } else { DENIED };
+    let others = vec!["other*".to_owned()];
+    let named = Role { topics: others.clone(), services: others.clone(), ..role("named", &ALL) };
+    for (heading, role) in
+        [("other names", named), ("other namespace", Role { namespaces: others, ..role("far", &ALL) })]
+    {
+        let token = holder(here, role).await?;
+        table.at_first(heading, |door| (Shown::Token(token.clone()), lacking(door))).await;
+    }
+    let mut without = BTreeMap::new();
+    for lacks in ALL.into_iter().chain([Unspecified]) {
+        let rest: Vec<Permission> = ALL.into_iter().filter(|allowed| *allowed != lacks).collect();
+        without.insert(lacks, holder(here, role(&format!("without-{}", lacks as i32), &rest)).await?);
+    }
+    table.at_first("other rights", |door| (Shown::Token(without[&door.needs].clone()), lacking(door))).await;
+
+    // A watch of the members just ends: its client asks again, and is told then.
+    let told = |door: &Door, why: Outcome| if door.needs == Unspecified { Outcome::Ended } else { why };
+    let id = good.split('_').nth(1).context("a token has an id")?;
+    let revoke = async { Ok(elsewhere.revoke_token(id, false).await?) };
+    let took = table.later("revoked", Shown::Token(good.clone()), revoke, |door| told(door, UNKNOWN)).await?;
+    report.aim("all_revoked_s", took.as_secs_f64(), REVOKED_S);
+    // With the change of its registry that follows, the node has looked at its clock.
+    is_over.await;
+    let leaver = Shown::Token(holder(here, role("leaver", &ALL)).await?);
+    table.at_first("expired", |_| (Shown::Token(expired.clone()), UNKNOWN)).await;
+    let take = async { Ok(elsewhere.revoke("leaver", "leaver").await?) };
+    let took = table.later("role taken", leaver, take, |door| told(door, without_role(door))).await?;
+    report.aim("role_taken_s", took.as_secs_f64(), REVOKED_S);
+    table.end("tokens", report);
+    report.check(!instances.has_token(), || "an instance was given its caller's token".to_owned());
+    Ok(())
+}
+
+/// Calls of all protocols share their namespace's quota, and whoever may not call takes nothing of it. `here`: at the node `index`.
+pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instances: &Instances) -> Result<()> {
+    let (ports, caller) = (Ports::of(cluster, index), Shown::Token(holder(here, role("caller", &[Call])).await?));
+    let calls = async |shown: &Shown, each: usize| -> Vec<Outcome> {
+        let doors = FOR_CLIENTS.into_iter().filter(|door| door.needs == Call).flat_map(|door| vec![door; each]);
+        let visits = doors.map(|door| enter(door, Visit::new(&ports, shown.clone(), &instances.served)));
+        join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In)).collect()
+    };
+    // One in a second is this node's part.
+    let quota = Quota { namespace: "default".into(), ..Quota::default() };
+    here.set_quota(Quota { calls_per_second: cluster.names().len() as u32, ..quota.clone() }).await?;
+    let unknown = calls(&Shown::Nothing, 3).await;
+    ensure!(unknown.iter().all(|outcome| *outcome == UNKNOWN), "calls of nobody under a quota: {unknown:?}");
+
+    let since = Instant::now();
+    let outcomes = calls(&caller, 10).await;
+    let count = |wanted: Outcome| outcomes.iter().filter(|outcome| **outcome == wanted).count();
+    let (served, over) = (count(Outcome::In), count(Outcome::Refused(ErrorCode::Overloaded)));
+    // What a second gives may come at once, and a call is paid for after it has begun.
+    let most = since.elapsed().as_secs() as usize + 2;
+    ensure!((1..=most).contains(&served), "{served} calls went through a quota that has room for {most}");
+    ensure!(served + over == outcomes.len(), "calls over a quota: {outcomes:?}");
+    let counted = format!("\nweft_calls_over_quota_total {over}\n");
+    ensure!(cluster.metrics(index).await?.contains(&counted), "the node has not counted {over} calls over the quota");
+
+    here.set_quota(quota).await?;
+    let free = calls(&caller, 1).await;
+    ensure!(free.iter().all(|outcome| *outcome == Outcome::In), "calls without a quota: {free:?}");
+    Ok(())
+}
+
+/// A page of the console asks for another token then, by the form to sign in.
+fn without_role(door: &Door) -> Outcome {
+    if door.name == CONSOLE[0].name { UNKNOWN } else { DENIED }
+}
+
+/// One for all namespaces.
+fn role(name: &str, allows: &[Permission]) -> Role {
+    let allows = allows.iter().map(|allowed| i32::from(*allowed)).collect();
+    Role { name: name.into(), allows, namespaces: vec!["*".into()], ..Role::default() }
+}
+
+/// The token of somebody who has this role alone, and its name.
+async fn holder(access: &Access, role: Role) -> Result<String> {
+    let name = access.set_role(role).await.context("set a role")?.name;
+    access.grant(&name, &name).await.context("grant a role")?;
+    Ok(access.create_token(&name, Vec::new(), None).await.context("make a token")?.text)
+}
+
+/// The token of somebody who may do everything.
+async fn administrator(access: &Access, name: &str, ttl: Option<Duration>) -> Result<String> {
+    access.grant("admin", name).await.context("grant a role")?;
+    Ok(access.create_token(name, Vec::new(), ttl).await.context("make a token")?.text)
+}

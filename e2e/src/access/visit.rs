@@ -1,0 +1,311 @@
+//! A client at a door: what it shows, how it speaks each protocol, and what comes of it.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use anyhow::{Context, Result, bail};
+use bytes::{Buf, Bytes, BytesMut};
+use http::{HeaderMap, Request, Response, StatusCode, request};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+use weft_batch::codes::{code_of, reason};
+use weft_e2e::cluster::Cluster;
+use weft_sdk::{ErrorCode, Io};
+use weft_thrift_wire::{
+    self as wire, Envelope, Exception, Head, Header, Limits, MessageType, Messages, Protocol, Transport, Tree,
+};
+
+/// The refusals that are told apart, with their statuses in HTTP and in gRPC.
+const REFUSALS: [(ErrorCode, u16, &str); 3] = [
+    (ErrorCode::Unauthenticated, 401, "16"),
+    (ErrorCode::PermissionDenied, 403, "7"),
+    (ErrorCode::Overloaded, 429, "8"),
+];
+
+/// What has come of a visit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It is served.
+    In,
+    Refused(ErrorCode),
+    /// Its stream or its connection has ended without a reason.
+    Ended,
+    /// Anything else.
+    Failed(String),
+}
+
+impl Outcome {
+    /// Of a visit that is over.
+    pub(super) fn of(ended: Result<()>) -> Outcome {
+        let Err(error) = ended else { return Outcome::Ended };
+        let is_cut = error.is::<std::io::Error>() || error.is::<h2::Error>() || error.is::<hyper::Error>();
+        let other = || if is_cut { Outcome::Ended } else { Outcome::Failed(format!("{error:#}")) };
+        error.downcast_ref().cloned().unwrap_or_else(other)
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Outcome::In => "served",
+            Outcome::Refused(code) => reason(*code),
+            Outcome::Ended => "ended",
+            Outcome::Failed(why) => why,
+        })
+    }
+}
+
+impl std::error::Error for Outcome {}
+
+/// The ports of a node.
+#[derive(Clone)]
+pub(super) struct Ports {
+    pub(super) client: String,
+    pub(super) thrift: String,
+    pub(super) admin: String,
+}
+
+impl Ports {
+    pub(super) fn of(cluster: &Cluster, index: usize) -> Ports {
+        let [client, thrift, admin] = [cluster.addresses(), cluster.thrift_addresses(), cluster.admin_addresses()]
+            .map(|mut all| all.swap_remove(index));
+        Ports { client, thrift, admin }
+    }
+}
+
+/// What a client shows.
+#[derive(Clone)]
+pub(super) enum Shown {
+    Nothing,
+    Token(String),
+    Certificate(Arc<ClientConfig>),
+}
+
+/// The numbers of the visits that are served: they say so themselves, or the instance does that they have come to.
+pub(super) type Served = watch::Sender<BTreeSet<u32>>;
+
+/// One client's try.
+#[derive(Clone)]
+pub(super) struct Visit {
+    pub(super) number: u32,
+    pub(super) ports: Ports,
+    pub(super) shown: Shown,
+    served: Served,
+}
+
+impl Visit {
+    pub(super) fn new(ports: &Ports, shown: Shown, served: &Served) -> Visit {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        Visit { number: NEXT.fetch_add(1, Ordering::Relaxed), ports: ports.clone(), shown, served: served.clone() }
+    }
+
+    /// Notes that the node has let it in.
+    pub(super) fn is_in(&self) {
+        self.served.send_if_modified(|served| served.insert(self.number));
+    }
+
+    /// Resolves once it is served.
+    pub(super) async fn served(&self) {
+        let _ = self.served.subscribe().wait_for(|served| served.contains(&self.number)).await;
+    }
+
+    fn token(&self) -> Option<&str> {
+        if let Shown::Token(token) = &self.shown { Some(token) } else { None }
+    }
+
+    pub(super) async fn connect(&self, address: &str) -> Result<Box<dyn Io>> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let Shown::Certificate(config) = &self.shown else { return Ok(Box::new(stream)) };
+        Ok(Box::new(TlsConnector::from(config.clone()).connect(ServerName::try_from("127.0.0.1")?, stream).await?))
+    }
+
+    /// The head of a request to the client port.
+    pub(super) fn request(&self, method: &str, target: &str) -> request::Builder {
+        let request = Request::builder().method(method).uri(target).header("host", &self.ports.client);
+        self.token()
+            .into_iter()
+            .fold(request, |request, token| request.header("authorization", format!("Bearer {token}")))
+    }
+
+    /// The same to the admin port, as a browser makes it that has signed in.
+    pub(super) fn browse(&self, method: &str, path: &str) -> request::Builder {
+        let scheme = if matches!(self.shown, Shown::Certificate(_)) { "https" } else { "http" };
+        let request = Request::builder().method(method).uri(path).header("host", &self.ports.admin);
+        let request = request.header("origin", format!("{scheme}://{}", self.ports.admin));
+        request.header("cookie", format!("weft-token={}", self.token().unwrap_or_default()))
+    }
+
+    pub(super) async fn http(&self, address: &str) -> Result<Http> {
+        let (send, connection) = http1::handshake(TokioIo::new(self.connect(address).await?)).await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Http(send))
+    }
+
+    pub(super) async fn grpc(&self) -> Result<Grpc> {
+        let (send, connection) = h2::client::handshake(self.connect(&self.ports.client).await?).await?;
+        tokio::spawn(connection);
+        Ok(Grpc { send, visit: self.clone() })
+    }
+
+    pub(super) async fn thrift(&self) -> Result<Thrift> {
+        let mut info = vec![("weft-timeout-ms".to_owned(), "600000".to_owned())];
+        info.extend(self.token().map(|token| ("weft-token".to_owned(), token.to_owned())));
+        Ok(Thrift { io: self.connect(&self.ports.thrift).await?, header: Header { info, ..Header::default() } })
+    }
+}
+
+/// Fails with the refusal that a text names, if it names one.
+pub(super) fn check_text(text: &[u8]) -> Result<()> {
+    let text = String::from_utf8_lossy(text);
+    match REFUSALS.iter().find(|(code, ..)| text.contains(reason(*code))) {
+        Some((code, ..)) => bail!(Outcome::Refused(*code)),
+        None => Ok(()),
+    }
+}
+
+/// Fails with the status of gRPC in these headers, if they have one and it is not OK.
+pub(super) fn check_status(headers: &HeaderMap) -> Result<()> {
+    let Some(status) = headers.get("grpc-status").filter(|status| *status != "0") else { return Ok(()) };
+    match REFUSALS.iter().find(|(.., grpc)| status == grpc) {
+        Some((code, ..)) => bail!(Outcome::Refused(*code)),
+        None => bail!("{headers:?}"),
+    }
+}
+
+/// A connection of HTTP/1.1.
+pub(super) struct Http(http1::SendRequest<Full<Bytes>>);
+
+impl Http {
+    /// An answer that is no failure, with its body still to come.
+    pub(super) async fn begin(&mut self, request: request::Builder, body: &'static str) -> Result<Response<Incoming>> {
+        self.0.ready().await?;
+        let answer = self.0.send_request(request.body(body.into())?).await?;
+        let status = answer.status();
+        if let Some((code, ..)) = REFUSALS.iter().find(|(_, http, _)| status == *http) {
+            bail!(Outcome::Refused(*code));
+        }
+        if status >= StatusCode::BAD_REQUEST {
+            bail!("{status}: {:?}", answer.collect().await?.to_bytes());
+        }
+        Ok(answer)
+    }
+
+    /// The same with all of it read.
+    pub(super) async fn ask(&mut self, request: request::Builder, body: &'static str) -> Result<()> {
+        self.begin(request, body).await?.collect().await?;
+        Ok(())
+    }
+}
+
+/// A connection of gRPC.
+pub(super) struct Grpc {
+    send: h2::client::SendRequest<Bytes>,
+    visit: Visit,
+}
+
+/// A call on it.
+pub(super) struct Call {
+    send: h2::SendStream<Bytes>,
+    answer: h2::RecvStream,
+    read: BytesMut,
+}
+
+impl Grpc {
+    /// Sends the first messages of a call, and waits for the head of its answer. `is_all`: no more of them come.
+    pub(super) async fn begin(&self, method: &str, first: &[impl prost::Message], is_all: bool) -> Result<Call> {
+        let request = self.visit.request("POST", &format!("http://{}/{method}", self.visit.ports.client));
+        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(())?;
+        let (answer, mut send) = self.send.clone().ready().await?.send_request(request, false)?;
+        // A call that is refused at once takes no more; its answer says why.
+        let _ = send.send_data(first.iter().flat_map(framed).collect(), is_all);
+        let (head, answer) = answer.await?.into_parts();
+        check_status(&head.headers)?;
+        Ok(Call { send, answer, read: BytesMut::new() })
+    }
+
+    pub(super) async fn unary<A: prost::Message + Default>(
+        &self,
+        method: &str,
+        request: impl prost::Message,
+    ) -> Result<A> {
+        let mut call = self.begin(method, &[request], true).await?;
+        let answer = call.next().await?.context("an answer")?;
+        call.next::<A>().await?;
+        Ok(answer)
+    }
+}
+
+impl Call {
+    /// Whether it is taken, the answer says.
+    pub(super) fn send(&mut self, message: &impl prost::Message) {
+        let _ = self.send.send_data(framed(message).into(), false);
+    }
+
+    /// The next message of the answer; `None` at its end.
+    pub(super) async fn next<A: prost::Message + Default>(&mut self) -> Result<Option<A>> {
+        loop {
+            let length = self.read.get(1..5).map(|mut length| length.get_u32() as usize);
+            if let Some(length) = length.filter(|length| self.read.len() >= 5 + length) {
+                return Ok(Some(A::decode(&self.read.split_to(5 + length)[5..])?));
+            }
+            let Some(data) = self.answer.data().await.transpose()? else {
+                return check_status(&self.answer.trailers().await?.unwrap_or_default()).map(|()| None);
+            };
+            self.answer.flow_control().release_capacity(data.len())?;
+            self.read.extend_from_slice(&data);
+        }
+    }
+}
+
+fn framed(message: &impl prost::Message) -> Vec<u8> {
+    [&[0], &(message.encoded_len() as u32).to_be_bytes()[..], &message.encode_to_vec()].concat()
+}
+
+/// A connection of Thrift, with THeader.
+pub(super) struct Thrift {
+    io: Box<dyn Io>,
+    header: Header,
+}
+
+impl Thrift {
+    /// Calls `SERVICE:METHOD`, and waits for a result that is no failure.
+    pub(super) async fn call(&mut self, name: &str, arguments: Vec<(i16, Tree)>) -> Result<()> {
+        let (protocol, limits) = (Protocol::Binary, Limits::default());
+        let call =
+            Head { protocol, kind: MessageType::Call, name, seqid: 0 }.join(&Tree::Struct(arguments).write(protocol));
+        self.io.write_all(&Envelope::Header(self.header.clone()).wrap(call)).await?;
+        self.io.flush().await?;
+        let (mut messages, mut read) = (Messages::new(Transport::Header, limits), BytesMut::new());
+        let answer = loop {
+            match messages.next(&mut read) {
+                Err(wire::Error::Incomplete) if self.io.read_buf(&mut read).await? == 0 => bail!(Outcome::Ended),
+                Err(wire::Error::Incomplete) => {}
+                answer => break answer?.payload,
+            }
+        };
+        let (head, result) = Head::split(&answer)?;
+        if head.kind == MessageType::Exception {
+            let said = Exception::read(protocol, &result)?.message;
+            let code = said.split(':').next().and_then(code_of);
+            bail!(code.map_or(Outcome::Failed(said), Outcome::Refused));
+        }
+        // Weft's own methods throw their first field, whose first field is the code.
+        match wire::field(protocol, &result, &[1, 1], limits)? {
+            Some(code) => {
+                bail!(Outcome::Refused(ErrorCode::try_from(i64::from_be_bytes(code[..].try_into()?) as i32)?))
+            }
+            None => Ok(()),
+        }
+    }
+}
