@@ -15,9 +15,9 @@ TIMEOUT_MS = 120_000
 class Api:
     """The module of the IDL, and clients of some nodes in turn."""
 
-    def __init__(self, idl, addresses):
+    def __init__(self, idl, addresses, spoiled):
         self.idl = thriftpy2.load(idl, module_name="weft_thrift")
-        self.addresses = addresses
+        self.addresses, self.spoiled = addresses, spoiled
 
     def connect(self, node=0):
         host, port = self.addresses[node % len(self.addresses)].rsplit(":", 1)
@@ -43,6 +43,8 @@ def publishes(api):
     receipt = client.publish("pets", idl.Event(key=b"cat", data=b"0", headers={"a": "b"}))
     assert (receipt.offset, receipt.ack) == (0, idl.Ack.COMMITTED), receipt
     events = [idl.Event(key=b"cat", data=str(number).encode()) for number in range(1, 4)]
+    if api.spoiled:
+        events.reverse()
     results = client.publishMany(idl.PublishRequest(topic="pets", events=events))
     assert [result.receipt.offset for result in results] == [1, 2, 3], results
     deadline = time.monotonic() + TIMEOUT_MS / 1000
@@ -141,13 +143,26 @@ def handles(api):
         assert error.code == idl.ErrorCode.UNKNOWN_SERVICE, error
 
 
+def calls(api):
+    client, idl = api.connect(), api.idl
+    asked = json.dumps({"name": "pets"})
+    result = client.callMethod("weft.v1.Topics/DescribeTopic", asked, TIMEOUT_MS)
+    assert result.status == "OK" and json.loads(result.json)["topic"]["name"] == "pets", result
+    try:
+        client.callMethod("shop.Nobody/Get", "{}", TIMEOUT_MS)
+        raise AssertionError("a service that is not there answers")
+    except idl.WeftError as error:
+        assert error.code == idl.ErrorCode.UNKNOWN_SERVICE, error
+
+
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--idl", required=True)
     parser.add_argument("--address", action="append", required=True)
+    parser.add_argument("--spoil", default="")
     args = parser.parse_args()
-    api = Api(args.idl, args.address)
-    for case in [pings, publishes, refuses, consumes, observes, handles]:
+    api = Api(args.idl, args.address, args.spoil == "api")
+    for case in [pings, publishes, refuses, consumes, observes, handles, calls]:
         passed, why = True, ""
         try:
             case(api)

@@ -16,7 +16,7 @@ import time
 import thriftpy2
 from thrift.protocol import TBinaryProtocol, TCompactProtocol, THeaderProtocol, TJSONProtocol, TMultiplexedProtocol
 from thrift.Thrift import TApplicationException
-from thrift.transport import THttpClient, TSocket, TSSLSocket, TTransport
+from thrift.transport import THeaderTransport, THttpClient, TSocket, TSSLSocket, TTransport
 from thriftpy2.protocol import TBinaryProtocolFactory, TCompactProtocolFactory
 from thriftpy2.protocol import TMultiplexedProtocolFactory
 from thriftpy2.rpc import make_client
@@ -28,6 +28,7 @@ import hello
 IDL = thriftpy2.load(str(pathlib.Path(__file__).parent / "hello.thrift"), module_name="hello_thrift")
 PROTOCOLS = {
     "binary": TBinaryProtocol.TBinaryProtocol,
+    "old-binary": lambda wire: TBinaryProtocol.TBinaryProtocol(wire, strictRead=False, strictWrite=False),
     "compact": TCompactProtocol.TCompactProtocol,
     "json": TJSONProtocol.TJSONProtocol,
 }
@@ -73,9 +74,12 @@ def connect(address, library, protocol, transport, service, tls_ca=None):
         else:
             socket = TSocket.TSocket(host, int(port))
         socket.setTimeout(120_000)
-        if transport == "header":
-            written = THeaderProtocol.THeaderProtocol(socket, [0])
+        if transport.startswith("header"):
+            within = getattr(THeaderTransport.THeaderSubprotocolID, protocol.upper())
+            written = THeaderProtocol.THeaderProtocol(socket, [0], within)
             wire = written.trans
+            if transport == "header-zlib":
+                wire.add_transform(THeaderTransport.THeaderTransformID.ZLIB)
             wire.open()
             return Headed(written, service), wire.close
         else:
@@ -91,6 +95,10 @@ def ways(json_too):
         for transport in ["framed", "unframed", "http"]:
             yield "thrift", protocol, transport
     yield "thrift", "binary", "header"
+    yield "thrift", "compact", "header"
+    yield "thrift", "binary", "header-zlib"
+    yield "thrift", "old-binary", "framed"
+    yield "thrift", "old-binary", "unframed"
     for protocol in ["binary", "compact"]:
         for transport in ["framed", "unframed"]:
             yield "thriftpy2", protocol, transport

@@ -8,12 +8,12 @@ use crate::python::Python;
 use crate::report::Report;
 
 /// Cases of `thrift_api.py`.
-const CASES: usize = 6;
+const CASES: usize = 7;
 
 /// Runs them through the doors of several nodes.
-pub(super) fn check(python: &Python, doors: &[String], report: &mut Report) -> Result<()> {
+pub(super) fn check(python: &Python, doors: &[String], spoil: &str, report: &mut Report) -> Result<()> {
     let idl = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/thrift/weft.thrift").display().to_string();
-    let mut arguments = vec!["--idl", &idl];
+    let mut arguments = vec!["--idl", &idl, "--spoil", spoil];
     doors.iter().for_each(|door| arguments.extend(["--address", door]));
     report.cases(python.program("thrift_api.py", &arguments)?.lines()?, CASES);
     Ok(())

@@ -23,11 +23,11 @@ const SERVERS: [(&str, &[&str]); 5] = [
     ("Web", &["--library", "thrift", "--protocol", "binary", "--transport", "http"]),
     ("Json", &["--library", "thrift", "--protocol", "json", "--transport", "unframed"]),
 ];
-/// Ways in which Python's clients speak to each of them: 11 in binary and compact, 3 in JSON; and the first again, within TLS;
+/// Ways in which Python's clients speak to each of them: 15 in binary and compact, 3 in JSON; and the first again, within TLS;
 /// then its limits, and the clients and servers of other languages.
-const CASES: usize = 4 * 11 + 3 + 11 + 1 + others::CASES;
+const CASES: usize = 4 * 15 + 3 + 15 + 1 + others::CASES;
 
-/// Ways to spoil what an instance does; each must make the check fail.
+/// Ways to spoil what instances, clients or nodes do; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
     /// It notes each call twice, as if it had run twice.
@@ -36,6 +36,12 @@ pub(crate) enum Break {
     Data,
     /// The servers in Node.js and Rust answer nothing but empty strings.
     Others,
+    /// Clients with TLS believe another authority.
+    Tls,
+    /// The nodes take messages of any size that is tried.
+    Limits,
+    /// The client of Weft's own API publishes its events in another order.
+    Api,
 }
 
 /// What the command line says.
@@ -44,7 +50,9 @@ pub(crate) type Args = crate::frame::Args<Break>;
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let spoil = args.spoil();
-    beside::python("thrift", args.how, args.keep, async |python, folder, cluster, report| {
+    let generous = [("WEFT_THRIFT__MESSAGE_BYTES_MAX", "64MiB")];
+    let start = || Cluster::start_with(3, if spoil == "limits" { &generous } else { &[] });
+    beside::python_on(start, "thrift", args.how, args.keep, async |python, folder, cluster, report| {
         check(python, folder, &spoil, cluster, report).await
     })
     .await
@@ -64,7 +72,8 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
     let mut cases = conform(python, &doors[0], &plain, &[])?;
     cases.extend(conform(python, &doors[0], &["Json"], &["--json"])?);
     let ca = cluster.ca_file()?;
-    cases.extend(conform(python, &doors[0], &plain[..1], &["--tls-ca", &ca])?);
+    let believed = if spoil == "tls" { other_authority(folder)? } else { ca.clone() };
+    cases.extend(conform(python, &doors[0], &plain[..1], &["--tls-ca", &believed])?);
     cases.extend(
         python.program("thrift_client.py", &["limits", "--address", &doors[0], "--service", "Unframed"])?.lines()?,
     );
@@ -72,7 +81,7 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
     report.cases(cases, CASES);
 
     check_command_line(&doors[0], &ca, report);
-    api::check(python, &doors, report)?;
+    api::check(python, &doors, spoil, report)?;
 
     let mut first = python.start("thrift_server.py", "first", folder, spoil, &[])?;
     let second = python.start("thrift_server.py", "second", folder, spoil, &[])?;
@@ -100,6 +109,13 @@ fn check_command_line(door: &str, ca: &str, report: &mut Report) {
     let refused = say("refuse").err().map(|error| error.to_string()).unwrap_or_default();
     let is_told = refused.contains("say threw refusal: ") && refused.contains("asked to refuse");
     report.check(is_told, || format!("weft thrift call failed with {refused:?}"));
+}
+
+/// The file of an authority that has signed nothing.
+fn other_authority(folder: &Path) -> Result<String> {
+    let folder = folder.join("other").display().to_string();
+    weft(&["ca", "init", "--dir", &folder])?;
+    Ok(format!("{folder}/ca.pem"))
 }
 
 /// What a Thrift service is registered as.
