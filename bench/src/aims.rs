@@ -23,7 +23,7 @@ const CPU: &str = "node_cpu_s_per_million";
 /// Measures of which more is better; of all others less is.
 const MORE_IS_BETTER: [&str; 3] = [RATE, "mb_per_s", "percent_of_grpc"];
 
-const AIMS: [Aim; 23] = [
+const AIMS: [Aim; 32] = [
     aim("bulk 128 B, 128 KiB", RATE, 500_000.0, "Kafka 500,000; 355,000 with sync"),
     aim("bulk 128 B, 128 KiB", CPU, 2.0, "Kafka 1.8; 2.5 with sync"),
     aim("bulk 1 KiB, 128 KiB", RATE, 95_000.0, "Kafka 94,500; 66,000 with sync"),
@@ -43,10 +43,19 @@ const AIMS: [Aim; 23] = [
     aim("handler, in batches", RATE, 60_000.0, ""),
     aim("handler, in batches", CPU, 15.0, ""),
     aim("request and reply", "p50_ms", 0.6, ""),
+    aim("request, durable", "p50_ms", 1.5, ""),
     aim("delayed, 10,000 waiting", "p99_ms", 20.0, ""),
     aim("publish over HTTP, batches of 100", "percent_of_grpc", 50.0, ""),
+    aim("observe by SSE, 1,000 clients at 1,000/s", "behind_ms_max", 1000.0, ""),
+    aim("console, first page", "p99_ms", 50.0, ""),
+    aim("console, first page", "kib", 100.0, ""),
     aim("upload", "mb_per_s", 200.0, ""),
     aim("proxy 1 KiB, 64 connections, Weft, one hop", "cpu_to_haproxy", 1.3, "HAProxy 1"),
+    aim("framed binary 100 B, 1 connection, Weft, one hop", "added_p50_to_haproxy", 1.2, "HAProxy 1"),
+    aim("framed binary 100 B, 64 connections, Weft, one hop", "cpu_to_haproxy", 1.3, "HAProxy 1"),
+    aim("framed binary 100 B, 64 connections, Weft, two hops", "proxy_cpu_s_per_million", 60.0, ""),
+    aim("detection and head, framed binary", "ns", 50.0, ""),
+    aim("detection and head, unframed compact", "ns", 150.0, ""),
 ];
 
 /// What peers did where nothing is aimed at.
@@ -63,7 +72,7 @@ const PEERS: [(&str, &str, &str); 9] = [
 ];
 
 /// Measures in the order of the table.
-const MEASURES: [&str; 16] = [
+const MEASURES: [&str; 20] = [
     RATE,
     "percent_of_grpc",
     "calls_per_s",
@@ -73,22 +82,35 @@ const MEASURES: [&str; 16] = [
     "client_cpu_s_per_million",
     "proxy_cpu_s_per_million",
     "cpu_to_haproxy",
+    "added_p50_to_haproxy",
     "node_cpu_s_per_gb",
     "p50_ms",
     "p99_ms",
+    "behind_ms_max",
+    "kib",
     "cpu_percent",
     "resident_mib_max",
     "link_bytes_per_event",
     "us_per_kib",
+    "ns",
 ];
 
 /// Prints the table, to stderr: stdout has the lines for programs. The ratio is above 1 where the aim is exceeded.
 pub(crate) fn print(figures: &[Figure]) {
+    print_where(figures, |_, _| true);
+}
+
+/// The same with the rows alone that have an aim.
+pub(crate) fn print_aimed(figures: &[Figure]) {
+    print_where(figures, |figure, measure| AIMS.iter().any(|aim| aim.figure == figure && aim.measure == measure));
+}
+
+fn print_where(figures: &[Figure], is_wanted: impl Fn(&str, &str) -> bool) {
     eprintln!("| figure | measure | measured | aim | ratio | best peer |");
     eprintln!("|---|---|---|---|---|---|");
     for figure in figures {
         for measure in MEASURES {
-            if let Some(measured) = figure.get(measure) {
+            if let Some(measured) = figure.get(measure).filter(|_| is_wanted(&figure.name, measure)) {
                 eprintln!("{}", row(&figure.name, measure, measured));
             }
         }

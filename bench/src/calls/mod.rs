@@ -13,6 +13,7 @@ use anyhow::Result;
 use self::load::Load;
 use self::thrift::Wire;
 use self::ways::{HAPROXY, Way, Ways};
+use crate::aims;
 use crate::figure::Figure;
 use crate::http1;
 use crate::parts::{Parts, in_time, waits_for};
@@ -20,7 +21,9 @@ use crate::process::Cpu;
 use crate::table;
 use crate::time::Time;
 
-pub(crate) use self::load::callers;
+pub(crate) use self::grpc::SERVICE;
+pub(crate) use self::load::{callers, callers_over};
+pub(crate) use self::proxies::start_echo;
 pub(crate) use self::ways::start_behind;
 
 /// How long a way may leave its last calls without an answer.
@@ -123,8 +126,20 @@ struct Measured {
 /// Runs all loads and prints one JSON line for each way, then a table.
 pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let mut parts = Parts::new(&args.only);
-    let outcome = measured(&mut parts, protocol, &args.way, args.rounds, args.time.each(3, 1)).await;
-    parts.end(|figures| table::print(figures, &COLUMNS)).and(outcome)
+    let (time, is_thrift) = (args.time.each(3, 1), protocol == Protocol::Thrift);
+    if is_thrift {
+        parts.run(thrift::HEADS, time, || async { thrift::heads(time / 10) }).await;
+    }
+    let outcome = measured(&mut parts, protocol, &args.way, args.rounds, time).await;
+    let print = |figures: &[Figure]| {
+        let heads = figures.iter().take_while(|figure| figure.name.starts_with(thrift::HEADS)).count();
+        table::print(&figures[heads..], &COLUMNS);
+        if is_thrift {
+            eprintln!();
+            aims::print_aimed(figures);
+        }
+    };
+    parts.end(print).and(outcome)
 }
 
 /// Runs all loads, each as a part with a figure for each way whose name begins with `way`.
@@ -161,14 +176,22 @@ async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Durati
             }
         }
     }
-    let (mut figures, mut haproxy_cpu) = (Vec::new(), None);
+    let (mut figures, mut haproxy_cpu, mut direct_us, mut haproxy_us) = (Vec::new(), None, None, None);
     for (way, measured) in ways.iter().zip(&measured).filter(|(_, measured)| !measured.is_empty()) {
         let median = |of: fn(&Measured) -> f64| median(measured.iter().map(of).collect());
         let mut figure = Figure::new(format!("{name}, {}", way.name));
         figure.set("calls_per_s", median(|it| it.per_second).round());
-        figure.set("p50_us", median(|it| it.p50_us));
+        let p50_us = median(|it| it.p50_us);
+        figure.set("p50_us", p50_us);
         figure.set("p99_us", median(|it| it.p99_us));
-        if !way.processes.is_empty() {
+        if way.processes.is_empty() {
+            direct_us = Some(p50_us);
+        } else {
+            let added_us = direct_us.map(|direct_us| p50_us - direct_us);
+            if let Some((added_us, haproxy_us)) = added_us.zip(haproxy_us).filter(|(_, haproxy_us)| *haproxy_us > 0.0) {
+                figure.set("added_p50_to_haproxy", added_us / haproxy_us);
+            }
+            haproxy_us = haproxy_us.or(added_us.filter(|_| way.name == HAPROXY));
             let cpu = median(|it| it.cpu_s_per_million);
             figure.set("proxy_cpu_s_per_million", cpu);
             // Of the ways behind it, which are Weft's.
@@ -196,7 +219,7 @@ async fn measure(way: &Way, load: Load, time: Duration) -> Result<Measured> {
     })
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }

@@ -1,11 +1,15 @@
 //! The same echo over Thrift: a string there and back, one call at a time on each connection.
 
+use std::hint::black_box;
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use weft_thrift_wire::{Envelope, Error, Head, Limits, Message, MessageType, Messages, Opening, Protocol, Transport};
 
+use crate::figure::Figure;
 use crate::race::Asks;
 
 /// How a client and its server speak.
@@ -14,6 +18,9 @@ pub(super) enum Wire {
     FramedBinary,
     UnframedCompact,
 }
+
+/// What the names of the figures of `heads` begin with.
+pub(super) const HEADS: &str = "detection and head";
 
 pub(super) const WAYS: [Wire; 2] = [Wire::FramedBinary, Wire::UnframedCompact];
 
@@ -106,6 +113,43 @@ fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
     out
 }
 
+/// A call with a string of `bytes`, as it is sent.
+fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
+    let (protocol, transport, envelope) = match wire {
+        Wire::FramedBinary => (Protocol::Binary, Transport::Framed, Envelope::Framed),
+        Wire::UnframedCompact => (Protocol::Compact, Transport::Unframed, Envelope::Unframed),
+    };
+    let name = format!("{}:echo", wire.service());
+    let head = Head { protocol, kind: MessageType::Call, name: &name, seqid: 1 };
+    (transport, envelope.wrap(head.join(&arguments(protocol, bytes))))
+}
+
+/// What it costs to tell a call's transport, find its end and read its head: on one core, without a node, `time` for each way.
+pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
+    const CALLS: u32 = 1_000;
+    let mut figures = Vec::new();
+    for (wire, name) in WAYS.into_iter().zip(["framed binary", "unframed compact"]) {
+        let calls = call(wire, 100).1.repeat(CALLS as usize);
+        let (mut took, mut rounds) = (Duration::ZERO, 0u32);
+        while rounds == 0 || took < time {
+            let mut buffer = BytesMut::from(&calls[..]);
+            let started = Instant::now();
+            while !buffer.is_empty() {
+                let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer))? else {
+                    anyhow::bail!("a call is no TLS")
+                };
+                let message = Messages::new(transport, Limits::default()).next(&mut buffer)?;
+                black_box(Head::read(&message.payload)?);
+            }
+            (took, rounds) = (took + started.elapsed(), rounds + 1);
+        }
+        let mut figure = Figure::new(format!("{HEADS}, {name}"));
+        figure.set("ns", took.as_secs_f64() * 1e9 / f64::from(rounds) / f64::from(CALLS));
+        figures.push(figure);
+    }
+    Ok(figures)
+}
+
 /// The client's side of one connection to an echo, or to a proxy before it.
 pub(super) struct Echoing {
     io: TcpStream,
@@ -118,13 +162,7 @@ pub(super) struct Echoing {
 pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<Echoing> {
     let io = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     io.set_nodelay(true)?;
-    let (protocol, transport, envelope) = match wire {
-        Wire::FramedBinary => (Protocol::Binary, Transport::Framed, Envelope::Framed),
-        Wire::UnframedCompact => (Protocol::Compact, Transport::Unframed, Envelope::Unframed),
-    };
-    let name = format!("{}:echo", wire.service());
-    let head = Head { protocol, kind: MessageType::Call, name: &name, seqid: 1 };
-    let call = envelope.wrap(head.join(&arguments(protocol, bytes)));
+    let (transport, call) = call(wire, bytes);
     Ok(Echoing { io, messages: Messages::new(transport, Limits::default()), buffer: BytesMut::new(), call })
 }
 
