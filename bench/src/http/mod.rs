@@ -1,6 +1,7 @@
 //! What HTTP costs beside gRPC, and beside other proxies: three nodes and all clients on one machine.
 
 mod calls;
+mod console;
 mod convert;
 mod files;
 mod observers;
@@ -28,7 +29,7 @@ pub(crate) struct Args {
     /// Rounds of the proxies: all ways run in each, and the median is printed.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Only the figures whose name begins so: publish, observe, call, upload, download, convert, proxy.
+    /// Only the figures whose name begins so: console, publish, observe, call, upload, download, convert, proxy.
     #[arg(long, default_value = "")]
     only: String,
 }
@@ -42,11 +43,12 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
     let time = args.time.each(3, 1);
-    if ["publish", "observe", "call", "upload", "download"].iter().any(|name| parts.wants(name)) {
+    if ["console", "publish", "observe", "call", "upload", "download"].iter().any(|name| parts.wants(name)) {
         let cluster = Cluster::start_with(3, &NODE_VARIABLES).await?;
         let client = Client::connect(cluster.addresses()).await.context("connect")?;
+        parts.run("console", time, || console::first_page(&cluster)).await;
         parts.run("publish", 5 * time, || publish::all(&cluster, &client, time)).await;
-        parts.run("observe", time, || observers::observers(&cluster, &client)).await;
+        parts.run("observe", time, || observers::observers(&cluster, &client, time)).await;
         parts.run("call", 3 * time, || calls::all(&cluster, time)).await;
         parts.run("upload", time, || files::upload(&cluster, &client, time)).await;
         parts.run("download", time, || files::download(&cluster, &client, time)).await;

@@ -1,65 +1,90 @@
 //! Many browsers that observe one topic by server-sent events.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
 use http::Request;
 use http::header::{ACCEPT, HOST};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use crate::events::{Events, topic};
-use crate::figure::{Figure, Stretch};
+use crate::figure::{Figure, Stretch, micros};
 use crate::http1::Connection;
 use crate::parts::waits_for;
 
-/// Over all nodes, each with a connection of its own: what this process may have open.
-const OBSERVERS: usize = 600;
-const EVENTS: u64 = 5_000;
+/// Over all nodes, each with a connection of its own.
+const OBSERVERS: usize = 1_000;
+/// Those that connect at once.
+const OPENING_MAX: usize = 50;
+/// From one event to the next.
+const PACE: Duration = Duration::from_millis(1);
 const EVENT_BYTES: usize = 128;
 
-/// Every observer gets every event.
-pub(super) async fn observers(cluster: &Cluster, client: &Client) -> Result<Figure> {
+/// Every observer gets every event. How far it is behind counts from when an event was due, whenever that was published.
+pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
+    // Many systems begin with 1,024.
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("allow more open files")?;
     let topic = topic(client, "observed-over-http").await?;
+    waits_for("observers to be connected");
+    let (nodes, path) = (cluster.addresses(), format!("/v1/topics/{topic}/events?from=earliest"));
+    let opening = nodes.iter().cycle().take(OBSERVERS).map(|node| open(node, &path));
+    let streams: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).try_collect().await?;
+    let (events, producer) = (Events::of(EVENT_BYTES), client.producer(&topic).open().await?);
+    let (stretch, began, count) = (Stretch::begin(cluster)?, Instant::now(), time.div_duration_f64(PACE) as u32);
     let mut observing = JoinSet::new();
-    for node in cluster.addresses().iter().cycle().take(OBSERVERS) {
-        let mut connection = Connection::open(node).await?;
-        let request = Request::get(format!("/v1/topics/{topic}/events?from=earliest")).header(HOST, "localhost");
-        let request = request.header(ACCEPT, "text/event-stream").body(Full::default())?;
-        let events = connection.send(request).await?.into_body();
+    for (stream, connection) in streams {
         observing.spawn(async move {
-            let seen = read(events).await;
+            let behind = read(stream, began, count).await;
             drop(connection);
-            seen
+            behind
         });
     }
-    let (events, producer) = (Events::of(EVENT_BYTES), client.producer(&topic).open().await?);
-    let stretch = Stretch::begin(cluster)?;
-    for number in 0..EVENTS {
-        producer.push(events.make(number)).await?;
+    waits_for("the events to be published");
+    for number in 0..count {
+        sleep_until(began + PACE * number).await;
+        producer.push(events.make(number.into())).await?;
     }
     producer.close().await?;
     waits_for("all observers to have all events");
+    let mut behind = micros()?;
     while let Some(observed) = observing.join_next().await {
-        observed??;
+        observed??.into_iter().for_each(|(micros, events)| behind.saturating_record_n(micros, events));
     }
-    let mut figure = Figure::new(format!("observe by SSE, {OBSERVERS} clients"));
-    stretch.end()?.of(EVENTS * OBSERVERS as u64, &mut figure);
+    let mut figure = Figure::new("observe by SSE, 1,000 clients at 1,000/s");
+    stretch.end()?.of(u64::from(count) * OBSERVERS as u64, &mut figure);
+    figure.percentiles(&behind);
+    figure.set("behind_ms_max", behind.max() as f64 / 1e3);
     Ok(figure)
 }
 
-/// Reads until all events are there.
-async fn read(mut stream: Incoming) -> Result<()> {
-    let (mut seen, mut before) = (0, b'\n');
-    while seen < EVENTS {
+async fn open(node: &str, path: &str) -> Result<(Incoming, Connection)> {
+    let mut connection = Connection::open(node).await?;
+    let request = Request::get(path).header(HOST, "localhost").header(ACCEPT, "text/event-stream");
+    Ok((connection.send(request.body(Full::default())?).await?.into_body(), connection))
+}
+
+/// Reads until `count` events are there. Of each part that has come: the microseconds since its first event was due, and its events.
+async fn read(mut stream: Incoming, began: Instant, count: u32) -> Result<Vec<(u64, u64)>> {
+    let (mut seen, mut before, mut parts) = (0, b'\n', Vec::new());
+    while seen < count {
         let part = stream.frame().await.context("the stream has ended")??;
+        let (behind, mut events) = ((began + PACE * seen).elapsed(), 0);
         for byte in part.data_ref().into_iter().flatten() {
             // A line that begins so is the data of an event; an event has one.
-            seen += u64::from(before == b'\n' && *byte == b'd');
+            events += u32::from(before == b'\n' && *byte == b'd');
             before = *byte;
         }
+        seen += events;
+        parts.extend((events > 0).then(|| (behind.as_micros() as u64, events.into())));
     }
-    ensure!(seen == EVENTS, "{seen} events have come of {EVENTS}");
-    Ok(())
+    ensure!(seen == count, "{seen} events have come of {count}");
+    Ok(parts)
 }
