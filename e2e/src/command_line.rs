@@ -186,13 +186,6 @@ fn is_empty(folder: &Path) -> Result<Option<bool>> {
     Ok(folder.exists().then(|| std::fs::read_dir(folder)).transpose()?.map(|mut entries| entries.next().is_none()))
 }
 
-/// The first of four free ports.
-fn ports_of_a_node() -> Result<u16> {
-    let free = free_ports(20)?;
-    let fits = |base: &&u16| [1, 2, 3].iter().all(|more| free.contains(&(**base + more)));
-    free.iter().find(fits).copied().context("ports beside each other")
-}
-
 /// A `weft dev` of one node that is up; dropped, it is killed.
 struct Dev {
     process: Child,
@@ -201,7 +194,9 @@ struct Dev {
 
 impl Dev {
     fn start(temporary: &Path, more: &[&str]) -> Result<Dev> {
-        let port = ports_of_a_node()?;
+        let free = free_ports(200)?;
+        let fits = |base: &&u16| [1, 2, 3].iter().all(|more| free.contains(&(**base + more)));
+        let port = *free.iter().find(fits).context("ports beside each other")?;
         let mut command = command()?;
         command.args(["dev", "--nodes", "1", "--port", &port.to_string()]).args(more).env("TMPDIR", temporary);
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("start weft dev")?;

@@ -1,115 +1,171 @@
-//! The commands of the manual, as a reader types them: each page in a shell of its own, against a cluster that has begun.
+//! The commands of the manual, as a reader types them: each page in a shell of its own, against a cluster that has begun. A command
+//! is run unless its page, in `pages`, says why not.
 
-use std::process::Command;
+mod pages;
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
-use weft_e2e::cluster::{command, repository_file};
+use weft_e2e::cluster::binary;
 
 use super::Dev;
+use pages::PAGES;
 
-/// A page whose commands are run.
+/// Pages that are run at a time: they mostly wait.
+const AT_ONCE: usize = 3;
+/// How the lines begin that may be run. Others could change this machine.
+const HARMLESS: [&str; 10] = ["weft ", "curl ", "cat ", "export ", "tail ", "upload=", "at=", "for ", "sleep ", "done"];
+
+/// A page with commands.
 struct Page {
     name: &'static str,
+    /// Of the `weft dev` that it is for.
+    flags: &'static [&'static str],
     /// What its reader has done before.
     before: &'static str,
-    /// Parts of commands that take what is not here: other machines, the id of an answer, for ever.
-    left_out: &'static [&'static str],
+    /// What the page has made up, as a host or the id of an answer, and what it is here.
+    stands_for: &'static [(&'static str, &'static str)],
     /// Parts of commands that are refused, as the page says.
     refused: &'static [&'static str],
+    /// Parts of commands that go on for ever: they are ended when they have printed something.
+    endless: &'static [&'static str],
+    /// Parts of commands that are not run, and why.
+    left_out: &'static [(&'static str, &'static str)],
+    /// What has to hold in the end.
+    after: &'static str,
 }
 
-const PAGES: [Page; 8] = [
-    Page { name: "start", before: "", left_out: &["weft dev"], refused: &[] },
-    Page { name: "schemas", before: "", left_out: &[], refused: &["\"much\""] },
-    Page {
-        name: "http",
-        before: r#"echo '[{"specversion": "1.0", "id": "3", "source": "/shop", "type": "order"}]' > events.json"#,
-        left_out: &["weft dev", "text/event-stream", "from=latest", "\"tokens\"", "handlers:finish"],
-        refused: &[],
-    },
-    Page {
-        name: "events",
-        before: "for topic in orders reminders reports health; do weft topic create $topic; done
-weft group create orders billing",
-        left_out: &["--ack handled", "group parked", "--to-offset", "event ticket", "schedule create launch"],
-        refused: &[],
-    },
-    Page {
-        name: "flow",
-        before: "weft topic create orders\nweft group create orders billing",
-        left_out: &[],
-        refused: &[],
-    },
-    Page {
-        name: "backup",
-        before: "weft topic create orders\nweft publish orders --data tea",
-        left_out: &["into a new cluster", "AWS_", "s3://"],
-        refused: &[],
-    },
-    Page {
-        name: "tls",
-        before: "weft ca ensure n1 --dir ca --out certificates",
-        left_out: &["https://", "weft_link_authority"],
-        refused: &[],
-    },
-    Page { name: "troubleshooting", before: "weft topic create orders", left_out: &[], refused: &[] },
-];
-
-/// What a shell knows beside its own: this build, and a curl that fails where it is refused.
+/// What a shell knows beside its own. `$NODE`, `$ADMIN`: the ports of its node; `$SERVER`: a server of HTTP.
 const TOOLS: &str = r#"
-weft() { "$PROGRAM" "$@"; }
-curl() { command curl --fail --silent --show-error "$@"; }
+trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+printf 'fail\nsilent\nshow-error\n' > .curlrc
+field() { grep -oE "\"$1\": ?\"?[^\",}]+" | sed -E '1!d; s/^"[^"]*": ?"?//'; }
+meanwhile() { sleep 0.05; }
+until_printed() {
+  until [ -s printed ]; do kill -0 $! || [ -s printed ]; meanwhile; done
+  kill $! || true; wait $! || true
+}
 "#;
 
 /// Runs all pages.
 pub(super) fn manual() -> Result<()> {
-    PAGES.iter().try_for_each(|page| page.run().with_context(|| format!("docs/{}.md", page.name)))
+    all_have_a_page(&root().join("docs"))?;
+    let (server, waiting) = (serve()?, Mutex::new(PAGES.iter()));
+    let next = || waiting.lock().expect("nothing panics while it takes a page").next();
+    let failure = |page: &Page| page.run(&server).err().map(|error| format!("docs/{}.md: {error:#}", page.name));
+    let failures: Vec<String> = std::thread::scope(|scope| {
+        let readers =
+            [(); AT_ONCE].map(|()| scope.spawn(|| Vec::from_iter(std::iter::from_fn(next).filter_map(failure))));
+        readers.into_iter().flat_map(|reader| reader.join().expect("nothing panics there")).collect()
+    });
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Ok(())
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn all_have_a_page(folder: &Path) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            all_have_a_page(&path)?;
+        } else if path.extension().is_some_and(|it| it == "md") && !PAGES.iter().any(|page| page.path() == path) {
+            let commands = shell_lines(&fs::read_to_string(&path)?);
+            ensure!(commands.is_empty(), "{} has commands, and no place in manual/pages.rs", path.display());
+        }
+    }
+    Ok(())
+}
+
+/// The address of a server that answers 200 to requests without a body.
+fn serve() -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").context("listen as a server of HTTP")?;
+    let address = listener.local_addr()?.to_string();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            std::thread::spawn(move || {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+            });
+        }
+    });
+    Ok(address)
 }
 
 impl Page {
-    fn run(&self) -> Result<()> {
+    fn path(&self) -> PathBuf {
+        root().join("docs").join(format!("{}.md", self.name))
+    }
+
+    fn run(&self, server: &str) -> Result<()> {
+        let script = self.script(&fs::read_to_string(self.path())?)?;
+        if script.is_empty() {
+            return Ok(());
+        }
         let folder = TempDir::with_prefix("weft-e2e-manual-").context("make a folder")?;
-        let home = folder.path().to_str().context("a folder with a plain name")?;
-        let dev = Dev::start(folder.path(), &[])?;
-        let node = format!("127.0.0.1:{}", dev.port);
-        let page = std::io::read_to_string(repository_file(&format!("docs/{}.md", self.name))?)?;
-        let script = self.script(&page)?.replace("localhost:7400", &node);
-        let script = script.replace("/backup/weft", &format!("{home}/backups"));
+        let home = folder.path();
+        let dev = Dev::start(home, self.flags)?;
+        let (node, admin) = (format!("127.0.0.1:{}", dev.port), format!("127.0.0.1:{}", dev.port + 3));
+        let script = format!("{TOOLS}{}\n{script}{}", self.before, self.after).replace("localhost:7400", &node);
+        fs::create_dir(home.join("bin"))?;
+        std::os::unix::fs::symlink(binary()?, home.join("bin/weft"))?;
         let mut shell = Command::new("timeout");
         shell.args(["600", "bash", "-euxc", &script]).current_dir(home).env("HOME", home).env_remove("XDG_CONFIG_HOME");
-        shell.env("PROGRAM", std::path::absolute(command()?.get_program())?).env("WEFT_SERVER", &node);
-        let output = shell.output().context("start a shell")?;
-        ensure!(output.status.success(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+        shell.env("PATH", format!("{}/bin:{}", home.display(), std::env::var("PATH")?)).env("REPOSITORY", root());
+        shell.env("WEFT_SERVER", &node).env("WEFT_NODE__ADMIN_LISTEN", &admin).env("NODE", &node).env("ADMIN", &admin);
+        shell.env("SERVER", server);
+        let output = shell.stdin(Stdio::null()).output().context("start a shell")?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        let last: Vec<&str> = said.lines().rev().take(20).collect();
+        let last: Vec<&str> = last.into_iter().rev().collect();
+        ensure!(output.status.success(), "{}: {}", output.status, last.join("\n"));
         Ok(())
     }
 
     /// All commands of the page, one after another.
     fn script(&self, page: &str) -> Result<String> {
         let commands = shell_lines(page);
-        for part in self.left_out.iter().chain(self.refused) {
+        let left_out: Vec<&str> = self.left_out.iter().map(|(part, _)| *part).collect();
+        let made_up = self.stands_for.iter().map(|(part, _)| part);
+        for part in left_out.iter().chain(self.refused).chain(self.endless).chain(made_up) {
             ensure!(commands.iter().any(|line| line.contains(part)), "no command has {part}");
         }
         let has = |line: &str, parts: &[&str]| parts.iter().any(|part| line.contains(part));
-        let mut script = format!("{TOOLS}{}\n", self.before);
-        for line in commands.iter().filter(|line| !has(line, self.left_out)) {
-            script += &match has(line, self.refused) {
-                true => format!("if {line}; then exit 1; fi\n"),
-                false => format!("{line}\n"),
+        let mut script = String::new();
+        for line in commands.iter().filter(|line| !has(line, &left_out)) {
+            let is_harmless = HARMLESS.iter().any(|start| line.starts_with(start));
+            ensure!(is_harmless, "`{line}` is not run, and manual/pages.rs does not say why");
+            let here = self.stands_for.iter().fold(line.clone(), |line, (made_up, here)| line.replace(made_up, here));
+            script += &match (has(line, self.refused), has(line, self.endless)) {
+                (true, _) => format!("if {here}\nthen exit 1; fi\n"),
+                (_, true) => format!(": > printed; (exec {here}\n) > printed & until_printed\n"),
+                _ => format!("{here}\n"),
             };
         }
         Ok(script)
     }
 }
 
-/// The lines of the blocks for shells. One that ends with a backslash goes on.
+/// The commands of the blocks for shells. A line that ends with a backslash goes on, and one with a here-document to its end.
+/// What commands print belongs in blocks of `text`.
 fn shell_lines(page: &str) -> Vec<String> {
-    let (mut lines, mut language) = (Vec::new(), None);
-    for line in page.replace("\\\n", " ").lines() {
+    let (mut lines, mut language) = (Vec::<String>::new(), None);
+    for line in page.replace("\\\n", " ").lines().map(str::trim) {
         match (line.strip_prefix("```"), language) {
-            (Some(opened), None) => language = Some(["", "sh"].contains(&opened)),
+            (Some(opened), None) => language = Some(["", "sh", "bash", "console"].contains(&opened)),
             (Some(_), Some(_)) => language = None,
-            (None, Some(true)) => lines.push(line.to_owned()),
+            (None, Some(true)) if !line.is_empty() && !line.starts_with('#') => match lines.last_mut() {
+                Some(open) if open.contains("<<'EOF'") && !open.ends_with("\nEOF") => *open += &format!("\n{line}"),
+                _ => lines.push(line.to_owned()),
+            },
             (None, _) => {}
         }
     }
