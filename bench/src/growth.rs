@@ -12,7 +12,7 @@ use crate::events::{Events, NODE_VARIABLES, PARTITIONS};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::race::{Asks, measured};
-use crate::spine::idle;
+use crate::spine::{idle, kills};
 use crate::table;
 use crate::time::Time;
 
@@ -42,6 +42,8 @@ const TOPIC_MAX: Duration = Duration::from_millis(5);
 const SETTLE: Duration = Duration::from_secs(3);
 /// How long a node may take to stop, and to start again.
 const RESTART_MAX: Duration = Duration::from_secs(60);
+/// Owners that are killed among many topics.
+const KILLS: u32 = 3;
 
 /// Headings and measures of the tables: of all sizes, and of topics that nobody uses.
 const COLUMNS: [(&str, &str); 4] = [
@@ -50,11 +52,12 @@ const COLUMNS: [(&str, &str); 4] = [
     ("p50 ms of 100 events", "p50_ms"),
     ("p99 ms", "p99_ms"),
 ];
-const UNUSED_COLUMNS: [(&str, &str); 4] = [
+const UNUSED_COLUMNS: [(&str, &str); 5] = [
     ("created per second", "created_per_s"),
     ("MiB of the largest node", "resident_mib_max"),
     ("% of a core at rest, per node", "cpu_percent"),
     ("s until a node is back", "restart_s"),
+    ("ms from a kill to the next commit", "failover_ms"),
 ];
 
 /// What the command line says.
@@ -65,8 +68,8 @@ pub(crate) struct Args {
     /// Only the rows whose name begins so, for example "5 nodes" or "10,000 topics".
     #[arg(long, default_value = "")]
     only: String,
-    /// Measures instead what so many topics cost that nobody uses, up to 100,000: to create them, at rest, and when a node
-    /// starts again.
+    /// Measures instead what so many topics cost that nobody uses, up to 100,000: to create them, at rest, when a node
+    /// starts again, and when an owner is killed.
     #[arg(long)]
     topics: Option<u32>,
     /// Partitions of each topic.
@@ -79,7 +82,11 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let (time, partitions, mut parts) = (args.time.each(5, 2), args.partitions, Parts::new(&args.only));
     if let Some(count) = args.topics {
         let name = format!("{count} topics");
-        parts.run(&name, time + TOPIC_MAX * count, || unused(&name, count as usize, partitions, time)).await;
+        parts
+            .run(&name, time + TOPIC_MAX * count + RESTART_MAX * KILLS, || {
+                unused(&name, count as usize, partitions, time)
+            })
+            .await;
         return parts.end(|figures| table::print(figures, &UNUSED_COLUMNS));
     }
     for (name, nodes, topics, shards) in SIZES {
@@ -172,5 +179,7 @@ async fn unused(name: &str, count: usize, partitions: u32, time: Duration) -> Re
     cluster.start_node(0)?;
     cluster.wait_healthy(RESTART_MAX).await?;
     figure.set("restart_s", started.elapsed().as_secs_f64());
+    let killed = kills::kills_at(&mut cluster, &topic(0), partitions, KILLS).await?;
+    figure.set("failover_ms", killed.get("p50_ms").context("the median of the kills")?);
     Ok(figure)
 }

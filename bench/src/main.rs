@@ -1,6 +1,8 @@
 //! Load generators. Each figure is one line of JSON, so that two runs can be compared by a program.
 
+mod access;
 mod aims;
+mod backup;
 mod budget;
 mod calls;
 mod events;
@@ -42,8 +44,12 @@ enum Bench {
     Http(http::Args),
     /// What one publish, and one call, costs the nodes: processor time by kind of thread, and what they ask of the kernel.
     Budget(budget::Args),
+    /// What access control, TLS and traces cost calls and publishes, beside a node without them.
+    Access(access::Args),
     /// Throughput and cost with more nodes, topics and shards; or what many topics cost that nobody uses.
     Growth(growth::Args),
+    /// How fast a backup is made, verified and restored.
+    Backup(backup::Args),
     /// The echo that is called.
     #[command(hide = true)]
     Echo { protocol: Protocol },
@@ -58,7 +64,9 @@ async fn main() -> Result<()> {
         Bench::Thrift(args) => calls::run(args, Protocol::Thrift).await,
         Bench::Http(args) => http::run(args).await,
         Bench::Budget(args) => budget::run(args).await,
+        Bench::Access(args) => access::run(args).await,
         Bench::Growth(args) => growth::run(args).await,
+        Bench::Backup(args) => backup::run(args).await,
         Bench::Echo { protocol } => calls::echo(protocol).await,
     }
 }

@@ -20,24 +20,29 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
 /// Kills the owner of each partition in turn; a client of the other nodes goes on publishing there.
 pub(super) async fn kills(cluster: &mut Cluster, count: u32) -> Result<Figure> {
+    let topic = topic(&Client::connect(cluster.addresses()).await?, "kills").await?;
+    kills_at(cluster, &topic, PARTITIONS, count).await
+}
+
+/// The same with a topic that is there.
+pub(crate) async fn kills_at(cluster: &mut Cluster, topic: &str, partitions: u32, count: u32) -> Result<Figure> {
     let servers = cluster.addresses();
-    let topic = topic(&Client::connect(servers.clone()).await?, "kills").await?;
     let events = Events::of(128);
     let mut histogram = micros()?;
     for kill in 0..count {
-        let partition = kill % PARTITIONS;
-        let victim = owner(cluster, &topic, partition).await?;
+        let partition = kill % partitions;
+        let victim = owner(cluster, topic, partition).await?;
         let others = (1..servers.len()).map(|step| servers[(victim + step) % servers.len()].clone());
         let client = Client::builder().servers(others).timeout(CATCH_UP_MAX).connect().await?;
         let of_partition =
-            |number: &u64| weft_batch::hashing::partition_of(&events.make(*number).key, PARTITIONS) == partition;
+            |number: &u64| weft_batch::hashing::partition_of(&events.make(*number).key, partitions) == partition;
         let number = (0..KEYS).find(of_partition).context("a key of the partition")?;
         waits_for("a receipt before a kill");
-        publish(&client, &topic, &events, number).await.context("before the kill")?;
+        publish(&client, topic, &events, number).await.context("before the kill")?;
         cluster.kill(victim)?;
         let killed = Instant::now();
         waits_for("a receipt after a kill");
-        while let Err(error) = publish(&client, &topic, &events, number).await {
+        while let Err(error) = publish(&client, topic, &events, number).await {
             anyhow::ensure!(killed.elapsed() < CATCH_UP_MAX, "nothing is committed after kill {kill}: {error}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }

@@ -3,7 +3,7 @@
 mod bulk;
 mod consume;
 pub(crate) mod idle;
-mod kills;
+pub(crate) mod kills;
 mod latency;
 mod single;
 
