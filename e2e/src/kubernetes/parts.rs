@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
+use crate::go::{self, Source, build, cache};
 use crate::python::Python;
 
 /// From 1.35 on pods are told the zone of their machine.
@@ -39,31 +40,17 @@ impl Parts {
             helm: helm_in(&cache),
         };
         for program in [&parts.api_server, &parts.controllers, &parts.scheduler] {
-            build(&cache, program, kubernetes_module)?;
+            build(program, || kubernetes_source(program))?;
         }
-        build(&cache, &parts.etcd, |_| {
-            let module = format!("module weft.dev/e2e/etcd\n\ngo 1.24\n\nrequire go.etcd.io/etcd/server/v3 v{ETCD}\n");
-            Ok((module, "go.etcd.io/etcd/server/v3".into()))
-        })?;
+        let etcd = "go.etcd.io/etcd/server/v3";
+        build(&parts.etcd, || Ok(Source::of(&format!("{etcd} v{ETCD}"), etcd)))?;
         build_helm(&cache)?;
         Ok(parts)
     }
 }
 
 fn build_helm(cache: &Path) -> Result<()> {
-    build(cache, &helm_in(cache), |_| {
-        let module = format!("module weft.dev/e2e/helm\n\ngo 1.24\n\nrequire helm.sh/helm/v3 v{HELM}\n");
-        Ok((module, "helm.sh/helm/v3/cmd/helm".into()))
-    })
-}
-
-/// Where the programs are kept.
-fn cache() -> Result<PathBuf> {
-    let caches = match std::env::var_os("XDG_CACHE_HOME") {
-        Some(folder) => PathBuf::from(folder),
-        None => PathBuf::from(std::env::var_os("HOME").context("HOME names no folder")?).join(".cache"),
-    };
-    Ok(caches.join("weft-e2e"))
+    build(&helm_in(cache), || Ok(Source::of(&format!("helm.sh/helm/v3 v{HELM}"), "helm.sh/helm/v3/cmd/helm")))
 }
 
 fn helm_in(cache: &Path) -> PathBuf {
@@ -104,45 +91,25 @@ pub(crate) fn helm(python: &Python) -> Result<Option<PathBuf>> {
     Ok(Some(kept))
 }
 
-/// Builds `program` if it is missing, in a module of our own: `go install` refuses modules that replace others.
-/// `module` gives the module's text and the package.
-fn build(cache: &Path, program: &Path, module: impl FnOnce(&str) -> Result<(String, String)>) -> Result<()> {
-    if program.exists() {
-        return Ok(());
-    }
-    let name = program.file_name().and_then(|name| name.to_str()).context("a program has a name")?;
-    eprintln!("builds {name} from its Go module; that takes minutes, once");
-    let folder = cache.join("build").join(name);
-    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-    let (text, package) = module(name)?;
-    fs::write(folder.join("go.mod"), text)?;
-    let mut command = Command::new("go");
-    command.current_dir(&folder).env("GOFLAGS", "-mod=mod");
-    // Renamed at the end, so that what is there is whole.
-    let fresh = program.with_extension("new");
-    // Kubernetes learns its version from who builds it; charts ask for it.
-    let (major, minor) = KUBERNETES.split_once('.').context("a version has dots")?;
-    let minor = minor.split_once('.').map_or(minor, |(minor, _)| minor);
-    let told = [("gitVersion", format!("v{KUBERNETES}")), ("gitMajor", major.into()), ("gitMinor", minor.into())];
-    let told = told.map(|(name, value)| format!("-X k8s.io/component-base/version.{name}={value}"));
-    command.args(["build", "-trimpath", &format!("-ldflags=-s -w {}", told.join(" ")), "-o"]).arg(&fresh).arg(&package);
-    let status = command.status().context("there is no Go (https://go.dev), which builds the control plane")?;
-    ensure!(status.success(), "go build {package} ended with {status}");
-    fs::rename(&fresh, program).with_context(|| format!("put {} in its place", program.display()))
-}
-
 /// `k8s.io/kubernetes` takes its parts from folders of its repository; they are published as modules too.
-fn kubernetes_module(name: &str) -> Result<(String, String)> {
+fn kubernetes_source(program: &Path) -> Result<Source> {
+    let name = program.file_name().context("a program has a name")?.display();
     let mut command = Command::new("go");
     command.args(["mod", "download", "-json", &format!("k8s.io/kubernetes@v{KUBERNETES}")]);
-    let output = command.output().context("there is no Go (https://go.dev), which builds the control plane")?;
+    let output = command.output().context(go::MISSING)?;
     let told: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let path = told["GoMod"].as_str().with_context(|| format!("no module k8s.io/kubernetes: {}", told["Error"]))?;
     let theirs = fs::read_to_string(path).with_context(|| format!("read {path}"))?;
-    let version = KUBERNETES.split_once('.').context("a version has dots")?.1;
+    let (major, version) = KUBERNETES.split_once('.').context("a version has dots")?;
     let go = theirs.lines().find(|line| line.starts_with("go ")).context("a module names its Go")?;
     let staged = theirs.lines().filter_map(|line| line.trim().split_once(" => ./staging/"));
     let replaced: String = staged.map(|(part, _)| format!("replace {part} => {part} v0.{version}\n")).collect();
-    let text = format!("module weft.dev/e2e/{name}\n\n{go}\n\nrequire k8s.io/kubernetes v{KUBERNETES}\n\n{replaced}");
-    Ok((text, format!("k8s.io/kubernetes/cmd/{name}")))
+    // Kubernetes learns its version from who builds it; charts ask for it.
+    let minor = version.split_once('.').map_or(version, |(minor, _)| minor);
+    let told = [("gitVersion", format!("v{KUBERNETES}")), ("gitMajor", major.into()), ("gitMinor", minor.into())];
+    Ok(Source {
+        module: format!("{go}\n\nrequire k8s.io/kubernetes v{KUBERNETES}\n\n{replaced}"),
+        package: format!("k8s.io/kubernetes/cmd/{name}"),
+        linked: told.map(|(name, value)| format!("-X k8s.io/component-base/version.{name}={value}")).join(" "),
+    })
 }

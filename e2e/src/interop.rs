@@ -1,0 +1,79 @@
+//! The test suites of others against three nodes. Go builds them; `interop.py` runs them.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use weft_e2e::cluster::{Cluster, binary};
+
+use crate::go::{self, Source};
+use crate::python::Python;
+use crate::report::{Case, Report};
+use crate::{beside, frame};
+
+const H2SPEC: &str = "github.com/summerwind/h2spec v2.2.1+incompatible";
+const GRPC: &str = "google.golang.org/grpc v1.84.0";
+const CONFORMANCE: &str = "connectrpc.com/conformance v1.0.7";
+
+/// Ways to spoil the check; each must make it fail.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Break {
+    /// The servers of the suites are not registered.
+    Unregistered,
+}
+
+/// What the command line says.
+pub(crate) type Args = frame::Args<Break>;
+
+/// Runs the check.
+pub(crate) async fn run(args: Args) -> Report {
+    let spoil = args.spoil();
+    let programs = match programs() {
+        Ok(programs) => programs,
+        Err(error) => {
+            let mut report = frame::report("interop", args.how);
+            report.skip(&format!("{error:#}"));
+            return report;
+        }
+    };
+    beside::python("interop", args.how, args.keep, async |python, folder, cluster, report| {
+        check(python, folder, &programs, &spoil, cluster, report)
+    })
+    .await
+}
+
+fn check(
+    python: &Python,
+    folder: &Path,
+    programs: &Path,
+    spoil: &str,
+    cluster: &Cluster,
+    report: &mut Report,
+) -> Result<()> {
+    let (weft, nodes) = (binary()?, cluster.addresses().join(","));
+    let [weft, programs, folder] = [&weft, programs, folder].map(|path| path.to_str().context("a plain name"));
+    let arguments =
+        ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", spoil];
+    let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;
+    // Each says its score, and proxies that are not installed say nothing.
+    for Case { case, passed, why } in cases {
+        report.check(passed, || format!("{case}: {why}"));
+        report.figure(&case, why);
+    }
+    Ok(())
+}
+
+/// The folder with the programs of the suites.
+fn programs() -> Result<PathBuf> {
+    let versions = [H2SPEC, GRPC, CONFORMANCE].map(|module| module.rsplit(' ').next().unwrap_or_default());
+    let folder = go::cache()?.join(format!("interop-{}", versions.join("-")));
+    for (name, module, package) in [
+        ("h2spec", H2SPEC, "github.com/summerwind/h2spec/cmd/h2spec"),
+        ("interop-client", GRPC, "google.golang.org/grpc/interop/client"),
+        ("interop-server", GRPC, concat!(env!("CARGO_MANIFEST_DIR"), "/go/interop_server.go")),
+        ("conformance", CONFORMANCE, "connectrpc.com/conformance/cmd/connectconformance"),
+        ("conformance-server", CONFORMANCE, "connectrpc.com/conformance/cmd/grpcserver"),
+    ] {
+        go::build(&folder.join(name), || Ok(Source::of(module, package)))?;
+    }
+    Ok(folder)
+}
