@@ -39,9 +39,12 @@ fn an_edge_node_serves_clients_and_owns_nothing() {
     }
 }
 
-/// Nodes that hold replicas, and so many edge nodes.
+/// Nodes that hold replicas. All others are edge nodes.
 const CORES: usize = 3;
-const EDGES: usize = 16;
+/// For how long nothing happens while it is counted what that costs.
+const REST: Duration = ms(5_000);
+/// Bytes in a second that core nodes send and receive for an edge node at rest.
+const EDGE_BYTES_MAX: i64 = 400;
 const TOPIC: &str = "clicks";
 /// When the home of an instance, some other edge nodes and a core node die, after the first edge node has joined.
 const DEATHS: Duration = ms(15_000);
@@ -90,17 +93,34 @@ async fn at_rest(shared: &Shared) {
     let began = Instant::now();
     loop {
         // A node may be away.
-        let asked = (0..CORES + EDGES).map(|node| timeout(ms(1_000), shared.gauge(node, "weft_link_open")));
+        let asked = (0..shared.servers.len()).map(|node| timeout(ms(1_000), shared.gauge(node, "weft_link_open")));
         let links = join_all(asked).await.into_iter();
         let links: Vec<i64> = links.map(|links| links.ok().and_then(Result::ok).unwrap_or(-1)).collect();
         let (cores, edges) = links.split_at(CORES);
-        let of_cores = (CORES * (CORES - 1) + EDGES) as i64;
+        let of_cores = (CORES * (CORES - 1) + edges.len()) as i64;
         if edges.iter().all(|links| *links == 1) && cores.iter().sum::<i64>() == of_cores {
             return;
         }
         assert!(began.elapsed() < TIMEOUT, "open links: {links:?}");
         sleep(ms(500)).await;
     }
+}
+
+/// What the core nodes do together while nothing happens: bytes on their links in a second, and proposals in all.
+async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
+    let counted = async || {
+        let (mut bytes, mut proposals) = (0, 0);
+        for node in 0..CORES {
+            bytes += shared.gauge(node, "weft_link_sent_bytes_total").await?;
+            bytes += shared.gauge(node, "weft_link_received_bytes_total").await?;
+            proposals += shared.gauge(node, "weft_raft_proposals_total").await?;
+        }
+        anyhow::Ok((bytes, proposals))
+    };
+    let before = counted().await?;
+    sleep(REST).await;
+    let after = counted().await?;
+    Ok(((after.0 - before.0) / REST.as_secs() as i64, after.1 - before.1))
 }
 
 /// Waits until an edge node has brought events with all of these keys.
@@ -121,6 +141,9 @@ async fn many(shared: Shared) -> turmoil::Result {
         sleep(ms(100)).await;
     }
     drop(client);
+    // Until the founding is over.
+    sleep(2 * REST).await;
+    let alone = paid(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let storm = Instant::now();
     let edges = &shared.servers[CORES..];
@@ -143,7 +166,7 @@ async fn many(shared: Shared) -> turmoil::Result {
     sleep_until(storm + DEATHS + ms(200)).await;
     let took = call(&shared.servers[STAYS]).await;
     assert!(took < ms(6_000), "the instance had no home for {took:?}");
-    let alive = (CORES..CORES + EDGES).filter(|node| !DEAD.contains(node));
+    let alive = (CORES..shared.servers.len()).filter(|node| !DEAD.contains(node));
     for took in join_all(alive.map(|node| publish("after", &shared.servers[node]))).await {
         assert!(took < ms(8_000), "an edge node was cut off for {took:?}");
     }
@@ -151,16 +174,25 @@ async fn many(shared: Shared) -> turmoil::Result {
     join_all(DEAD.map(|node| publish("after", &shared.servers[node]))).await;
     observing.await??;
     at_rest(&shared).await;
+
+    let (bytes, proposals) = paid(&shared).await?;
+    let each = (bytes - alone.0) / edges.len() as i64;
+    println!("core nodes alone: {} B/s; with {} edge nodes: {bytes} B/s, {each} for each", alone.0, edges.len());
+    assert!((1..=EDGE_BYTES_MAX).contains(&each), "an edge node at rest costs {each} bytes in a second");
+    assert_eq!(proposals, 0, "edge nodes at rest have nothing written");
+    assert_eq!(shared.gauge(0, "weft_cluster_registry_voters").await?, CORES as i64);
     Ok(())
 }
 
-/// While nothing happens each has one link; then edge nodes die, and one of those that they follow.
+/// While nothing happens each has one link, and costs the voters a few pings; then edge nodes die, and one of those that they follow.
 #[test]
 fn many_edge_nodes_cost_a_link_each_and_go_on_when_others_die() {
-    let mut faults: Vec<(Duration, Fault)> =
-        (0..EDGES).map(|edge| (ms(50) * edge as u32, Fault::Join { node: CORES + edge })).collect();
-    faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
-    faults.push((DEATHS + ms(100), Fault::Kill { node: 1, away: ms(4_000) }));
-    let nodes = Plan { nodes: CORES + EDGES, late: EDGES, edges: EDGES, gauges: true, ..plan(161, DEATHS, faults) };
-    conduct(nodes, many);
+    for edges in seeds([16, 300]) {
+        let joins = |edge: usize| (ms(800) * edge as u32 / edges as u32, Fault::Join { node: CORES + edge });
+        let mut faults: Vec<(Duration, Fault)> = (0..edges).map(joins).collect();
+        faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
+        faults.push((DEATHS + ms(100), Fault::Kill { node: 1, away: ms(4_000) }));
+        let nodes = Plan { nodes: CORES + edges, late: edges, edges, gauges: true, ..plan(161, DEATHS, faults) };
+        conduct(nodes, many);
+    }
 }
