@@ -78,7 +78,7 @@ async fn counted(cluster: &Cluster) -> Result<()> {
 }
 
 /// Has clients ask as fast as they are answered, and divides what the nodes have used by the number of answers.
-async fn cost<A: Asks>(
+pub(crate) async fn cost<A: Asks>(
     cluster: &Cluster,
     name: &str,
     clients: impl AsyncFn() -> Result<Vec<A>>,
@@ -129,7 +129,7 @@ fn print(figures: &[Figure]) {
 }
 
 /// Publishers, spread over the nodes. Each sends so many events of `event_bytes` at a time.
-async fn publishers_of(
+pub(crate) async fn publishers_of(
     nodes: &[Client],
     topic: &str,
     count: usize,
@@ -145,7 +145,7 @@ async fn publishers_of(
     Ok(all)
 }
 
-struct Publisher {
+pub(crate) struct Publisher {
     producer: Producer,
     made: Arc<Events>,
     events: u64,

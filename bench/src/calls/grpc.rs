@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
+use tonic::client::GrpcService;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::{NamedService, StreamingService, UnaryService};
 use tonic::transport::server::TcpIncoming;
@@ -35,16 +36,33 @@ pub(crate) async fn serve() -> Result<()> {
 
 /// A connection to an echo, or to a proxy before it.
 pub(crate) async fn connect(address: &str) -> Result<Echoing> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
-    let channel = endpoint.connect().await.with_context(|| format!("connect to {address}"))?;
-    Ok(Echoing(tonic::client::Grpc::new(channel)))
+    Ok(Echoing::over(channel(address).await?))
 }
+
+/// The same before anything is spoken over it.
+pub(super) async fn channel(address: &str) -> Result<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
+    endpoint.connect().await.with_context(|| format!("connect to {address}"))
+}
+
+/// A channel of tonic, or one of the SDK, which has TLS and a token.
+pub(crate) trait Carries:
+    GrpcService<Body, ResponseBody = Body, Error = tonic::transport::Error, Future: Send> + Clone + Send + 'static
+{
+}
+
+impl Carries for Channel {}
+impl Carries for weft_sdk::Channel {}
 
 /// The client's side of one connection.
 #[derive(Clone)]
-pub(crate) struct Echoing(tonic::client::Grpc<Channel>);
+pub(crate) struct Echoing<C = Channel>(tonic::client::Grpc<C>);
 
-impl Echoing {
+impl<C: Carries> Echoing<C> {
+    pub(super) fn over(channel: C) -> Echoing<C> {
+        Echoing(tonic::client::Grpc::new(channel))
+    }
+
     /// One call, there and back.
     pub(crate) async fn unary(&mut self, data: Bytes) -> Result<()> {
         self.0.ready().await?;

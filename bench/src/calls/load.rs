@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
+use tonic::transport::Channel;
 
-use super::grpc::{self, Echoing};
+use super::grpc::{self, Carries, Echoing};
 use super::thrift::{self, Wire};
 use crate::figure::micros;
 use crate::http1::Posts;
@@ -58,17 +59,23 @@ async fn connections(address: &str, count: usize) -> Result<Vec<Echoing>> {
 
 /// Clients that call an echo of gRPC with so many bytes, each one call at a time: `in_flight` of them over so many connections.
 pub(crate) async fn callers(address: &str, count: usize, in_flight: usize, bytes: usize) -> Result<Vec<Caller>> {
-    let (connections, data) = (connections(address, count).await?, Bytes::from(vec![b'x'; bytes]));
-    Ok((0..in_flight).map(|place| Caller { echo: connections[place % count].clone(), data: data.clone() }).collect())
+    Ok(callers_over(&try_join_all((0..count).map(|_| grpc::channel(address))).await?, in_flight, bytes))
+}
+
+/// The same over connections that are there.
+pub(crate) fn callers_over<C: Carries>(channels: &[C], in_flight: usize, bytes: usize) -> Vec<Caller<C>> {
+    let data = Bytes::from(vec![b'x'; bytes]);
+    let caller = |channel: &C| Caller { echo: Echoing::over(channel.clone()), data: data.clone() };
+    channels.iter().cycle().take(in_flight).map(caller).collect()
 }
 
 /// One of them.
-pub(crate) struct Caller {
-    echo: Echoing,
+pub(crate) struct Caller<C = Channel> {
+    echo: Echoing<C>,
     data: Bytes,
 }
 
-impl Asks for Caller {
+impl<C: Carries> Asks for Caller<C> {
     async fn ask(&mut self, _: usize) -> Result<()> {
         self.echo.unary(self.data.clone()).await
     }

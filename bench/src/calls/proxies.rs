@@ -40,7 +40,7 @@ impl Drop for Process {
 }
 
 /// Starts what all proxies have behind them; returns its address, too.
-pub(super) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
+pub(crate) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
     let executable = std::env::current_exe().context("find this executable")?;
     let mut process = Process::start(Command::new(executable).args(["echo", protocol.name()]).stdout(Stdio::piped()))?;
     let mut port = String::new();

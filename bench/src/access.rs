@@ -1,0 +1,224 @@
+//! What access control, TLS and traces cost: the same loads on nodes that differ in nothing else. Each is a cluster by itself, so that
+//! no replication hides what a door takes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status};
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
+use weft_proto::opentelemetry::proto::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
+use weft_proto::v1::{Permission, Role};
+use weft_sdk::{Builder, Client, HealthCheck, Tls, Token, health_check};
+
+use crate::budget::{cost, publishers_of};
+use crate::calls::{self, Protocol, median};
+use crate::events::topic;
+use crate::figure::Figure;
+use crate::parts::Parts;
+use crate::table;
+use crate::time::Time;
+
+const TOPIC: &str = "costs";
+const CONNECTIONS: usize = 4;
+const CONNECT_MAX: Duration = Duration::from_secs(20);
+
+/// Headings and measures of the table.
+const COLUMNS: [(&str, &str); 5] = [
+    ("per second", "per_s"),
+    ("CPU us", "cpu_us"),
+    ("CPU, % of plain", "cpu_percent"),
+    ("rounds differ by", "cpu_percent_spread"),
+    ("aim", "cpu_percent_aim"),
+];
+
+/// What the command line says.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    time: Time,
+    /// Rounds; all nodes run in each, so that what disturbs one disturbs the others. The median is printed. Default: 7, with --quick 3.
+    #[arg(long)]
+    rounds: Option<u32>,
+    /// Only the loads whose name begins so.
+    #[arg(long, default_value = "")]
+    only: String,
+}
+
+#[derive(Clone, Copy)]
+enum Load {
+    /// Calls of so many bytes over one hop, so many at a time.
+    Calls(usize, usize),
+    /// So many publishers, with one small event in each frame: access is asked for with each.
+    Publishes(usize),
+}
+
+const LOADS: [(&str, Load); 3] = [
+    ("call 100 B", Load::Calls(100, 64)),
+    ("call 64 KiB", Load::Calls(64 << 10, 16)),
+    ("publish 128 B", Load::Publishes(64)),
+];
+
+/// A node, and how its clients come.
+struct Way {
+    name: &'static str,
+    /// What its processor time may be, in percent of that of the plain node.
+    aim: f64,
+    cluster: Cluster,
+    tls: Tls,
+    token: Option<Token>,
+}
+
+/// Measures all loads on all nodes: a line of JSON for each on stdout, then a table on stderr.
+pub(crate) async fn run(args: Args) -> Result<()> {
+    let folder = TempDir::with_prefix("weft-bench-access-").context("make a folder for certificates")?;
+    let (_echo, echo) = calls::start_echo(Protocol::Grpc)?;
+    let collector = Collector::default();
+    let ways = ways(folder.path(), &collector.start().await?, &echo).await?;
+    let (time, rounds) = (args.time.each(2, 1), args.rounds.unwrap_or(args.time.pick(7, 3)).max(1));
+    let mut parts = Parts::new(&args.only);
+    for (name, load) in LOADS {
+        parts.run(name, 2 * time * rounds * ways.len() as u32, || compare(name, load, &ways, rounds, time)).await;
+    }
+    parts.end(|figures| table::print(figures, &COLUMNS))?;
+    ensure!(collector.0.load(Ordering::Relaxed) > 0, "no span has come: what traces cost was not measured");
+    Ok(())
+}
+
+/// The plain node first.
+async fn ways(folder: &Path, collector: &str, echo: &str) -> Result<Vec<Way>> {
+    let folder = folder.to_str().context("a folder with a plain name")?;
+    let [admin, ca, cert, key] = ["admin.token", "ca.pem", "ports.pem", "ports.key"].map(|it| format!("{folder}/{it}"));
+    std::fs::write(&admin, weft(&["token", "generate"])?)?;
+    weft(&["ca", "init", "--dir", folder, "--for-clients"])?;
+    weft(&["ca", "issue", "ports", "--dir", folder, "--ip", "127.0.0.1"])?;
+    let access = [("WEFT_ACCESS__MODE", "enforce"), ("WEFT_ACCESS__ADMIN_TOKEN_FILE", &admin)];
+    // Whoever waits for the node to be healthy speaks without TLS.
+    let tls = [("WEFT_API__TLS__CERT", &*cert), ("WEFT_API__TLS__KEY", &key), ("WEFT_API__TLS__PLAIN", "true")];
+    let traces = |part| [("WEFT_TELEMETRY__OTLP_ENDPOINT", collector), ("WEFT_TELEMETRY__TRACE_SAMPLE", part)];
+    let ways = try_join_all([
+        Way::open("plain", 100.0, &[], Tls::default(), None, echo),
+        Way::open("access", 103.0, &access, Tls::default(), Some(Token::read(&admin)?), echo),
+        Way::open("TLS", 140.0, &tls, Tls::default().ca_file(ca), None, echo),
+        Way::open("traces of none", 100.0, &traces("0.0"), Tls::default(), None, echo),
+        Way::open("traces of 1 %", 102.0, &traces("0.01"), Tls::default(), None, echo),
+    ])
+    .await?;
+    Ok(ways)
+}
+
+impl Way {
+    /// Starts a node with a topic and the echo. With the token of an `admin`, its clients get one of a role for these alone.
+    async fn open(
+        name: &'static str,
+        aim: f64,
+        variables: &[(&str, &str)],
+        tls: Tls,
+        admin: Option<Token>,
+        echo: &str,
+    ) -> Result<Way> {
+        let cluster = Cluster::start_with(1, &[&SMALL_FOLDERS, variables].concat()).await?;
+        let mut way = Way { name, aim, cluster, tls, token: admin };
+        let client = way.client().await?;
+        topic(&client, TOPIC).await?;
+        let check = HealthCheck { kind: Some(health_check::Kind::Tcp(true)), ..HealthCheck::default() };
+        let instance = client.services().instance(calls::SERVICE, echo).check(check).ttl(Duration::ZERO);
+        instance.register_once().await.context("register the echo")?;
+        if way.token.is_some() {
+            let role = Role {
+                name: "bench".into(),
+                allows: vec![Permission::Publish.into(), Permission::Call.into()],
+                namespaces: vec!["default".into()],
+                topics: vec!["cost*".into()],
+                services: vec!["bench.*".into()],
+            };
+            let access = client.access();
+            access.set_role(role).await?;
+            access.grant("bench", "bench").await?;
+            way.token = Some(Token::new(&access.create_token("bench", Vec::new(), None).await?.text)?);
+        }
+        Ok(way)
+    }
+
+    async fn client(&self) -> Result<Client> {
+        let builder = Client::builder().servers(self.cluster.addresses()).tls(self.tls.clone());
+        self.token.iter().cloned().fold(builder, Builder::token).connect().await.context("connect")
+    }
+
+    async fn measure(&self, load: Load, time: Duration) -> Result<Figure> {
+        let address = &self.cluster.addresses()[0];
+        match load {
+            Load::Calls(bytes, in_flight) => {
+                let open =
+                    (0..CONNECTIONS).map(|_| weft_sdk::channel(address, &self.tls, self.token.clone(), CONNECT_MAX));
+                let channels = try_join_all(open).await?;
+                let callers = async || Ok(calls::callers_over(&channels, in_flight, bytes));
+                cost(&self.cluster, self.name, callers, time, false).await
+            }
+            Load::Publishes(count) => {
+                let clients = try_join_all((0..CONNECTIONS).map(|_| self.client())).await?;
+                let publishers = async || publishers_of(&clients, TOPIC, count, 128, 1).await;
+                cost(&self.cluster, self.name, publishers, time, false).await
+            }
+        }
+    }
+}
+
+/// All nodes side by side under one load, each against the plain one of the same round.
+async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
+    let mut measured: Vec<Vec<Figure>> = ways.iter().map(|_| Vec::new()).collect();
+    for _ in 0..rounds {
+        for (way, measured) in ways.iter().zip(&mut measured) {
+            measured.push(way.measure(load, time).await.context(way.name)?);
+        }
+    }
+    let all = |rounds: &[Figure], measure| rounds.iter().filter_map(|round| round.get(measure)).collect::<Vec<f64>>();
+    let plain = all(&measured[0], "cpu_us");
+    let figure = |(way, rounds): (&Way, &Vec<Figure>)| {
+        let mut figure = Figure::new(format!("{name}, {}", way.name));
+        let cpu = all(rounds, "cpu_us");
+        let percents: Vec<f64> = cpu.iter().zip(&plain).map(|(cpu, plain)| 100.0 * cpu / plain).collect();
+        let (least, most) = percents.iter().fold((f64::MAX, 0.0), |(least, most), it| (it.min(least), it.max(most)));
+        figure.set("per_s", median(all(rounds, "per_s")).round());
+        figure.set("cpu_us", median(cpu));
+        figure.set("cpu_percent", median(percents));
+        figure.set("cpu_percent_spread", most - least);
+        figure.set("cpu_percent_aim", way.aim);
+        figure
+    };
+    Ok(ways.iter().zip(&measured).map(figure).collect())
+}
+
+/// Takes spans, and counts how often some have come.
+#[derive(Clone, Default)]
+struct Collector(Arc<AtomicUsize>);
+
+impl Collector {
+    /// Serves on a free port; returns what nodes are told.
+    async fn start(&self) -> Result<String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.context("a port for the collector")?;
+        let endpoint = format!("http://{}", listener.local_addr()?);
+        let server = Server::builder().add_service(TraceServiceServer::new(self.clone()));
+        tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
+        Ok(endpoint)
+    }
+}
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        _: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
