@@ -5,29 +5,32 @@ use weft_e2e::cluster::Cluster;
 use weft_proto::v1::GroupOrder;
 use weft_sdk::{Client, GroupSettings, StartAt};
 
-use super::pushed::{CREDIT, STORED, fill, store};
+use super::pushed::{CREDIT, STORED, fill};
 use crate::figure::{Figure, Stretch};
 use crate::parts::waits_for;
 use crate::process::resident_bytes;
 
-pub(super) const HOLES: &str = "consumer, 320,000 holes in 8 partitions";
+pub(super) const HOLES: &str = "consumer, 1,000,000 holes in 40 partitions";
 
-/// 40,000 in each partition, more or less. With more than 50,000 a partition gives out nothing until some are acked.
-const COUNT: u64 = 320_000;
+const COUNT: u64 = 1_000_000;
+/// Each has 25,000 holes, more or less. Past `aside_events_max` a partition gives out nothing until some are acked.
+const PARTITIONS: u32 = 40;
 /// Nothing is delivered again while the figure is taken.
 const ACK_DEADLINE_MS: u32 = 600_000;
 
 /// What acks cost behind the holes, to be compared with a consumer without any, and the memory of the largest node.
 pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> {
-    let topic = store(client, "holes", 2 * COUNT).await?;
+    let topic = "holes";
+    client.topics().create(topic, PARTITIONS).await.context("make the topic")?;
+    fill(client, topic, 2 * COUNT).await?;
     // In order, the next event of a key would wait for the ack of the one before it.
     let settings = GroupSettings {
         ack_deadline_ms: Some(ACK_DEADLINE_MS),
         order: Some(GroupOrder::None.into()),
         ..GroupSettings::default()
     };
-    client.groups().create(&topic, "bench", StartAt::Earliest, settings).await.context("make the group")?;
-    let mut consumer = client.subscriber(&topic).credit(CREDIT).group("bench").await.context("join")?;
+    client.groups().create(topic, "bench", StartAt::Earliest, settings).await.context("make the group")?;
+    let mut consumer = client.subscriber(topic).credit(CREDIT).group("bench").await.context("join")?;
     waits_for("the events with the holes");
     let mut holes = 0;
     for _ in 0..2 * COUNT {
@@ -45,7 +48,7 @@ pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> 
     let resident = cluster.pids().into_iter().map(resident_bytes).collect::<Result<Vec<u64>>>()?;
     figure.set("resident_mib_max", resident.into_iter().max().unwrap_or(0) as f64 / f64::from(1 << 20));
 
-    fill(client, &topic, STORED).await?;
+    fill(client, topic, STORED).await?;
     waits_for("the events behind the holes");
     let stretch = Stretch::begin(cluster)?;
     for _ in 0..STORED {

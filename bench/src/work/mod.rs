@@ -34,7 +34,9 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.run(pushed::HANDLER, time, || pushed::handler(&cluster, &client)).await;
     parts.run(pushed::RETRIES, time, || pushed::retries(&cluster, &client)).await;
     parts.run(holes::HOLES, time, || holes::holes(&cluster, &client)).await;
-    parts.run(publishers::REQUEST, time, || publishers::request(&cluster, &client, time)).await;
+    for request in publishers::REQUESTS {
+        parts.run(request.0, time, || publishers::request(&cluster, &client, request, time)).await;
+    }
     parts.run(publishers::HANDLED, time, || publishers::handled(&cluster, &client, time)).await;
     parts.run(timers::DELAYED, time, || timers::delayed(&cluster, &client)).await;
     for count in observers::COUNTS {

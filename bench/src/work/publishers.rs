@@ -5,21 +5,27 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use hdrhistogram::Histogram;
 use weft_e2e::cluster::Cluster;
-use weft_sdk::{Client, GroupSettings, StartAt, event};
+use weft_sdk::{Ack, Client, GroupSettings, StartAt, event};
 
 use crate::events::topic;
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
-pub(super) const REQUEST: &str = "request and reply";
+pub(super) const REQUESTS: [(&str, Ack); 2] =
+    [("request and reply", Ack::Accepted), ("request, durable", Ack::Committed)];
 pub(super) const HANDLED: &str = "handled, one at a time";
 
 /// How long one of them may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Requests over a topic, the next one after the reply to the one before.
-pub(super) async fn request(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
-    let topic = topic(client, "requests").await?;
+pub(super) async fn request(
+    cluster: &Cluster,
+    client: &Client,
+    (name, ack): (&str, Ack),
+    time: Duration,
+) -> Result<Figure> {
+    let topic = topic(client, &format!("requests-{}", ack.as_str_name())).await?;
     let answers = client.clone();
     let mut asked = client.subscriber(&topic).start(StartAt::Now).observe().await.context("observe")?;
     let answering = tokio::spawn(async move {
@@ -28,8 +34,8 @@ pub(super) async fn request(cluster: &Cluster, client: &Client, time: Duration) 
         }
         anyhow::Ok(())
     });
-    let figure = one_by_one(cluster, REQUEST, time, async || {
-        client.request(&topic, event("k", "request"), TIMEOUT).await.context("a reply").map(drop)
+    let figure = one_by_one(cluster, name, time, async || {
+        client.request_with(&topic, event("k", "request"), TIMEOUT, 1, ack).await.context("a reply").map(drop)
     })
     .await;
     answering.abort();
