@@ -71,7 +71,7 @@ where
 {
     let place = Place::default();
     let work = Box::pin(work(Taker { place: place.clone(), answered: false }));
-    let mut answering = Answering { work: Some(work), place, failure: None };
+    let mut answering = Answering { work: Some(work), place, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx)).await {
         Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
         _ => Err(answering.failure.take().unwrap_or(Failure::Gone)),
@@ -132,6 +132,8 @@ pub(crate) struct Answering {
     work: Option<BoxFuture<'static, Result<(), Failure>>>,
     place: Place,
     failure: Option<Failure>,
+    /// Its reader has had a turn to write what came before the failure.
+    has_yielded: bool,
 }
 
 impl Answering {
@@ -157,6 +159,12 @@ impl Body for Answering {
         Poll::Ready(match ready!(self.poll_piece(cx)) {
             Some(Piece::Frame(frame)) => Some(Ok(frame)),
             Some(Piece::Head(_)) => None,
+            // hyper drops what it has not written when a body fails.
+            None if self.failure.is_some() && !self.has_yielded => {
+                self.has_yielded = true;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             // What has come must not look whole.
             None => self.failure.take().map(|_| Err("the answer broke off")),
         })

@@ -22,6 +22,8 @@ use crate::calls::relay::{beside, relay};
 
 /// How long the head of an answer waits for the beginning of a body whose length it gives.
 const HEAD_WAIT: Duration = Duration::from_millis(500);
+/// The same where it gives none: a stream may have nothing to say for long.
+const STREAM_HEAD_WAIT: Duration = Duration::from_millis(20);
 
 /// Brings a request to the instance, and its answer to `client`. An instance that fails it is checked at once.
 pub(super) async fn carry(
@@ -67,12 +69,11 @@ async fn ask(
         let mut answer = Response::new(());
         (*answer.status_mut(), *answer.headers_mut()) = (head.status, head.headers);
         let end = body.is_end_stream();
-        // Many servers write the head by itself. Once that has gone out, a failure can neither be told nor tried again. Streams
-        // give no length, and may have nothing to say for long.
-        let waits = !end && body.size_hint().exact().is_some();
+        let wait = if body.size_hint().exact().is_some() { HEAD_WAIT } else { STREAM_HEAD_WAIT };
         let mut body = Driven { first: None, rest: Given::new(Answer { body, lease }, broken) };
-        if waits {
-            body.first = timeout(HEAD_WAIT, body.next()).await.ok().transpose()?;
+        // Many servers write the head by itself. Once that has gone out, a failure can neither be told nor tried again.
+        if !end {
+            body.first = timeout(wait, body.next()).await.ok().transpose()?;
         }
         Ok((answer, body, end))
     };

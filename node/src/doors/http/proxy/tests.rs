@@ -88,6 +88,29 @@ async fn chunks_that_are_none_are_the_clients_fault() {
 }
 
 #[tokio::test]
+async fn what_came_before_an_answer_broke_is_passed_on() {
+    for (answer, begins, ends) in [
+        ("content-length: 10\r\n\r\nhalf", "HTTP/1.1 200 ", "\r\n\r\nhalf"),
+        ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", "HTTP/1.1 200 ", "half\r\n"),
+        ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
+    ] {
+        let (net, _near, far) = pair::<Http>(2).await;
+        let (mut taken, mut client) = (net.take(80), connect(routes(&far)));
+        let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
+        client.write_all(request).await.expect("there is room");
+        let (mut instance, mut asked) = (taken.recv().await.expect("a connection"), Vec::new());
+        while !asked.ends_with(b"\r\n\r\n") {
+            asked.push(instance.read_u8().await.expect("a request"));
+        }
+        instance.write_all(format!("HTTP/1.1 200 OK\r\n{answer}").as_bytes()).await.expect("there is room");
+        drop(instance);
+        let mut got = String::new();
+        client.read_to_string(&mut got).await.expect("text");
+        assert!(got.starts_with(begins) && got.ends_with(ends), "{answer:?}: {got:?}");
+    }
+}
+
+#[tokio::test]
 async fn websockets_pass() {
     let (net, near, _far) = pair::<Http>(2).await;
     let (_seen, routes) = (serve(&net, 80), routes(&near));
