@@ -173,6 +173,9 @@ def has_what_always_fails_parked(topic, spoil):
     topic.publish(1)
     assert [hook.next()[0].data["number"] for _ in range(5)] == [1] * 5
     until("it is parked", lambda: topic.lag() == 0)
+    parked = f"{topic.path}.hooked.parked"
+    until("it has a topic", lambda: parked.rsplit("/", 1)[1] in json.dumps(topic.ask("GET", "/v1/topics")))
+    until("it is there with its reason", lambda: "answers 500" in json.dumps(topic.ask("GET", f"{parked}/events?from=earliest")))
     topic.publish(2)
     assert hook.next()[0].data == {"number": 2}
 

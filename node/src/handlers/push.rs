@@ -464,8 +464,8 @@ impl<'a> Session<'a> {
             }
             Err(Unheard { sent: true, reason }) => {
                 shared.metrics.failures.inc();
-                self.push.health.set(&shared, HandlerState::Failing, reason);
-                let again = HandleResponse { verdict: Verdict::Retry.into(), ..HandleResponse::default() };
+                self.push.health.set(&shared, HandlerState::Failing, reason.clone());
+                let again = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
                 events.iter().for_each(|held| self.settle(held, again.clone()));
             }
         }
