@@ -186,8 +186,33 @@ async fn set_service(client: &Client, service: &v1::Service) -> Result<(), Refus
     if !service.grpc_services.is_empty() {
         instance = instance.grpc_services(service.grpc_services.clone());
     }
+    if let Some(speaks) = speaks(&service.name) {
+        instance = instance.thrift(speaks);
+    }
     instance.register_once().await?;
     let configured = services.configure(&service.name, settings).await;
     services.deregister(&service.name, NOWHERE).await?;
     configured.map(drop)
+}
+
+/// What the first instance of a Thrift service is said to speak: a node would ask one that does not say it, and nobody answers.
+fn speaks(service: &str) -> Option<v1::ThriftInstance> {
+    service.starts_with("thrift:").then(|| v1::ThriftInstance {
+        protocol: v1::ThriftProtocol::Binary.into(),
+        transport: v1::ThriftTransport::Framed.into(),
+        ..v1::ThriftInstance::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_instance_of_a_thrift_service_leaves_nothing_to_find_out() {
+        let said = speaks("thrift:Cart").expect("it is of Thrift");
+        assert_ne!(said.protocol(), v1::ThriftProtocol::Unspecified);
+        assert_ne!(said.transport(), v1::ThriftTransport::Unspecified);
+        assert_eq!((speaks("shop.Cart"), speaks("http:shop")), (None, None));
+    }
 }
