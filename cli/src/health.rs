@@ -8,7 +8,7 @@ use clap::Args;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -94,9 +94,26 @@ pub(super) async fn page(listen: SocketAddr, path: &str) -> Result<String, Strin
     match tokio::time::timeout(ANSWER_TIMEOUT, answer(address, path)).await {
         Ok(Ok((StatusCode::OK, page))) => Ok(page),
         Ok(Ok((StatusCode::NOT_FOUND, _))) => Err(format!("{address} is no port for operators")),
+        Ok(Ok((StatusCode::BAD_REQUEST, why))) if why.contains("admin.tls") => {
+            Err(format!("{address} shows {path} only with TLS (admin.tls), which this command does not speak there"))
+        }
         Ok(Ok((_, why))) => Err(why),
         Ok(Err(error)) => Err(format!("no node answers operators on {address}: {error}")),
         Err(_) => Err(format!("{address} does not answer in {ANSWER_TIMEOUT:?}")),
+    }
+}
+
+/// The metrics of a node, if it is of this cluster: a node of another one may run on the same machine.
+///
+/// # Errors
+/// As of [`page`], or that it is of another cluster.
+pub(super) async fn metrics_of(cluster_id: u64, listen: SocketAddr) -> Result<String, String> {
+    let metrics = page(listen, "/metrics").await?;
+    let view: Value = serde_json::from_str(&page(listen, "/debug/view").await?).unwrap_or_default();
+    if view["cluster"] == format!("{cluster_id:016x}") {
+        Ok(metrics)
+    } else {
+        Err(format!("the node on {} is not of this cluster", reachable(listen)))
     }
 }
 
@@ -154,6 +171,16 @@ mod tests {
         assert_eq!(ask(stops, Question::Ready).await, Err("the node is stopping".to_owned()));
         let other = door("HTTP/1.1 404 x\r\ncontent-length: 2\r\n\r\n{}").await;
         assert_eq!(ask(other, Question::Ready).await, Err(format!("{other} is no port for operators")));
+    }
+
+    #[tokio::test]
+    async fn metrics_are_of_the_cluster_that_is_asked_about_or_it_is_said_why_there_are_none() {
+        let node = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
+        assert!(metrics_of(0x00c0_ffee, node).await.is_ok());
+        assert_eq!(metrics_of(7, node).await, Err(format!("the node on {node} is not of this cluster")));
+        let tls = door("HTTP/1.1 400 x\r\ncontent-length: 25\r\n\r\n(admin.tls): use https://").await;
+        let why = metrics_of(7, tls).await.expect_err("it wants TLS");
+        assert!(why.contains("only with TLS") && !why.contains("https://"), "{why}");
     }
 
     #[tokio::test]

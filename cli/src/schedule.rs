@@ -19,6 +19,9 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match command {
         Command::Create(create) => {
             let created = schedules.create(of(*create)?).await?;
+            if let Some(warning) = past(&created) {
+                eprintln!("weft: {warning}");
+            }
             let text = format!("schedule {} publishes to {} {}", created.name, created.topic, when(&created));
             output.say(&object(&created), text)
         }
@@ -77,6 +80,16 @@ fn of(create: CreateSchedule) -> Result<Schedule, Failure> {
         catch_up_max,
         ..Schedule::default()
     })
+}
+
+/// What a person is told of a schedule whose one time was over when it was created.
+fn past(schedule: &Schedule) -> Option<String> {
+    match schedule.when {
+        Some(schedule::When::AtMs(at)) if at < schedule.created_ms => {
+            Some(format!("{} is in the past: the schedule fires at once, unless --catch-up is none", date(at)))
+        }
+        _ => None,
+    }
 }
 
 /// A time, in UTC.
@@ -185,5 +198,12 @@ mod tests {
         let event = of(create("weft-reply-to=topic/default/answers")).expect("a schedule").event.expect("its event");
         assert_eq!(event.headers["weft-reply-to"], "topic/default/answers");
         assert!(of(create("weft-reply-to")).is_err_and(|failure| failure.message.contains("NAME=VALUE")));
+    }
+
+    #[test]
+    fn a_time_in_the_past_is_pointed_out() {
+        let at = |ms| Schedule { when: Some(schedule::When::AtMs(ms)), created_ms: 5_000, ..Schedule::default() };
+        assert!(past(&at(1_000)).is_some_and(|said| said.starts_with("1970-01-01T00:00:01.000Z is in the past")));
+        assert_eq!(past(&at(9_000)), None);
     }
 }

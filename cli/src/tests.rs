@@ -139,6 +139,8 @@ fn commands_that_scripts_rely_on_are_understood() {
         "weft service list",
         "weft service describe shop.Cart --json",
         "weft service configure shop.Cart --balance weighted --idempotent shop.Cart/*",
+        "weft service configure shop.Cart --timeout 0s",
+        "weft service configure shop.Cart --timeout 49d",
         "weft call shop.Cart",
         "weft call shop.Cart/Get --json {\"id\":1} --header a=b --timeout 2s",
         "weft call shop.Cart/Import --json -",
@@ -195,6 +197,9 @@ fn wrong_commands_are_refused_on_one_line() {
         ("weft topic create", "NAME"),
         ("weft ca issue n1 --days 0", "1..=36500"),
         ("weft service configure s --idempotent a.B/C --add-idempotent a.B/D", "cannot be used with"),
+        ("weft service configure s --timeout 1ns", "1ms to 49d"),
+        ("weft service configure s --timeout 50d", "1ms to 49d"),
+        ("weft schedule create s --topic t --every 0s", "at least 10s"),
         ("weft cluster transfer x n1", "invalid"),
         ("weft dev --nodes 0", "1..=9"),
         ("weft cluster drain n1 --undo --detach", "cannot be used with"),
@@ -218,6 +223,15 @@ fn wrong_commands_are_refused_on_one_line() {
         let failure = Failure::usage(&error);
         assert!(failure.message.contains(why), "{line}: {}", failure.message);
         assert!(!failure.message.contains('\n') && !failure.message.contains("For more"), "{}", failure.message);
+    }
+}
+
+#[test]
+fn a_thrift_service_is_called_with_or_without_its_prefix() {
+    for name in ["Cart", "thrift:Cart"] {
+        let command = parse(&format!("weft thrift call {name} get --idl cart.thrift")).unwrap().command;
+        let Command::Thrift(crate::args::Thrift::Call(call)) = command else { panic!("a call") };
+        assert_eq!(call.service, "Cart");
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) struct Publish {
     /// Deliver the events so much later. The receipt is a ticket: see `weft event ticket`.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub(crate) delay: Option<Duration>,
-    /// Deliver the events then, as 2026-03-01T08:00:00Z.
+    /// Deliver the events then, as 2035-03-01T08:00:00Z.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) deliver_at: Option<i64>,
     /// Groups skip the events that are older than this, in whole seconds.

@@ -12,7 +12,7 @@ pub(crate) enum Schedule {
     #[command(after_help = "Examples:
   weft schedule create nightly --topic reports --cron '0 2 * * *' --time-zone Europe/Zurich --data '{\"kind\": \"full\"}'
   weft schedule create pulse --topic health --every 30s
-  weft schedule create launch --topic news --at 2026-03-01T08:00:00Z --data go")]
+  weft schedule create launch --topic news --at 2035-03-01T08:00:00Z --data go")]
     Create(Box<CreateSchedule>),
     /// List all schedules.
     List,
@@ -58,9 +58,9 @@ pub(crate) struct CreateSchedule {
     #[arg(long, value_name = "NAME", requires = "cron")]
     pub(crate) time_zone: Option<String>,
     /// Fire at this interval.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Option<Duration>,
-    /// Fire once, as 2026-03-01T08:00:00Z.
+    /// Fire once, as 2035-03-01T08:00:00Z; at once if that is past.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) at: Option<i64>,
     /// The event's data.
@@ -110,9 +110,15 @@ pub(crate) enum TicketCommand {
 /// Milliseconds since 1970 of a date in UTC.
 pub(super) fn parse_date(text: &str) -> Result<i64, String> {
     let date = humantime::parse_rfc3339_weak(text);
-    let date = date.map_err(|_| "write a date in UTC, as 2026-03-01T08:00:00Z".to_owned())?;
+    let date = date.map_err(|_| "write a date in UTC, as 2035-03-01T08:00:00Z".to_owned())?;
     let since = date.duration_since(UNIX_EPOCH).map_err(|_| "that is before 1970".to_owned())?;
     i64::try_from(since.as_millis()).map_err(|_| "that is too far ahead".to_owned())
+}
+
+/// The nodes know their limit, and name it for all but an interval that comes to them as 0.
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let refusal = || "write at least 10s, or what the nodes have as events.schedule_interval_min".to_owned();
+    Some(parse_time(text)?).filter(|time| time.as_millis() > 0).ok_or_else(refusal)
 }
 
 fn parse_ticket(text: &str) -> Result<(u32, u64), String> {

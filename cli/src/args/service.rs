@@ -66,7 +66,7 @@ pub(crate) enum Service {
         #[arg(long, value_name = "FILE")]
         descriptors: Option<String>,
         /// How long a call may take whose client names no deadline, like 5s; 0s: the service sets no limit.
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
         timeout: Option<Duration>,
         /// No method may.
         #[arg(long, conflicts_with_all = ["idempotent", "add_idempotent", "remove_idempotent"])]
@@ -174,4 +174,11 @@ pub(crate) enum BalanceBy {
 fn parse_pair(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
     pair.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "write NAME=VALUE".to_owned())
+}
+
+/// A service's timeout, which is kept as milliseconds in 32 bits.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let time = parse_time(text)?;
+    let is_kept = time.is_zero() || (1..=u128::from(u32::MAX)).contains(&time.as_millis());
+    if is_kept { Ok(time) } else { Err("write 1ms to 49d, or 0s for no limit".to_owned()) }
 }

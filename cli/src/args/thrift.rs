@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use weft_cluster::registry::names::THRIFT;
 
 use super::parse_time;
 
@@ -31,7 +32,8 @@ pub(crate) enum Thrift {
 The answer is printed as one line of JSON. Fields have their names, enums theirs or a number, binary is base64, and a map whose keys are
 structs or containers is a list of pairs. An exception of the IDL is a failure with its fields.")]
 pub(crate) struct ThriftCall {
-    /// The service, as it is registered behind `thrift:`, and as the IDL has it; if that has one alone, it is that.
+    /// The service, as it is registered, with or without `thrift:`, and as the IDL has it; if that has one alone, it is that.
+    #[arg(value_parser = |name: &str| Ok::<_, String>(name.strip_prefix(THRIFT).unwrap_or(name).to_owned()))]
     pub(crate) service: String,
     /// Its method.
     pub(crate) method: String,
@@ -44,7 +46,7 @@ pub(crate) struct ThriftCall {
     /// The Thrift port of a node.
     #[arg(long, value_name = "ADDR", env = "WEFT_THRIFT_ADDRESS", default_value = "127.0.0.1:7402")]
     pub(crate) address: String,
-    /// The deadline of the call.
+    /// The deadline of the call. It takes the place of the service's own timeout, also when it is the default.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub(crate) timeout: Duration,
 }

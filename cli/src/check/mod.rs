@@ -27,7 +27,8 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
     show(&found, output)?;
     output.flush()?;
     for why in unseen {
-        eprintln!("weft: a machine was not looked at: {why}; run this where a node runs, or name it by --admin-listen");
+        eprintln!("weft: a machine was not looked at (clocks, certificates, open files, disk, network): {why}");
+        eprintln!("weft: that takes a node of this cluster whose --admin-listen answers here without TLS");
     }
     let bad = found.iter().filter(|it| it.finding.verdict == Verdict::Bad);
     let bad: Vec<&str> = bad.map(|it| it.finding.about).collect();
@@ -45,7 +46,7 @@ pub(super) async fn look(
     let mut found: Vec<Found> = of_cluster.map(|finding| Found { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
-        match health::page(*listen, "/metrics").await {
+        match health::metrics_of(status.cluster_id, *listen).await {
             Ok(page) => {
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);
