@@ -2,7 +2,9 @@
 //! of the same name.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
 use weft_batch::parked;
 use weft_proto::v1::{Event, GroupCursor};
 
@@ -12,6 +14,9 @@ use crate::subscriber::StartAt;
 
 /// Ranges in one request.
 const RANGES_MAX: usize = 4_096;
+/// How long a partition's owner is asked for its cursor, and how often.
+const CURSOR_TIMEOUT: Duration = Duration::from_secs(10);
+const CURSOR_PAUSE: Duration = Duration::from_millis(100);
 
 /// The list of a group's parked events, from [`Groups::parked`](crate::Groups::parked).
 pub struct Parked {
@@ -49,18 +54,21 @@ impl Parked {
         let dead_letter_topic = settings.unwrap_or_default().dead_letter_topic().to_owned();
         let (topic, group) = (topic.to_owned(), group.to_owned());
         let mut list = Parked { events: Vec::new(), dead_letter_topic, client, topic, group };
-        let done: BTreeMap<u32, GroupCursor> =
-            match list.client.groups().describe(&list.dead_letter_topic, &list.group).await {
-                Ok(description) => description.cursors.into_iter().map(|cursor| (cursor.partition, cursor)).collect(),
-                // It is made with the first event.
-                Err(error) if error.code() == ErrorCode::UnknownTopic => return Ok(list),
-                Err(error) if error.code() == ErrorCode::UnknownGroup => BTreeMap::new(),
-                Err(error) => return Err(error),
-            };
+        let mut done = match list.cursors().await {
+            Ok(cursors) => Some(cursors),
+            // It is made with the first event.
+            Err(error) if error.code() == ErrorCode::UnknownTopic => return Ok(list),
+            Err(error) if error.code() == ErrorCode::UnknownGroup => None,
+            Err(error) => return Err(error),
+        };
         let subscriber = list.client.subscriber(&list.dead_letter_topic).filter(filter);
         let mut observer = subscriber.start(StartAt::Earliest).until_end().observe().await?;
         while let Some(observed) = observer.next().await? {
-            if !done.get(&observed.partition).is_some_and(|cursor| is_acked(cursor, observed.offset)) {
+            let is_done = match &mut done {
+                Some(done) => is_acked(list.cursor(done, observed.partition).await?, observed.offset),
+                None => false,
+            };
+            if !is_done {
                 let event = list.own(observed.event()?, (observed.partition, observed.offset));
                 list.events.extend(event);
             }
@@ -99,6 +107,31 @@ impl Parked {
             self.client.groups().skip(&self.dead_letter_topic, &self.group, &places).await?;
         }
         Ok(())
+    }
+
+    /// How far the list has been dealt with, by partition. Those whose owner has not answered are missing.
+    async fn cursors(&self) -> Result<BTreeMap<u32, GroupCursor>, Error> {
+        let description = self.client.groups().describe(&self.dead_letter_topic, &self.group).await?;
+        Ok(description.cursors.into_iter().map(|cursor| (cursor.partition, cursor)).collect())
+    }
+
+    /// One of `known`, which is asked for again while it is missing: without it, what was dropped would be listed.
+    async fn cursor<'a>(
+        &self,
+        known: &'a mut BTreeMap<u32, GroupCursor>,
+        partition: u32,
+    ) -> Result<&'a GroupCursor, Error> {
+        let deadline = Instant::now() + CURSOR_TIMEOUT;
+        while !known.contains_key(&partition) && Instant::now() < deadline {
+            sleep(CURSOR_PAUSE).await;
+            known.extend(self.cursors().await?);
+        }
+        known.get(&partition).ok_or_else(|| {
+            let topic = &self.dead_letter_topic;
+            let message =
+                format!("the owner of partition {partition} of {topic} does not say what has been dealt with");
+            Error::refused(ErrorCode::NotReady, message)
+        })
     }
 
     /// `None` for what others have parked, or published, in the same dead-letter topic.
