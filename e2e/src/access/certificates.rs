@@ -23,6 +23,8 @@ use super::{TIMEOUT, TTL};
 /// The name in certificates that has a role.
 pub(super) const HOLDER: &str = "spiffe://shop.example/cart";
 const HOUR_S: i64 = 3_600;
+/// How long a certificate that is to end is good, try by try: on a slow machine it ends before all doors have served it.
+const LIVES: [Duration; 2] = [TTL, Duration::from_secs(60)];
 
 /// The authority that has signed the certificate of the ports and those of their clients, and another one.
 pub(super) struct Authorities {
@@ -95,15 +97,7 @@ pub(super) async fn check(
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let (clients, good) = (Clients { roots: Arc::new(roots), now_s: now_s as i64 }, (-HOUR_S, HOUR_S));
-    let mut table = Table::new([&FOR_CLIENTS[..], &[METRICS]].concat(), ports.clone(), served.clone());
-
-    let ending = clients.showing(&own, HOLDER, (-HOUR_S, TTL.as_secs() as i64))?;
-    let end = UNIX_EPOCH + Duration::from_secs(now_s) + TTL;
-    let is_over = async {
-        sleep(end.duration_since(SystemTime::now()).context("it has ended before all were served")?).await;
-        Ok(())
-    };
-    let took = table.later("expires", ending, is_over, |_| Outcome::Ended).await?;
+    let (mut table, took) = expires(&clients, &own, &ports, &served).await?;
 
     let but_metrics = |door: &Door, why: &Outcome| if door.name == METRICS.name { Outcome::In } else { why.clone() };
     for (heading, name, wanted) in [
@@ -130,6 +124,23 @@ pub(super) async fn check(
         table.at_first(heading, |_| (shown.clone(), Outcome::Ended)).await;
     }
     Ok((table, took))
+}
+
+/// A table with the column of a certificate that ends while its clients are served, and how long the last of them has stayed.
+async fn expires(clients: &Clients, own: &str, ports: &Ports, served: &Served) -> Result<(Table, Duration)> {
+    for life in LIVES {
+        let end_s = (SystemTime::now().duration_since(UNIX_EPOCH)? + life).as_secs();
+        let ending = clients.showing(own, HOLDER, (-HOUR_S, end_s as i64 - clients.now_s))?;
+        let is_over = async {
+            sleep((UNIX_EPOCH + Duration::from_secs(end_s)).duration_since(SystemTime::now())?).await;
+            Ok(())
+        };
+        let mut table = Table::new([&FOR_CLIENTS[..], &[METRICS]].concat(), ports.clone(), served.clone());
+        if let Ok(took) = table.later("expires", ending, is_over, |_| Outcome::Ended).await {
+            return Ok((table, took));
+        }
+    }
+    anyhow::bail!("certificates that are good for {LIVES:?} have ended before all were served")
 }
 
 /// Why a port ends a handshake. In TLS 1.3 its client reads that after it has finished its own part.

@@ -231,12 +231,15 @@ fn firing(prometheus: Option<&Prometheus>) -> Result<Vec<String>> {
 async fn a_dead_node_is_seen(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
     let (nodes, admin) = (cluster.addresses(), cluster.admin_addresses()[..2].join(","));
     let fault = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]).err().map(|it| it.to_string());
-    // A node that had no turn for a moment was held for silent, and rightly so.
-    until("all is well", || Ok(firing(prometheus)?.into_iter().chain(fault()).collect())).await?;
+    let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
+    // A node that had no turn for a moment was held for silent, and rightly so. Other alerts look back for minutes.
+    until("all is well", || {
+        Ok(firing(prometheus)?.into_iter().filter(|alert| wanted.contains(alert)).chain(fault()).collect())
+    })
+    .await?;
 
     cluster.kill(2)?;
     if prometheus.is_some() {
-        let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
         until("the alerts for a dead node fire", || {
             let firing = firing(prometheus)?;
             Ok(wanted.iter().filter(|alert| !firing.contains(alert)).cloned().collect())
