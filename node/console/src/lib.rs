@@ -7,6 +7,7 @@ mod call;
 mod form;
 mod graph;
 mod guard;
+mod kept;
 mod live;
 pub mod measures;
 mod methods;
@@ -20,6 +21,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,6 +39,7 @@ use weft_proto::v1::Error;
 pub use backend::{Answer, Backend, Browse, Calls, From, Method, Reply, Stored, Totals, Visitor};
 
 use form::Form;
+use kept::Kept;
 use live::Live;
 use methods::Methods;
 use pages::{Done, Page};
@@ -62,6 +65,8 @@ struct Inner {
     hosts: Vec<String>,
     rates: Rates,
     methods: Methods,
+    /// For the map: the sources of events, each with its topic.
+    sources: Kept<BTreeSet<(String, String)>>,
     live: Live,
 }
 
@@ -70,7 +75,7 @@ impl Console {
     /// reach it; addresses and names without a dot need not be among them.
     pub fn new(backend: Arc<dyn Backend>, hosts: Vec<String>) -> Console {
         let (rates, methods, live) = (Rates::default(), Methods::default(), Live::default());
-        Console { inner: Arc::new(Inner { hosts, rates, methods, live }), backend }
+        Console { inner: Arc::new(Inner { hosts, rates, methods, sources: Kept::default(), live }), backend }
     }
 
     /// Makes its metrics visible under `weft_console_*`.

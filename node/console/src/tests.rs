@@ -126,6 +126,18 @@ async fn a_topic_whose_events_may_not_be_read_is_not_said_to_be_empty() {
     assert!(!got.body.contains("It holds none"), "{}", got.body);
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_map_reads_events_once_in_a_minute() {
+    let fake = used(false);
+    let (console, query) =
+        (Console::new(fake.clone(), Vec::new()), Query::new(&http::Uri::from_static("/console/map")));
+    for (after_s, reads) in [(0, true), (59, false), (2, true)] {
+        tokio::time::advance(std::time::Duration::from_secs(after_s)).await;
+        console.page(&query).await;
+        assert_eq!(std::mem::take(&mut *fake.browsed.lock()) > 0, reads, "after {after_s} s");
+    }
+}
+
 #[tokio::test]
 async fn what_events_hold_is_text() {
     for path in ["/topics/orders/events/1/1200", "/topics/orders", "/groups/orders/billing", "/map"] {

@@ -1,6 +1,7 @@
 //! What publishes where and who takes it: sources and schedules, topics, groups and the services that handle their events. And who calls which service.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
@@ -17,6 +18,8 @@ const TOPICS_MAX: usize = 30;
 const ASKED_MAX: usize = 8;
 /// The newest events of each partition that are looked at.
 const NEWEST_MAX: usize = 10;
+/// Reading them costs much, so their sources are kept, unless the topics are others.
+const KEPT_FOR: Duration = Duration::from_secs(60);
 /// What begins the sources that Weft itself gives to events.
 const OWN_SOURCE: &str = "weft:";
 
@@ -58,7 +61,9 @@ async fn sources(console: &Console, query: &Query) -> Result<BTreeSet<(String, S
         let others = named.filter(|source| !source.is_empty() && !source.starts_with(OWN_SOURCE));
         others.map(|source| (source, topic.clone())).collect::<Vec<_>>()
     };
-    Ok(stream::iter(names).map(ask).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect())
+    let question = names.join(" ");
+    let read = async { stream::iter(names).map(ask).buffer_unordered(ASKED_MAX).concat().await.into_iter().collect() };
+    Ok(console.inner.sources.or(console.backend(), (query.namespace(), &question), KEPT_FOR, read).await)
 }
 
 /// Where the name of a client leads: to the service that has it, or nowhere.

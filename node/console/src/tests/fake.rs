@@ -33,6 +33,8 @@ pub(crate) struct Fake {
     pub(crate) changes: Mutex<Vec<String>>,
     /// What was published last; it is at 2/1201.
     published: Mutex<Option<Event>>,
+    /// How often events were read.
+    pub(crate) browsed: Mutex<usize>,
     /// Whether the group billing is paused.
     paused: AtomicBool,
 }
@@ -338,6 +340,7 @@ impl Backend for Fake {
     }
 
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
+        *self.browsed.lock() += 1;
         if browse.topic == "payments" {
             return missing(ErrorCode::PermissionDenied, "role that allows it");
         }
