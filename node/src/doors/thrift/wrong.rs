@@ -13,6 +13,8 @@ use crate::wire::{over, reason};
 
 /// The longest head of a message.
 const HEAD_BYTES_MAX: usize = NAME_BYTES_MAX + 64;
+/// An HTTP body is passed over if it has at most so many times the bytes that a message may have.
+const PASSED_TIMES_MAX: u64 = 4;
 
 /// A failure as Thrift says it. `node`: the name of this one.
 pub(super) fn exception(node: &str, failure: &Error) -> Exception {
@@ -31,7 +33,10 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
     let (mut left, mut envelope) = (0, Envelope::Unframed);
     if transport == Transport::Http {
         let is_large = matches!(wrong, wire::Error::TooLarge { what: "a message", .. });
-        let Some((http, length)) = is_large.then(|| Http::begin(&mut served.buffer)).flatten() else {
+        let is_modest =
+            matches!(wrong, wire::Error::TooLarge { bytes, max, .. } if bytes / PASSED_TIMES_MAX <= max as u64);
+        let is_passed = is_large && is_modest && !expects(&served.buffer);
+        let Some((http, length)) = is_passed.then(|| Http::begin(&mut served.buffer)).flatten() else {
             let status = if is_large { "413 Content Too Large" } else { "400 Bad Request" };
             let head = format!("HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nConnection: close");
             let text = format!("{wrong}\n");
@@ -95,6 +100,12 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
     let exception = exception(&served.door.node, &failure).write(head.protocol);
     served.answer(&head, envelope, told, &exception).await?;
     Err(Ending::Protocol)
+}
+
+/// Whether the request at the start of `buffer` has the header `Expect`: its client waits for an answer before it sends the body.
+fn expects(buffer: &[u8]) -> bool {
+    let mut head = buffer.split(|byte| *byte == b'\n').take_while(|line| !line.trim_ascii().is_empty());
+    head.any(|line| line.split(|byte| *byte == b':').next().is_some_and(|name| name.eq_ignore_ascii_case(b"expect")))
 }
 
 /// Tells a client that speaks the compact protocol of fbthrift what it may speak, in that protocol, and ends its connection.

@@ -81,6 +81,19 @@ async fn a_request_that_is_too_large_is_refused_between_the_others_of_http() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_body_that_is_far_too_large_or_not_sent_yet_is_not_waited_for() {
+    let (_node, door) =
+        echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
+    for (length, more) in [(200 << 10, "Expect: 100-continue\r\n"), (1 << 31, ""), (u64::MAX, "")] {
+        let mut client = Client::connect(&door, Transport::Http);
+        client.send(format!("POST /Echo HTTP/1.1\r\nContent-Length: {length}\r\n{more}\r\n").as_bytes()).await;
+        let envelope = client.next().await.expect("an answer").envelope;
+        assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
+        assert_eq!(client.next().await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_limit_of_messages_holds_towards_instances() {
     let (net, node) = home(&[]).await;
     let door = door(&node, ThriftConfig { message_bytes_max: ByteSize::mib(32), ..ThriftConfig::default() });
