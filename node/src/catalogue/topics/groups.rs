@@ -220,7 +220,10 @@ pub(super) fn find<'a>(
 /// The registry knows no media types.
 fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
     let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
-    accept.map(drop).map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))
+    let accept = accept.map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))?;
+    let Some(unwritten) = accept.unwritten() else { return Ok(()) };
+    let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
+    Err(error(ErrorCode::InvalidArgument, format!("accept: nothing is converted to {unwritten:.64}; use {formats}")))
 }
 
 fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {

@@ -39,6 +39,11 @@ impl Accept {
         Ok(Accept(ranges.into_iter().map(|(_, range)| range).collect()))
     }
 
+    /// The first type, without a `*`, into which nothing is converted.
+    pub fn unwritten(&self) -> Option<&str> {
+        self.0.iter().map(String::as_str).find(|range| !range.ends_with('*') && written(range).is_none())
+    }
+
     /// The best that can be had of data of this content type.
     pub(super) fn wanted(&self, content_type: &str) -> Wanted<'_> {
         if self.0.is_empty() {
@@ -50,13 +55,18 @@ impl Accept {
             Some("*/") => Some(Wanted::AsItWas),
             Some(kind) => essence.starts_with(kind).then_some(Wanted::AsItWas),
             None if *range == essence => Some(Wanted::AsItWas),
-            None => Format::of(range).filter(|_| !range.contains('+')).map(|to| match own == Some(to) {
+            None => written(range).map(|to| match own == Some(to) {
                 true => Wanted::AsItWas,
                 false => Wanted::Format(to, range),
             }),
         });
         wanted.unwrap_or(Wanted::Nothing)
     }
+}
+
+/// The format that is written for those who accept a media type.
+fn written(range: &str) -> Option<Format> {
+    Format::of(range).filter(|_| !range.contains('+'))
 }
 
 /// A media type, and how much it is liked, in thousandths.

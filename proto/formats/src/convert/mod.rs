@@ -29,6 +29,8 @@ pub const CONVERTED_BYTES_MAX: usize = 16 << 20;
 pub const VALUES_MAX: usize = 1 << 18;
 /// Lists and maps within each other.
 pub const DEPTH_MAX: usize = 100;
+/// Characters of the reason why data is kept. It travels as a header, and parsers quote what they cannot read.
+const WHY_CHARACTERS_MAX: usize = 300;
 
 /// The formats that are converted into each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +95,13 @@ pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Optio
         },
     };
     let (data, content_type) = converted.unwrap_or_else(|| (data.clone(), content_type.to_owned()));
-    Converted { data, content_type, kept }
+    Converted { data, content_type, kept: kept.as_deref().map(cut) }
+}
+
+/// The beginning of a reason, on one line.
+fn cut(why: &str) -> String {
+    let begun = why.chars().take(WHY_CHARACTERS_MAX).map(|it| if it.is_control() { ' ' } else { it });
+    begun.chain(why.chars().nth(WHY_CHARACTERS_MAX).map(|_| '…')).collect()
 }
 
 fn named(content_type: &str) -> String {

@@ -217,3 +217,22 @@ fn fuzz_formats() {
         }
     });
 }
+
+#[test]
+fn a_reason_is_short_whatever_a_parser_quotes() {
+    let (data, accept) = (format!("<a></{}>", "b".repeat(200_000)), Accept::parse("application/json").unwrap());
+    let why = convert(&data.into(), "application/xml", &accept, None).kept.unwrap();
+    assert_eq!(why.chars().count(), WHY_CHARACTERS_MAX + 1, "{why}");
+}
+
+#[test]
+fn types_into_which_nothing_is_converted_are_found() {
+    for (text, unwritten) in [
+        ("", None),
+        ("application/cbor, text/xml, image/*, */*", None),
+        ("application/jsno", Some("application/jsno")),
+        ("application/json, image/png", Some("image/png")),
+    ] {
+        assert_eq!(Accept::parse(text).unwrap().unwritten(), unwritten, "{text}");
+    }
+}

@@ -43,7 +43,8 @@ impl Accepted {
     /// An event with its data in that format, or as it was and with the reason.
     pub(super) fn write(&self, event: Event) -> Event {
         let Some((sessions, topic)) = &self.topic else { return event };
-        let of_group = self.group.as_ref().and_then(|group| sessions.accept_of(topic, group));
+        let of_group =
+            self.group.as_ref().filter(|_| self.accept.is_none()).and_then(|group| sessions.accept_of(topic, group));
         sessions.converted(topic, event, self.accept.as_ref().or(of_group.as_ref()))
     }
 }
