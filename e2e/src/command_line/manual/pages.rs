@@ -32,12 +32,7 @@ until weft group parked list orders billing | grep 'no stock' > parked; do meanw
 parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)
 weft subscribe orders --group billing --count 1 & weft subscribe orders --group kitchen --count 3 &
 ticket=$(weft publish reminders --data later --delay 1h | grep -oE '[0-9]+/[0-9]+' | sed 1q)"#,
-        stands_for: &[
-            ("billing 3/17", "billing $parked"),
-            ("reminders 3/17", "reminders $ticket"),
-            ("1042", "0"),
-            ("2026-03-01", "2099-03-01"),
-        ],
+        stands_for: &[("billing 3/17", "billing $parked"), ("reminders 3/17", "reminders $ticket"), ("1042", "0")],
         ..PLAIN
     },
     Page {
