@@ -106,7 +106,8 @@ async fn at_rest(shared: &Shared) {
     }
 }
 
-/// What the core nodes do together while nothing happens: bytes on their links in a second, and proposals in all.
+/// What the core nodes do together while nothing happens: bytes on their links in a second, and proposals in all. The median of
+/// five rests: they have work of their own now and then, and the counters of a link go when its peer is forgotten.
 async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
     let counted = async || {
         let (mut bytes, mut proposals) = (0, 0);
@@ -117,10 +118,16 @@ async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
         }
         anyhow::Ok((bytes, proposals))
     };
-    let before = counted().await?;
-    sleep(REST).await;
-    let after = counted().await?;
-    Ok(((after.0 - before.0) / REST.as_secs() as i64, after.1 - before.1))
+    let (mut before, mut rests) = (counted().await?, [(0, 0); 5]);
+    for rest in &mut rests {
+        sleep(REST).await;
+        let after = counted().await?;
+        *rest = ((after.0 - before.0) / REST.as_secs() as i64, after.1 - before.1);
+        before = after;
+    }
+    println!("bytes in a second, and proposals: {rests:?}");
+    rests.sort_unstable();
+    Ok(rests[2])
 }
 
 /// Waits until an edge node has brought events with all of these keys.
@@ -141,8 +148,6 @@ async fn many(shared: Shared) -> turmoil::Result {
         sleep(ms(100)).await;
     }
     drop(client);
-    // Until the founding is over.
-    sleep(2 * REST).await;
     let alone = paid(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let storm = Instant::now();
