@@ -192,7 +192,8 @@ async fn many(shared: Shared) -> turmoil::Result {
 /// While nothing happens each has one link, and costs the voters a few pings; then edge nodes die, and one of those that they follow.
 #[test]
 fn many_edge_nodes_cost_a_link_each_and_go_on_when_others_die() {
-    for edges in seeds([16, 300]) {
+    // Hundreds of hosts are too slow to simulate: a test of the core counts the links and pings of 300.
+    for edges in seeds([16, 48]) {
         let joins = |edge: usize| (ms(800) * edge as u32 / edges as u32, Fault::Join { node: CORES + edge });
         let mut faults: Vec<(Duration, Fault)> = (0..edges).map(joins).collect();
         faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
