@@ -103,8 +103,24 @@ volumeMounts:
 {{- define "weft.founders" -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "weft.fullname" .) -}}
 {{- $kept := dig "metadata" "annotations" "weft.dev/founders" "" $running -}}
+{{- if and .Release.IsInstall (gt (int .Values.founders) (int .Values.replicas)) -}}
+{{- fail "founders is more than replicas: the nodes would wait for others for ever. It counts only at the founding, so lower it" -}}
+{{- end -}}
 {{- if .Values.founders -}}{{ int .Values.founders }}
 {{- else -}}{{ default (int .Values.replicas) $kept }}
+{{- end -}}
+{{- end -}}
+
+{{/* Refuses a key of `config` that the chart's ports, volumes and probes rely on. */}}
+{{- define "weft.checkKey" -}}
+{{- $instead := dict "node.zone" "zone" "node.stop_timeout" "stopSeconds" "raft.bootstrap_expect" "founders" "tls.ca" "certificates" "tls.cert" "certificates" "tls.key" "certificates" -}}
+{{- if .Values.access.enforce -}}
+{{- $instead = merge $instead (dict "access.mode" "access.enforce" "access.admin_token_file" "access") -}}
+{{- end -}}
+{{- if hasKey $instead .key -}}
+{{- fail (printf "config.%s is set by the chart: leave it out, and use the value %s" .key (get $instead .key)) -}}
+{{- else if has .key (list "node.name" "node.dir" "node.listen" "node.peer_listen" "node.admin_listen" "node.advertise" "node.seeds") -}}
+{{- fail (printf "config.%s is set by the chart, whose names, ports and volumes rely on it: leave it out" .key) -}}
 {{- end -}}
 {{- end -}}
 

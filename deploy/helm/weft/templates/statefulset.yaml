@@ -138,6 +138,7 @@ spec:
             {{- end }}
             {{- range $section, $keys := .Values.config }}
             {{- range $key, $value := $keys }}
+            {{- include "weft.checkKey" (dict "key" (printf "%s.%s" $section $key) "Values" $.Values) }}
             - name: WEFT_{{ upper $section }}__{{ upper $key }}
               value: {{ if kindIs "float64" $value }}{{ if eq (floor $value) $value }}{{ $value | int64 | quote }}{{ else }}{{ $value | quote }}{{ end }}{{ else }}{{ $value | toString | quote }}{{ end }}
             {{- end }}
