@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_proto::v1::{Handler, Schedule, Schema, Topic, TopicDescription};
+use weft_proto::v1::{ConfigureServiceRequest, Handler, Schedule, Schema, Topic, TopicDescription};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::error::Error;
@@ -58,10 +58,24 @@ pub(crate) async fn topics(client: &Client, named: &[String]) -> Result<Vec<Desc
 pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
     let services = client.in_namespace(ALL).services().list().await?;
     let (roles, grants) = (client.access().roles().await?, client.access().grants().await?);
+    let mut described = Vec::new();
+    for service in services.iter().filter(|service| service.descriptors_bytes > 0) {
+        let (service, namespace) = (service.name.clone(), service.namespace.clone());
+        match client.in_namespace(&namespace).services().descriptors(&service).await {
+            Ok(descriptors) => {
+                described.push(ConfigureServiceRequest { service, namespace, descriptors, ..Default::default() });
+            }
+            // It was deleted since it was listed.
+            Err(error) if error.code() == ErrorCode::UnknownService => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
     Ok(Cluster {
         services: services.iter().map(write).collect(),
         roles: roles.iter().map(write).collect(),
         grants: grants.iter().map(write).collect(),
+        descriptors: described.iter().map(write).collect(),
+        quotas: client.access().quotas().await?.iter().map(write).collect(),
     })
 }
 

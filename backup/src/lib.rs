@@ -38,6 +38,11 @@ pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 /// ahead: together less than 300 MiB.
 const AT_ONCE: usize = 8;
 
+/// Does work of many milliseconds, as hashing an object is, where it holds up no connection.
+async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("the work does not panic, and nobody aborts it")
+}
+
 /// The backups that a place holds, the oldest first.
 ///
 /// # Errors

@@ -51,6 +51,12 @@ pub(crate) struct Cluster {
     pub(crate) roles: Vec<Value>,
     /// `weft.v1.Grant`
     pub(crate) grants: Vec<Value>,
+    /// `weft.v1.ConfigureServiceRequest`, for each of the services that is registered with descriptors.
+    #[serde(default)]
+    pub(crate) descriptors: Vec<Value>,
+    /// `weft.v1.Quota`
+    #[serde(default)]
+    pub(crate) quotas: Vec<Value>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -19,7 +19,8 @@ pub(crate) trait Named: Message + Default {
 macro_rules! named {
     ($($message:ident),*) => { $(impl Named for v1::$message { const NAME: &'static str = stringify!($message); })* };
 }
-named!(ConfigureTopicRequest, Grant, Group, GroupCursor, Handler, Role, Schedule, Schema, Service, Topic);
+named!(ConfigureServiceRequest, ConfigureTopicRequest, Grant, Group, GroupCursor, Handler, Quota, Role);
+named!(Schedule, Schema, Service, Topic);
 
 fn descriptor<M: Named>() -> MessageDescriptor {
     POOL.get_message_by_name(&format!("weft.v1.{}", M::NAME)).expect("the API has this message")

@@ -6,7 +6,7 @@ use crate::definitions::answered;
 use crate::error::Error;
 use crate::manifest::Partition;
 use crate::object::{Object, Writer, chain};
-use crate::{Place, Progress, place};
+use crate::{Place, Progress, aside, place};
 
 /// What it takes to copy a partition.
 pub(crate) struct Copy {
@@ -97,7 +97,8 @@ impl Copy {
     }
 
     async fn write(&mut self, writer: &mut Writer, objects: &mut Vec<Object>) -> Result<(), Error> {
-        let Some((object, bytes)) = writer.finish() else { return Ok(()) };
+        let mut full = std::mem::take(writer);
+        let Some((object, bytes)) = aside(move || full.finish()).await else { return Ok(()) };
         self.written += object.bytes;
         self.place.put(&place::object(&self.folder, self.partition, &object), bytes).await?;
         objects.push(object);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::Value;
 use weft_proto::v1;
 use weft_proto::v1::schedule::When;
@@ -137,7 +138,7 @@ pub(super) async fn work(target: &Target, now_ms: i64) -> Vec<String> {
     refused
 }
 
-/// Roles, grants and the settings of services.
+/// Roles, grants, the settings of services, and last of all quotas: they would hold up the rest.
 pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
     let (access, mut refused) = (client.access(), Vec::new());
     for role in &cluster.roles {
@@ -151,20 +152,29 @@ pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<St
         let granted = access.grant(&grant.role, &grant.to).await;
         refused.extend(refusal(format!("role {} for {}", grant.role, grant.to), granted));
     }
+    let described: Vec<v1::ConfigureServiceRequest> =
+        cluster.descriptors.iter().map(message).collect::<Result<_, _>>()?;
     for service in &cluster.services {
         let service: v1::Service = message(service)?;
-        let set = set_service(&client.in_namespace(&service.namespace), &service).await;
+        let its = described.iter().find(|it| (&it.namespace, &it.service) == (&service.namespace, &service.name));
+        let descriptors = its.map(|its| its.descriptors.clone());
+        let set = set_service(&client.in_namespace(&service.namespace), &service, descriptors).await;
         refused.extend(refusal(format!("settings of service {}/{}", service.namespace, service.name), set));
+    }
+    for quota in &cluster.quotas {
+        let quota: v1::Quota = message(quota)?;
+        refused.extend(refusal(format!("quota of namespace {}", quota.namespace), access.set_quota(quota).await));
     }
     Ok(refused)
 }
 
-async fn set_service(client: &Client, service: &v1::Service) -> Result<(), Refusal> {
+async fn set_service(client: &Client, service: &v1::Service, descriptors: Option<Bytes>) -> Result<(), Refusal> {
     let is_http = service.name.starts_with("http:");
     let is_set = !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
         || !service.idempotent_methods.is_empty()
         || service.timeout_ms > 0
-        || !service.call_keys.is_empty();
+        || !service.call_keys.is_empty()
+        || descriptors.is_some();
     if !is_set {
         // Its instances bring all that there is.
         return Ok(());
@@ -175,7 +185,7 @@ async fn set_service(client: &Client, service: &v1::Service) -> Result<(), Refus
         call_keys: Some(service.call_keys.clone()),
         timeout: Some(std::time::Duration::from_millis(service.timeout_ms.into())),
         routes: is_http.then(|| service.grpc_services.clone()),
-        ..ServiceSettings::default()
+        descriptors,
     };
     let services = client.services();
     match services.configure(&service.name, settings.clone()).await {

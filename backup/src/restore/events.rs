@@ -4,8 +4,10 @@
 //! 0. Shards refuse numbers that they have.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::StreamExt;
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, Producer, StartAt, TopicDescription};
@@ -16,7 +18,7 @@ use crate::definitions::answered;
 use crate::error::Error;
 use crate::message::read;
 use crate::object::{Object, batches};
-use crate::{AT_ONCE, Place, Progress, place};
+use crate::{AT_ONCE, Place, Progress, aside, place};
 
 /// What has become of a topic.
 pub(super) struct Copied {
@@ -31,13 +33,14 @@ pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, 
     Ok(target.client.producer(&target.name).name(name).first_session().open().await?)
 }
 
-/// Makes the topic if it is not there, and copies what is missing.
+/// Makes the topic if it is not there, and copies what is missing. `turns`: a partition has one while it is copied.
 pub(super) async fn copy(
     target: &Target,
     place: &Place,
     backup: &str,
     append: bool,
     progress: &Progress,
+    turns: &Arc<Semaphore>,
 ) -> Result<Copied, Error> {
     let settings: v1::Topic = read(&target.source.settings).map_err(Error::Damaged)?;
     let topics = target.client.topics();
@@ -64,7 +67,11 @@ pub(super) async fn copy(
     });
     let copies: Vec<_> = copies.collect();
     let run = |(copy, objects): (Copy, Vec<Object>)| {
-        let copying = AbortOnDropHandle::new(tokio::spawn(async move { copy.run(objects).await }));
+        let turn = turns.clone().acquire_owned();
+        let copying = AbortOnDropHandle::new(tokio::spawn(async move {
+            let _turn = turn.await.expect("nobody closes it");
+            copy.run(objects).await
+        }));
         async move { copying.await.expect("copies do not panic, and nobody else aborts them") }
     };
     let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
@@ -141,8 +148,9 @@ impl Copy {
             Error::Damaged(message)
         };
         let bytes = self.place.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
-        object.check(&bytes).map_err(damaged)?;
-        for batch in batches(bytes).map_err(damaged)? {
+        let object = object.clone();
+        let checked = aside(move || object.check(&bytes).and_then(|()| batches(bytes))).await;
+        for batch in checked.map_err(damaged)? {
             if number >= self.stored {
                 self.producer.copy(self.partition, number, &batch).await?;
             }

@@ -4,13 +4,20 @@ mod definitions;
 mod events;
 mod plan;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::Semaphore;
 use weft_sdk::{Client, Retry};
 
 use crate::error::Error;
-use crate::{Place, Progress};
+use crate::{AT_ONCE, Place, Progress};
 use plan::Plan;
+
+/// Topics whose events are restored at a time: one with few partitions does not keep a cluster busy. The producer of each holds up to
+/// 32 MiB.
+const TOPICS_AT_ONCE: usize = 4;
 
 /// What is to be restored, and where to.
 #[derive(Clone, Debug, Default)]
@@ -63,13 +70,14 @@ pub struct Restored {
 pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: Progress) -> Result<Restored, Error> {
     let plan = Plan::make(client, place, what).await?;
     let mut restored = Restored { backup: plan.backup.clone(), topics: plan.targets.len(), ..Restored::default() };
-    for target in &plan.targets {
-        let copied = events::copy(target, place, &plan.backup, what.append, &progress).await?;
+    let turns = Arc::new(Semaphore::new(AT_ONCE));
+    let copies = plan.targets.iter().map(|it| events::copy(it, place, &plan.backup, what.append, &progress, &turns));
+    let mut copies = futures::stream::iter(copies).buffer_unordered(TOPICS_AT_ONCE);
+    while let Some(copied) = copies.try_next().await? {
         restored.events += copied.events;
         restored.before += copied.before;
-        if what.append {
-            continue;
-        }
+    }
+    for target in plan.targets.iter().filter(|_| !what.append) {
         let moved = |partition: &crate::manifest::Partition| {
             let mut at = 0;
             let follows = |object: &crate::object::Object| std::mem::replace(&mut at, object.end) == object.first;

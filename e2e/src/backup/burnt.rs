@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use sha2::{Digest, Sha256};
 use weft_e2e::cluster::weft;
-use weft_sdk::{Balance, Client, GroupSettings, ServiceSettings, StartAt, event};
+use weft_proto::demo;
+use weft_sdk::{Balance, Client, GroupSettings, Quota, ServiceSettings, StartAt, event};
 
 use super::TIMEOUT;
 use crate::report::Report;
@@ -20,6 +21,8 @@ const EVENT_BYTES: usize = 8 << 10;
 /// What the group has handled of each partition, with a hole in it.
 const HANDLED: [(u64, u64); 2] = [(0, 99), (200, 249)];
 const BILLING: &str = "billing";
+/// A service that has no settings but its descriptors.
+const GREETER: &str = "weft.demo.v1.Greeter";
 
 /// By partition: how many events there are, and a hash of their offsets and contents.
 pub(super) type Digests = BTreeMap<u32, (u64, Vec<u8>)>;
@@ -53,6 +56,10 @@ pub(super) async fn fill(client: &Client, node: &str) -> Result<()> {
     client.services().instance("shop.Cart", "127.0.0.1:9").register_once().await?;
     let keyed = ServiceSettings { balance: Some(Balance::Keyed), ..ServiceSettings::default() };
     client.services().configure("shop.Cart", keyed).await?;
+    client.services().instance(GREETER, "127.0.0.1:9").register_once().await?;
+    let described = ServiceSettings { descriptors: Some(demo::v1::DESCRIPTORS.into()), ..ServiceSettings::default() };
+    client.services().configure(GREETER, described).await?;
+    client.access().set_quota(Quota { namespace: "shop".into(), topics_max: 7, ..Quota::default() }).await?;
     Ok(())
 }
 
@@ -144,7 +151,12 @@ async fn definitions(client: &Client) -> Result<Vec<String>> {
         lines.push(format!("{grant:?}"));
     }
     for service in client.services().list().await? {
-        lines.push(format!("service {} {:?}", service.name, service.balance()));
+        let descriptors = client.services().descriptors(&service.name).await?;
+        ensure!(descriptors.len() == service.descriptors_bytes as usize, "{} has other descriptors", service.name);
+        lines.push(format!("service {} {:?} {:?}", service.name, service.balance(), Sha256::digest(descriptors)));
+    }
+    for quota in client.access().quotas().await? {
+        lines.push(format!("{quota:?}"));
     }
     Ok(lines)
 }

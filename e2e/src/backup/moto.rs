@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
+use weft_e2e::machine::{in_target, run};
 
 use super::Endpoint;
-use crate::python::{in_target, run};
 
 /// One that runs; dropped, it is killed.
 pub(super) struct Moto(Child);

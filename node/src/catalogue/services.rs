@@ -188,6 +188,17 @@ impl Services {
         Ok(describe::description(&view, known.ok_or_else(|| unknown_service(namespace, service))?))
     }
 
+    /// The descriptors that a service of this name is registered with.
+    ///
+    /// # Errors
+    /// `caller` may not call it; `UNKNOWN_SERVICE`.
+    pub(crate) fn descriptors(&self, caller: &Caller, namespace: &str, name: &str) -> Result<bytes::Bytes, v1::Error> {
+        self.catalogue.check(caller, Permission::Call, On::Service(namespace, name))?;
+        let view = self.catalogue.view();
+        let known = view.registry.service(namespace, name).ok_or_else(|| unknown_service(namespace, name))?;
+        Ok(known.record().descriptors.clone())
+    }
+
     /// Refuses a caller who may not register instances of the service that this one is of.
     async fn check_instance(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
         if !self.catalogue.view().enforces_access {

@@ -59,9 +59,22 @@ impl Services {
 
     /// One service with its instances, by its name or one of its gRPC names. `UnknownService` if there is none.
     pub async fn describe(&self, service: &str) -> Result<ServiceDescription, Error> {
+        self.describe_with(service, false).await
+    }
+
+    /// The descriptors that a gRPC service is registered with, a `google.protobuf.FileDescriptorSet`; empty if there are none.
+    ///
+    /// # Errors
+    /// `UnknownService`, `PermissionDenied` for whoever may not call it, and those of any request.
+    pub async fn descriptors(&self, service: &str) -> Result<bytes::Bytes, Error> {
+        Ok(self.describe_with(service, true).await?.descriptors)
+    }
+
+    async fn describe_with(&self, service: &str, with_descriptors: bool) -> Result<ServiceDescription, Error> {
         let (service, namespace) = (service.to_owned(), self.client.namespace().to_owned());
+        let request = DescribeServiceRequest { service, namespace, with_descriptors };
         self.client
-            .rpc("describe a service", DescribeServiceRequest { service, namespace }, |channel, request| async move {
+            .rpc("describe a service", request, |channel, request| async move {
                 ServicesClient::new(channel).describe_service(request).await
             })
             .await
@@ -72,7 +85,7 @@ impl Services {
     /// # Errors
     /// `UnknownService`, and those of any request; then a part of it may be gone, and it can be deleted again.
     pub async fn delete(&self, service: &str) -> Result<(), Error> {
-        let ServiceDescription { service: known, instances } = self.describe(service).await?;
+        let ServiceDescription { service: known, instances, .. } = self.describe(service).await?;
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
         let gone = |error: &Error| matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService);
         // Without settings a service is there only while it has an instance.

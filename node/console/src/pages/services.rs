@@ -107,7 +107,7 @@ fn answers(metrics: &str) -> Markup {
 
 /// One service.
 pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
-    let ServiceDescription { service, instances } = console.backend().service(query.namespace(), name).await?;
+    let ServiceDescription { service, instances, .. } = console.backend().service(query.namespace(), name).await?;
     let service = service.unwrap_or_default();
     let metrics = console.backend().metrics();
     let Row { service, calls, rate } = row(console, service, &calls::read(&metrics, query.namespace()));

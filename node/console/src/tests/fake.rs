@@ -433,7 +433,7 @@ impl Backend for Fake {
             ..v1::Instance::default()
         };
         let instances = self.some(vec![instance(1), instance(2)]);
-        ready(v1::ServiceDescription { service: Some(service(name, 1)), instances })
+        ready(v1::ServiceDescription { service: Some(service(name, 1)), instances, ..Default::default() })
     }
 
     fn methods<'a>(&'a self, _: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {

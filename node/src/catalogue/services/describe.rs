@@ -37,7 +37,11 @@ fn called_as(record: &ServiceRecord) -> Vec<String> {
 /// A service with its instances, in the order of their addresses.
 pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDescription {
     let instances = view.registry.instances_of(known).map(|record| instance(view, record)).collect();
-    v1::ServiceDescription { service: Some(service(view, known.record(), Some(known))), instances }
+    v1::ServiceDescription {
+        service: Some(service(view, known.record(), Some(known))),
+        instances,
+        ..Default::default()
+    }
 }
 
 /// Its check passes, and its home node answers.

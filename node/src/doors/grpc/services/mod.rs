@@ -59,8 +59,13 @@ impl services_server::Services for Services {
     }
 
     async fn describe_service(&self, request: Request<v1::DescribeServiceRequest>) -> Answer<v1::ServiceDescription> {
-        let v1::DescribeServiceRequest { service, namespace } = request.into_inner();
-        self.0.describe(&namespace, &service).await.map(Response::new).map_err(status)
+        let caller = caller(&request);
+        let v1::DescribeServiceRequest { service, namespace, with_descriptors } = request.into_inner();
+        let mut described = self.0.describe(&namespace, &service).await.map_err(status)?;
+        if with_descriptors && let Some(known) = &described.service {
+            described.descriptors = self.0.descriptors(&caller, &known.namespace, &known.name).map_err(status)?;
+        }
+        Ok(Response::new(described))
     }
 }
 
