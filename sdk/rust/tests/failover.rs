@@ -5,9 +5,12 @@
 mod fake;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use fake::{Fake, Fault, TOPIC};
+use weft_batch::parked;
 use weft_sdk::{Client, Compression, ErrorCode, Event, StartAt, event};
 
 /// More than anything here takes, also on a slow machine.
@@ -274,4 +277,20 @@ async fn what_a_client_waits_for_is_told() {
     asking.abort();
     let _ = asking.await;
     assert_eq!(client.waits_for(), None, "nothing is asked any more");
+}
+
+#[tokio::test]
+async fn what_was_dropped_is_not_listed_while_an_owner_has_not_said_so() {
+    let fake = Fake::start(fake::Log::default(), Fault::CursorsLate(Arc::new(AtomicU32::new(3)))).await;
+    let client = client(&[&fake]).await;
+    let producer = client.producer(TOPIC).open().await.unwrap();
+    for offset in ["17", "18"] {
+        let headers =
+            [(parked::TOPIC, "orders"), (parked::GROUP, "billing"), (parked::PARTITION, "0"), (parked::OFFSET, offset)];
+        let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        producer.push(Event { headers, ..event("k", "v") }).await.unwrap();
+    }
+    producer.close().await.unwrap();
+    let listed = client.groups().parked("orders", "billing", "").await.unwrap();
+    assert_eq!(listed.events.iter().map(|event| event.offset).collect::<Vec<_>>(), [18]);
 }

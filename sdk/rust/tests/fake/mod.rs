@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub(crate) enum Fault {
     AnswerLate(Duration),
     /// Opens no subscription: it comes to no owner.
     CutOff,
+    /// Describes a group, which has handled the first event of each partition, so many times without its cursors.
+    CursorsLate(Arc<AtomicU32>),
 }
 
 /// What all fakes of a test share: the partitions' logs.
@@ -162,7 +165,13 @@ impl Topics for Door {
         Err(Status::unimplemented("not here"))
     }
     async fn describe_group(&self, _: Request<DescribeGroupRequest>) -> Result<Response<GroupDescription>, Status> {
-        Err(Status::unimplemented("not here"))
+        let Fault::CursorsLate(left) = &self.fault else { return Err(Status::unimplemented("not here")) };
+        let is_late = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        let cursor = |partition| GroupCursor { partition, acked_below: 1, ..GroupCursor::default() };
+        let cursors = (0..PARTITIONS).filter(|_| !is_late).map(cursor).collect();
+        let settings = GroupSettings { dead_letter_topic: Some(TOPIC.into()), ..GroupSettings::default() };
+        let group = Group { settings: Some(settings), ..Group::default() };
+        Ok(Response::new(GroupDescription { group: Some(group), cursors, ..GroupDescription::default() }))
     }
     async fn delete_group(&self, _: Request<DeleteGroupRequest>) -> Result<Response<DeleteGroupResponse>, Status> {
         Err(Status::unimplemented("not here"))
