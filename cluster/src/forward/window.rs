@@ -122,6 +122,11 @@ impl<T> Window<T> {
         }
     }
 
+    /// The tag of the batch that an attempt is for.
+    pub fn tag(&self, attempt: u64) -> Option<&T> {
+        self.slots.iter().find(|slot| slot.is(attempt)).map(|slot| &slot.batch.tag)
+    }
+
     /// Batches without an answer.
     pub fn len(&self) -> usize {
         self.slots.len()

@@ -16,7 +16,8 @@ use weft_e2e::cluster::{Cluster, weft};
 use weft_proto::demo::v1::greeter_client::GreeterClient;
 use weft_proto::demo::v1::{CountDownRequest, GreetRequest};
 use weft_proto::v1::events_client::EventsClient;
-use weft_proto::v1::{Event, PublishRequest};
+use weft_proto::v1::publish_stream_request::Frame;
+use weft_proto::v1::{Event, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest};
 use weft_sdk::{Client, StartAt};
 
 use crate::frame;
@@ -30,6 +31,8 @@ const GREETER: &str = "weft.demo.v1.Greeter";
 const BILLING: &str = "shop.Billing";
 /// The span in which the client itself asks.
 const CLIENT_SPAN: u64 = 0xc11e;
+/// The way of an event from its door to its handler.
+const PUBLISH_SPANS: [&str; 4] = ["publish orders", "append", "process orders", "shop.Billing/Handle"];
 /// How long anything may take that must come about.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -77,6 +80,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         metrics_are_what_is_asked_for(cluster, report).await?;
         commands(cluster, report)?;
         a_producer_gives_its_trace(&nodes[0], &collector).await?;
+        a_stream_gives_its_trace(&nodes[1], &collector).await?;
         if let Some(prometheus) = &mut prometheus {
             all_is_answered(prometheus, &rules, report).await?;
         }
@@ -110,18 +114,29 @@ async fn a_publish_is_one_trace(node: &str, collector: &Collector) -> Result<()>
     let events = vec![Event { data: "one".into(), ..Event::default() }];
     let request = PublishRequest { topic: "orders".into(), events, ..PublishRequest::default() };
     client.publish(traced(TRACE, request)?).await?;
-    let names = ["publish orders", "append", "process orders", "shop.Billing/Handle"];
-    collector.is_whole(TRACE, CLIENT_SPAN, &names).await
+    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
 }
 
-/// By the SDK, whose batches no node reads: the trace goes on at the handler, and a subscriber has it.
+/// Single events on a stream: the trace is that of the first of their frame.
+async fn a_stream_gives_its_trace(node: &str, collector: &Collector) -> Result<()> {
+    const TRACE: u128 = 0x57e;
+    let events = vec![weft_sdk::traced(weft_sdk::event("k", "three"), traceparent(TRACE))];
+    let open = Frame::Open(PublishOpen { topic: "orders".into(), ..PublishOpen::default() });
+    let frames = [open, Frame::Events(PublishEvents { first_request_id: 1, events })];
+    let frames = futures::stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
+    let mut client = EventsClient::connect(format!("http://{node}")).await?;
+    client.publish_stream(frames).await?.into_inner().message().await?.context("an answer")?;
+    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await
+}
+
+/// By the SDK, whose batches no node changes: a subscriber has the trace as it was given.
 async fn a_producer_gives_its_trace(node: &str, collector: &Collector) -> Result<()> {
     const TRACE: u128 = 0x5d4;
     let client = Client::connect([node]).await?;
     let producer = client.producer("orders").open().await?;
     producer.push(weft_sdk::traced(weft_sdk::event("k", "two"), traceparent(TRACE))).await?;
     producer.close().await?;
-    collector.is_whole(TRACE, CLIENT_SPAN, &["process orders", "shop.Billing/Handle"]).await?;
+    collector.is_whole(TRACE, CLIENT_SPAN, &PUBLISH_SPANS).await?;
     let mut observer = client.subscriber("orders").start(StartAt::Earliest).observe().await?;
     loop {
         let observed = tokio::time::timeout(TIMEOUT, observer.next()).await.context("the event comes")??;

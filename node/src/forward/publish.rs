@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
-use weft_cluster::caller::Caller;
+use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::forward::{Batch, Effect, Input, Window};
 use weft_cluster::ids::PartitionId;
 use weft_cluster::view::ClusterView;
@@ -24,11 +24,15 @@ type Answer<T> = (T, Result<Receipt, Error>);
 /// How an attempt has ended.
 type Ended = (PartitionId, u64, Result<Receipt, Error>);
 
+/// Finds the trace of a batch in what its answer is recognised by.
+type TraceOf<T> = fn(&T) -> Option<&Trace>;
+
 /// Publishes batches for one stream, in order per partition, and retries them through failover.
 ///
 /// `T` is what the caller recognises an answer by. It works only while [`Publisher::answers`] is awaited.
 pub(crate) struct Publisher<T> {
     origin: Origin,
+    trace_of: Option<TraceOf<T>>,
     forward: Forward,
     /// Those that have come since it was made.
     views: WatchStream<Arc<ClusterView>>,
@@ -45,6 +49,7 @@ impl Forward {
         view.mark_unchanged();
         Publisher {
             origin: Origin { caller, groups: Vec::new() },
+            trace_of: None,
             forward: self.clone(),
             views: WatchStream::from_changes(view),
             windows: BTreeMap::new(),
@@ -64,6 +69,11 @@ impl<T> Publisher<T> {
     /// Has what is published with HANDLED wait for these groups, by id; none: for all.
     pub(crate) fn waits_for(self, groups: Vec<u32>) -> Publisher<T> {
         Publisher { origin: Origin { groups, ..self.origin }, ..self }
+    }
+
+    /// Has each batch go on with the trace that `trace_of` finds for it, where spans are recorded.
+    pub(crate) fn traced_by(self, trace_of: TraceOf<T>) -> Publisher<T> {
+        Publisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
     }
 
     /// Takes a packed batch. It is tried until `deadline`. How many are taken is up to the caller.
@@ -130,7 +140,11 @@ impl<T> Publisher<T> {
                     };
                     let timeout = self.forward.inner.config.attempt_timeout;
                     let timeout = timeout.min(deadline.saturating_duration_since(now));
-                    let made = self.forward.attempt(&self.origin, *partition, packed, ack, timeout, redirect);
+                    let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag(attempt)?)).map(|trace| {
+                        Origin { caller: self.origin.caller.traced(trace.clone()), groups: self.origin.groups.clone() }
+                    });
+                    let origin = traced.as_ref().unwrap_or(&self.origin);
+                    let made = self.forward.attempt(origin, *partition, packed, ack, timeout, redirect);
                     window.sent(attempt, made.node, made.owner);
                     let partition = *partition;
                     self.attempts.push(made.answer.map(move |outcome| (partition, attempt, outcome)).boxed());

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -27,9 +28,10 @@ use super::handled::{Waited, Waits};
 use super::packing::{Packed, Packing};
 use super::publish::each;
 use super::quota::{batch_makes_room, makes_room};
-use super::{Failure, Sessions, first_frame, named};
+use super::{Failure, Sessions, first_frame, named, traces};
 use crate::forward::Publisher;
 use crate::shard::refusal::bad_batch;
+use crate::telemetry::Span;
 use crate::wire::{self, checks};
 
 /// Batches of one partition under way, before single events wait to be packed together.
@@ -139,6 +141,14 @@ fn bytes_of(event: &Event) -> usize {
 struct Asked {
     ids: Ids,
     bytes: usize,
+    /// Of the batch, or of the first of its single events that has one.
+    span: Option<Arc<Span>>,
+}
+
+impl Asked {
+    fn trace(&self) -> Option<&Trace> {
+        self.span.as_deref().map(Span::trace)
+    }
 }
 
 enum Ids {
@@ -159,6 +169,8 @@ impl Ids {
 struct Name {
     id: u64,
     bytes: usize,
+    /// That of its frame, which ends when all of the frame is answered.
+    span: Option<Arc<Span>>,
 }
 
 /// One stream of publishes.
@@ -191,11 +203,12 @@ impl<'a> Publishing<'a> {
         let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
         let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
         let config = &events.inner.config;
+        // A stream outlives the request that has opened it: its events have traces of their own.
+        let publisher = events.inner.forward.publisher(caller.traced(Trace::default())).traced_by(Asked::trace);
         Ok(Publishing {
             events,
             ack,
-            // A stream outlives the request that has opened it: its events have traces of their own.
-            publisher: events.inner.forward.publisher(caller.traced(Trace::default())).waits_for(groups),
+            publisher: publisher.waits_for(groups),
             caller,
             waits,
             under_way: FuturesUnordered::new(),
@@ -301,7 +314,8 @@ impl<'a> Publishing<'a> {
         let partition = PartitionId { topic: TopicId(self.topic.id), index: batch.partition };
         // What came before goes before.
         self.send_packed(partition);
-        let asked = Asked { ids: Ids::Batch(batch.request_id), bytes };
+        let span = traces::begin_batch(self.events.inner.forward.tracer(), &self.topic.name, &batch.packed);
+        let asked = Asked { ids: Ids::Batch(batch.request_id), bytes, span: span.map(Arc::new) };
         let deadline = self.events.inner.forward.publish_deadline();
         self.publisher.push(partition, batch.packed, self.ack, deadline, asked);
     }
@@ -333,14 +347,19 @@ impl<'a> Publishing<'a> {
         Ok(())
     }
 
-    fn take_events(&mut self, frame: PublishEvents) -> Result<(), Error> {
+    fn take_events(&mut self, mut frame: PublishEvents) -> Result<(), Error> {
         let now = self.events.inner.host.wall();
         let schema = self.events.schema_of(TopicId(self.topic.id));
         self.packed += frame.events.len().max(1);
-        for (place, event) in frame.events.iter().enumerate() {
+        let span =
+            traces::begin_events(self.events.inner.forward.tracer(), &self.topic.name, &frame.events).map(Arc::new);
+        for (place, event) in frame.events.iter_mut().enumerate() {
             let id = frame.first_request_id.checked_add(place as u64);
             let id = id.ok_or_else(|| invalid("the request ids run over"))?;
-            let name = Name { id, bytes: bytes_of(event) };
+            let name = Name { id, bytes: bytes_of(event), span: span.clone() };
+            if let Some(span) = &span {
+                traces::go_on(span.trace(), event);
+            }
             let packed = match schema.as_ref().map_or(Ok(()), |schema| schema.check(event)) {
                 Ok(()) => self.packing.push(event, now, name),
                 Err(error) => Err((name, error)),
@@ -374,7 +393,8 @@ impl<'a> Publishing<'a> {
 
     fn push(&mut self, packed: Packed<Name>) {
         let bytes = packed.names.iter().map(|name| name.bytes).sum();
-        let asked = Asked { ids: Ids::Events(packed.names), bytes };
+        let span = packed.names.iter().find_map(|name| name.span.clone());
+        let asked = Asked { ids: Ids::Events(packed.names), bytes, span };
         let deadline = self.events.inner.forward.publish_deadline();
         self.publisher.push(packed.partition, packed.batch, self.ack, deadline, asked);
     }

@@ -76,6 +76,11 @@ impl Tracer {
         (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: Metrics::default() }))), records)
     }
 
+    /// Whether there is a collector.
+    pub(crate) fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Begins a span for a request from outside, if its trace is recorded, or if it has none and is one of those in which one
     /// begins here.
     pub(crate) fn begin(&self, parent: &Trace, kind: Kind, name: impl FnOnce() -> String) -> Option<Span> {
