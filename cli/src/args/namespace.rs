@@ -27,16 +27,16 @@ Example:
         /// The namespace.
         name: String,
         /// Topics that it may have. Those that are there stay.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long, value_name = "N", value_parser = parse_count)]
         topics: Option<u32>,
         /// Bytes of events that are published in a second.
         #[arg(long, value_name = "SIZE/s", value_parser = parse_bytes)]
         publish_bytes: Option<u64>,
         /// Calls of services in a second.
-        #[arg(long, value_name = "N/s", value_parser = parse_count)]
+        #[arg(long, value_name = "N/s", value_parser = parse_rate)]
         calls: Option<u32>,
         /// Connections of clients that publish, subscribe or call there first. Those that are there stay.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long, value_name = "N", value_parser = parse_count)]
         connections: Option<u32>,
         /// Bytes that its topics may hold, of one copy. With more, publishes are refused.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -52,15 +52,23 @@ Example:
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
-    parse_size(text.trim_end_matches("/s")).map_err(|_| "write a size for each second, for example 50MB/s".to_owned())
+    parse_size(text.trim_end_matches("/s")).map_err(|_| wrong("a size above 0 for each second, for example 50MB/s"))
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
     let size = text.parse::<ByteSize>().ok().map(|size| size.as_u64());
-    size.filter(|bytes| *bytes > 0).ok_or_else(|| "write a size, for example 10GiB".to_owned())
+    size.filter(|bytes| *bytes > 0).ok_or_else(|| wrong("a size above 0, for example 10GiB"))
+}
+
+fn parse_rate(text: &str) -> Result<u32, String> {
+    parse_count(text.trim_end_matches("/s")).map_err(|_| wrong("a number above 0 for each second, for example 1000/s"))
 }
 
 fn parse_count(text: &str) -> Result<u32, String> {
-    let count = text.trim_end_matches("/s").parse().ok();
-    count.filter(|count| *count > 0).ok_or_else(|| "write a number for each second, for example 1000/s".to_owned())
+    text.parse().ok().filter(|count| *count > 0).ok_or_else(|| wrong("a number above 0"))
+}
+
+/// Some write 0 to allow all, and some to allow nothing.
+fn wrong(wanted: &str) -> String {
+    format!("write {wanted}; for no bound leave it out, and to allow nothing take roles away (`weft grant`)")
 }
