@@ -4,6 +4,7 @@
 //! the command line itself is wrong; with `--json` that line is an object `{"code", "message", "retry"}`.
 
 mod access;
+mod admin_port;
 mod args;
 mod backup;
 mod bundle;
@@ -88,6 +89,12 @@ fn understood(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     if is_typed("node_token_file") && !is_typed("node_token") {
         cli.target.token.read_file();
     }
+    // An answer about another node than the one that was named would mislead.
+    if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {
+        let message = "`weft health` asks one node at its port for operators, and takes neither --server nor --context: name the \
+                       port with --admin-listen, or ask about all nodes with `weft cluster status --check`";
+        return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
+    }
     Ok(cli)
 }
 
@@ -97,7 +104,7 @@ fn wants_json() -> bool {
 }
 
 /// All commands. Those that ask no node do not show `--server` and the flags of TLS in their help; given all the same, these do no
-/// harm.
+/// harm, and `understood` refuses those that would mislead.
 fn command() -> clap::Command {
     let command = without_empty_variables(Cli::command());
     let hidden = |ids: &[&str]| -> Vec<clap::Arg> {

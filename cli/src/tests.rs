@@ -17,6 +17,18 @@ fn the_commands_are_well_formed() {
 }
 
 #[test]
+fn health_refuses_a_server_that_it_would_not_ask() {
+    let said = |line: &str| {
+        let cli = command().try_get_matches_from(line.split_whitespace()).and_then(|matches| understood(&matches));
+        cli.err().map(|error| error.to_string())
+    };
+    for line in ["weft health --server n2:7400", "weft --server n2:7400 health", "weft health --context prod"] {
+        assert!(said(line).is_some_and(|said| said.contains("--admin-listen")), "{line}");
+    }
+    assert_eq!(said("weft health --live"), None);
+}
+
+#[test]
 fn a_token_file_that_is_named_goes_before_the_variable() {
     let file = |line: &str| {
         // This variable is set wherever tests run.

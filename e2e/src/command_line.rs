@@ -163,7 +163,12 @@ fn dev_with_tls() -> Result<()> {
         ensure!(refused.contains(told), "{server}: it is not told {told:?}: {refused}");
         ensure!(began.elapsed() < REFUSED_MAX, "it took {:?} to say so", began.elapsed());
     }
-    weft(&["health", "--admin-listen", &format!("127.0.0.1:{}", dev.port + 3)]).map(drop)
+    let admin = format!("127.0.0.1:{}", dev.port + 3);
+    // Whether this machine is well does not matter, but that it is looked at.
+    let checked = command()?.args(["--server", &node, "--tls-ca", &ca, "check", "--admin-listen", &admin]).output()?;
+    let (found, told) = (String::from_utf8_lossy(&checked.stdout), String::from_utf8_lossy(&checked.stderr));
+    ensure!(found.contains(": certificates"), "weft check has not looked at the machine: {found}{told}");
+    weft(&["health", "--admin-listen", &admin]).map(drop)
 }
 
 /// Its temporary folder goes with it.

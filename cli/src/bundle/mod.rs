@@ -4,6 +4,7 @@ mod secrets;
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -13,13 +14,14 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use super::admin_port::{AdminPort, VIEW};
 use super::args::{ConfigSource, SupportBundle};
 use super::check::{self, machine};
 use super::cluster::{member_json, shard_json, status_json};
+use super::config;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use super::{config, health};
 use weft_node::VERSION;
 
 /// Bytes of the end of a log.
@@ -33,15 +35,13 @@ pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Out
     let mut bundle = Bundle::new(&name);
     bundle.add("about.txt", Ok(about()));
     bundle.add("config.toml", configuration(&wanted.source));
-    if let Err(failure) = cluster(&mut bundle, target, &wanted).await {
-        bundle.missing("the cluster's status", &failure.message);
-    }
+    let cluster_id = cluster(&mut bundle, target, &wanted).await;
+    let cluster_id = cluster_id.inspect_err(|failure| bundle.missing("the cluster's status", &failure.message)).ok();
     for listen in wanted.nodes.admin_listen {
-        let metrics = health::page(listen, "/metrics").await;
-        let node = metrics.as_deref().map(machine::name).unwrap_or_else(|_| listen.to_string());
-        bundle.add(&format!("nodes/{node}/metrics.txt"), metrics);
-        bundle.add(&format!("nodes/{node}/ready.txt"), health::page(listen, "/readyz").await);
-        bundle.add(&format!("nodes/{node}/view.json"), health::page(listen, "/debug/view").await);
+        match AdminPort::open(listen, target, cluster_id).await {
+            Ok(port) => node(&mut bundle, &port, listen).await,
+            Err(why) => bundle.missing(&format!("nodes/{listen}"), &why),
+        }
     }
     if wanted.log.is_empty() {
         bundle.add("logs/journal.txt", journal().await);
@@ -111,15 +111,24 @@ impl Bundle {
     }
 }
 
-async fn cluster(bundle: &mut Bundle, target: &Target, wanted: &SupportBundle) -> Result<(), Failure> {
+/// Returns its id.
+async fn cluster(bundle: &mut Bundle, target: &Target, wanted: &SupportBundle) -> Result<u64, Failure> {
     let cluster = target.connect().await?.cluster();
     let (status, members) = (cluster.status().await?, cluster.members().await?);
     bundle.json("cluster/status.json", &status_json(&status));
     bundle.json("cluster/members.json", &Value::from_iter(members.iter().map(member_json)));
     bundle.json("cluster/shards.json", &Value::from_iter(cluster.shards().await?.iter().map(shard_json)));
-    let (found, _) = check::look(&status, &members, &wanted.nodes.admin_listen).await;
+    let (found, _) = check::look(&status, &members, &wanted.nodes.admin_listen, target).await;
     bundle.json("cluster/check.json", &check::json(&found));
-    Ok(())
+    Ok(status.cluster_id)
+}
+
+async fn node(bundle: &mut Bundle, port: &AdminPort, listen: SocketAddr) {
+    let metrics = port.page("/metrics").await;
+    let node = metrics.as_deref().map(machine::name).unwrap_or_else(|_| listen.to_string());
+    bundle.add(&format!("nodes/{node}/metrics.txt"), metrics);
+    bundle.add(&format!("nodes/{node}/ready.txt"), port.page("/readyz").await);
+    bundle.add(&format!("nodes/{node}/view.json"), port.page(VIEW).await);
 }
 
 fn about() -> String {

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use weft_cluster::operate::check::{self, Finding, Verdict};
 use weft_sdk::{ClusterStatus, Member};
 
+use super::admin_port::AdminPort;
 use super::args::Check;
 use super::failure::Failure;
-use super::health;
 use super::output::Output;
 use super::server::Target;
 
@@ -23,12 +23,12 @@ pub(super) struct Found {
 pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let cluster = target.connect().await?.cluster();
     let (status, members) = (cluster.status().await?, cluster.members().await?);
-    let (found, unseen) = look(&status, &members, &check.nodes.admin_listen).await;
+    let (found, unseen) = look(&status, &members, &check.nodes.admin_listen, target).await;
     show(&found, output)?;
     output.flush()?;
     for why in unseen {
         eprintln!("weft: a machine was not looked at (clocks, certificates, open files, disk, network): {why}");
-        eprintln!("weft: that takes a node of this cluster whose --admin-listen answers here without TLS");
+        eprintln!("weft: that takes a node of this cluster whose --admin-listen answers here");
     }
     let bad = found.iter().filter(|it| it.finding.verdict == Verdict::Bad);
     let bad: Vec<&str> = bad.map(|it| it.finding.about).collect();
@@ -41,12 +41,14 @@ pub(super) async fn look(
     status: &ClusterStatus,
     members: &[Member],
     nodes: &[SocketAddr],
+    target: &Target,
 ) -> (Vec<Found>, Vec<String>) {
     let of_cluster = check::cluster(status, members).into_iter();
     let mut found: Vec<Found> = of_cluster.map(|finding| Found { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
-        match health::metrics_of(status.cluster_id, *listen).await {
+        let metrics = async { AdminPort::open(*listen, target, Some(status.cluster_id)).await?.page("/metrics").await };
+        match metrics.await {
             Ok(page) => {
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);

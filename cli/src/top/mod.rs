@@ -4,6 +4,7 @@ mod counts;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,11 +12,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use weft_sdk::{Client, GroupFlow, Member, Service};
 
+use super::admin_port::AdminPort;
 use super::args::Top;
+use super::cluster;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use super::{cluster, health};
 use counts::{Counts, Stored, add_calls};
 
 /// Topics that are looked at each time; the first by name.
@@ -35,16 +37,38 @@ struct Picture {
     counts: Counts,
 }
 
+/// A node whose calls are counted.
+struct Node {
+    listen: SocketAddr,
+    /// For as long as it answers.
+    port: Option<AdminPort>,
+}
+
+impl Node {
+    /// `None`: it does not answer, or is of another cluster.
+    async fn metrics(&mut self, target: &Target, cluster_id: u64) -> Option<String> {
+        let port = match self.port.take() {
+            Some(port) => port,
+            None => AdminPort::open(self.listen, target, Some(cluster_id)).await.ok()?,
+        };
+        let page = port.page("/metrics").await.ok()?;
+        self.port = Some(port);
+        Some(page)
+    }
+}
+
 pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
-    let mut before = look(&client, &top, target).await?.counts;
+    let cluster_id = client.cluster().status().await?.cluster_id;
+    let mut nodes: Vec<Node> = top.nodes.admin_listen.iter().map(|&listen| Node { listen, port: None }).collect();
+    let mut before = look(&client, target, cluster_id, &mut nodes).await?.counts;
     loop {
         tokio::select! {
             () = tokio::time::sleep(top.interval.max(INTERVAL_MIN)) => {}
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::reader_gone() => return Ok(()),
         }
-        let picture = look(&client, &top, target).await?;
+        let picture = look(&client, target, cluster_id, &mut nodes).await?;
         show(&picture, &before, &top, output)?;
         output.flush()?;
         if top.once {
@@ -54,7 +78,7 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
     }
 }
 
-async fn look(client: &Client, top: &Top, target: &Target) -> Result<Picture, Failure> {
+async fn look(client: &Client, target: &Target, cluster_id: u64, nodes: &mut [Node]) -> Result<Picture, Failure> {
     let members = client.cluster().members().await?;
     let topics: Vec<String> =
         client.topics().list().await?.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
@@ -69,7 +93,7 @@ async fn look(client: &Client, top: &Top, target: &Target) -> Result<Picture, Fa
         stored.insert(topic, of_topic);
     }
     let mut calls = BTreeMap::new();
-    for page in join_all(top.nodes.admin_listen.iter().map(|listen| health::page(*listen, "/metrics"))).await {
+    for page in join_all(nodes.iter_mut().map(|node| node.metrics(target, cluster_id))).await {
         add_calls(&page.unwrap_or_default(), &target.namespace, &mut calls);
     }
     let services = client.services().list().await?;

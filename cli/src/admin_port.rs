@@ -1,0 +1,166 @@
+//! The pages of a node's port for operators, as commands read them.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use weft_sdk::Io;
+
+use super::server::Target;
+
+/// How long one answer may take.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest answer that is read: pages of metrics have some hundred KiB.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The page that says which cluster a node is of.
+pub(super) const VIEW: &str = "/debug/view";
+/// What a port names that takes only TLS, to a client without.
+const WANTS_TLS: &str = "admin.tls";
+
+/// Where a node listens for operators, and how it is spoken to.
+pub(super) struct AdminPort {
+    address: SocketAddr,
+    /// With the name that its certificate is to have.
+    tls: Option<(TlsConnector, ServerName<'static>)>,
+}
+
+impl AdminPort {
+    /// For probes, which are answered without TLS. A node that listens on all addresses is asked through loopback.
+    pub(super) fn plain(listen: SocketAddr) -> AdminPort {
+        let ip = match listen.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        AdminPort { address: SocketAddr::new(ip, listen.port()), tls: None }
+    }
+
+    /// For all pages: with TLS as `target` has it, if the port takes nothing else. `cluster_id`: the cluster that is asked about, if
+    /// it is known. A node of another one may run on the same machine.
+    ///
+    /// # Errors
+    /// As of [`AdminPort::page`], or that the node is of another cluster.
+    pub(super) async fn open(
+        listen: SocketAddr,
+        target: &Target,
+        cluster_id: Option<u64>,
+    ) -> Result<AdminPort, String> {
+        let mut port = AdminPort::plain(listen);
+        let view = match port.page(VIEW).await {
+            Err(why) if why.contains(WANTS_TLS) => port.secure(target).await?,
+            view => view?,
+        };
+        let view: Value = serde_json::from_str(&view).unwrap_or_default();
+        // 0: it has joined none yet.
+        let is_of = |id: u64| view["cluster"] == format!("{id:016x}");
+        if cluster_id.is_none_or(is_of) || is_of(0) {
+            Ok(port)
+        } else {
+            Err(format!("the node on {} is not of this cluster", port.address))
+        }
+    }
+
+    /// Speaks TLS from now on; returns the view. The certificate may name the port's address, or a host of the target's servers.
+    async fn secure(&mut self, target: &Target) -> Result<String, String> {
+        let tls = target.tls().map_err(|failure| failure.message)?;
+        let connector = TlsConnector::from(tls.config(&[]).map_err(|error| error.to_string())?);
+        self.tls = Some((connector.clone(), self.address.ip().into()));
+        let by_address = self.page(VIEW).await;
+        if by_address.is_err() {
+            for name in target.servers.iter().filter_map(|server| host(server)) {
+                self.tls = Some((connector.clone(), name));
+                if let Ok(view) = self.page(VIEW).await {
+                    return Ok(view);
+                }
+            }
+        }
+        by_address
+    }
+
+    /// One of its pages.
+    ///
+    /// # Errors
+    /// One sentence: what the node says instead, or why it does not answer.
+    pub(super) async fn page(&self, path: &str) -> Result<String, String> {
+        let address = self.address;
+        match tokio::time::timeout(ANSWER_TIMEOUT, self.answer(path)).await {
+            Ok(Ok((StatusCode::OK, page))) => Ok(page),
+            Ok(Ok((StatusCode::NOT_FOUND, _))) => Err(format!("{address} is no port for operators")),
+            Ok(Ok((_, why))) => Err(why),
+            Ok(Err(error)) if self.tls.is_some() => {
+                Err(format!("TLS with {address}, by --tls-ca and --tls-cert, fails: {error}"))
+            }
+            Ok(Err(error)) => Err(format!("no node answers operators on {address}: {error}")),
+            Err(_) => Err(format!("{address} does not answer in {ANSWER_TIMEOUT:?}")),
+        }
+    }
+
+    async fn answer(&self, path: &str) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
+        let stream = TcpStream::connect(self.address).await?;
+        let stream: Box<dyn Io> = match &self.tls {
+            Some((connector, name)) => Box::new(connector.connect(name.clone(), stream).await?),
+            None => Box::new(stream),
+        };
+        let (mut node, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let request = Request::get(path).header(header::HOST, self.address.to_string()).body(Empty::<Bytes>::new())?;
+        let answer = node.send_request(request).await?;
+        let status = answer.status();
+        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        Ok((status, String::from_utf8_lossy(&body).trim().to_owned()))
+    }
+}
+
+/// The host of `host:port` or `https://host:port`.
+fn host(server: &str) -> Option<ServerName<'static>> {
+    let uri: http::Uri = server.parse().ok()?;
+    uri.host()?.trim_matches(['[', ']']).to_owned().try_into().ok()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::args::TargetFlags;
+
+    /// A door that gives every question the same answer.
+    pub(crate) async fn door(answer: &'static str) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut question = [0; 256];
+                let _ = stream.read(&mut question).await;
+                let _ = stream.write_all(answer.as_bytes()).await;
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_node_of_another_cluster_is_not_asked() {
+        let target = Target::new(TargetFlags::default());
+        let open = async |node, cluster_id| AdminPort::open(node, &target, cluster_id).await.map(drop);
+        let node = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
+        assert_eq!((open(node, Some(0x00c0_ffee)).await, open(node, None).await), (Ok(()), Ok(())));
+        assert_eq!(open(node, Some(7)).await, Err(format!("the node on {node} is not of this cluster")));
+        let empty = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000000000\"}").await;
+        assert_eq!(open(empty, Some(7)).await, Ok(()));
+    }
+
+    #[test]
+    fn servers_have_hosts() {
+        for (server, name) in [("n1:7400", "n1"), ("https://localhost:7400", "localhost"), ("[::1]:7400", "::1")] {
+            assert_eq!(host(server), ServerName::try_from(name).ok(), "{server}");
+        }
+    }
+}
