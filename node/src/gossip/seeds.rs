@@ -12,12 +12,13 @@ use weft_cluster::view::MemberState;
 use super::swim::Input;
 use super::{GossipConfig, Members};
 use weft_host::Host;
-use weft_link::Links;
+use weft_link::{LinkError, Links};
 
 /// How long a name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A seed that does not resolve is no news for this long: names in DNS may come after the nodes, as those of pods do.
-const NAMELESS_FOR: Duration = Duration::from_secs(10);
+/// A seed that does not resolve, or not answer, is no news for this long: the others are starting, too, and names in DNS may come
+/// after the nodes, as those of pods do.
+const NORMAL_FOR: Duration = Duration::from_secs(10);
 /// Addresses of one name that are tried.
 pub(crate) const ADDRESSES_MAX: usize = 16;
 
@@ -31,7 +32,7 @@ pub(super) async fn run(
     inputs: mpsc::Sender<Input>,
     members: watch::Receiver<Members>,
 ) {
-    let mut unresolved = Unresolved::new();
+    let (mut unresolved, mut silent) = (Failing::new(), Failing::new());
     loop {
         let addresses = resolve(&*host, &seeds, &mut unresolved).await;
         let up: BTreeSet<SocketAddr> = {
@@ -41,10 +42,16 @@ pub(super) async fn run(
         };
         let dials = addresses.into_iter().filter(|at| *at != links.me().peer_address && !up.contains(at)).map(|at| {
             let links = links.clone();
-            // Why nobody answers, the links log.
-            async move { links.dial(at).await.ok().filter(|peer| !peer.edge).map(|peer| peer.peer_address) }
+            async move { (at, links.dial(at).await) }
         });
-        let answered = futures::future::join_all(dials).await.into_iter().flatten().collect();
+        let dialled = futures::future::join_all(dials).await;
+        // Why one refuses, the links log.
+        let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
+        for seed in silent.news(unanswered.map(|(at, _)| *at)) {
+            tracing::warn!(%seed, "a seed does not answer: is its node running, with this as node.peer_listen, and does UDP pass? It is tried again, and logged once");
+        }
+        let peers = dialled.into_iter().filter_map(|(_, peer)| peer.ok());
+        let answered = peers.filter(|peer| !peer.edge).map(|peer| peer.peer_address).collect();
         if inputs.send(Input::Seeds(answered)).await.is_err() {
             return;
         }
@@ -53,27 +60,59 @@ pub(super) async fn run(
     }
 }
 
-/// Since when each of these seeds does not resolve, until that is said.
-type Unresolved = BTreeMap<String, Option<Instant>>;
-
-async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Unresolved) -> BTreeSet<SocketAddr> {
-    let mut found = BTreeSet::new();
+async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<String>) -> BTreeSet<SocketAddr> {
+    let (mut found, mut reasons) = (BTreeSet::new(), BTreeMap::new());
     for seed in seeds {
         let resolved = timeout(RESOLVE_TIMEOUT, host.resolve(seed)).await;
         let reason = match resolved {
             Ok(Ok(addresses)) if !addresses.is_empty() => {
                 found.extend(addresses.into_iter().take(ADDRESSES_MAX));
-                unresolved.remove(seed);
                 continue;
             }
             Ok(Ok(_)) => "it has no address".to_owned(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {RESOLVE_TIMEOUT:?}"),
         };
-        let since = unresolved.entry(seed.clone()).or_insert_with(|| Some(Instant::now()));
-        if since.take_if(|since| since.elapsed() >= NAMELESS_FOR).is_some() {
-            tracing::warn!(seed, reason, "a seed does not resolve; it is tried again, and logged once");
-        }
+        reasons.insert(seed.clone(), reason);
+    }
+    for seed in unresolved.news(reasons.keys().cloned()) {
+        tracing::warn!(seed, reason = reasons[&seed], "a seed does not resolve; it is tried again, and logged once");
     }
     found
+}
+
+/// Since when each of these seeds fails, until that is said.
+struct Failing<S>(BTreeMap<S, Option<Instant>>);
+
+impl<S: Clone + Ord> Failing<S> {
+    fn new() -> Failing<S> {
+        Failing(BTreeMap::new())
+    }
+
+    /// Takes all that fail now; returns those of which it is time to say so.
+    fn news(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
+        let (before, mut news) = (std::mem::take(&mut self.0), Vec::new());
+        for seed in failing {
+            let mut since = before.get(&seed).copied().unwrap_or_else(|| Some(Instant::now()));
+            if since.take_if(|since| since.elapsed() >= NORMAL_FOR).is_some() {
+                news.push(seed.clone());
+            }
+            self.0.insert(seed, since);
+        }
+        news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_seed_that_fails_for_long_is_named_once() {
+        let mut failing = Failing::new();
+        for (seeds, named) in [(&[1, 2][..], &[][..]), (&[1], &[1]), (&[1, 2], &[]), (&[1, 2], &[2]), (&[1, 2], &[])] {
+            assert_eq!(failing.news(seeds.iter().copied()), named, "{seeds:?}");
+            sleep(NORMAL_FOR).await;
+        }
+    }
 }
