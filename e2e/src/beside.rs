@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 use weft_e2e::cluster::Cluster;
+use weft_e2e::machine::in_ci;
 
 use crate::frame;
-use crate::python::{Python, in_ci};
+use crate::python::Python;
 use crate::report::Report;
 
 /// A node that stops may take longer than others where the machine has much to do: no client of it may see an error.

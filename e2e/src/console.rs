@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use weft_e2e::cluster::{Cluster, weft};
+use weft_e2e::machine::in_ci;
 use weft_sdk::{Client, event};
 
 use crate::beside;
-use crate::python::{Python, in_ci};
+use crate::python::Python;
 use crate::report::Report;
 
 /// What the program imports, beside what others do.

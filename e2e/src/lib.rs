@@ -1,3 +1,4 @@
 //! Clusters of real processes, for checks and for benchmarks.
 
 pub mod cluster;
+pub mod machine;

@@ -8,10 +8,11 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
+use weft_e2e::machine::{in_ci, in_target, run};
 
 /// How long a client that goes on may take to say what is waited for.
 const SAID_MAX: Duration = Duration::from_secs(120);
@@ -301,11 +302,6 @@ impl<T> Running<T> {
     }
 }
 
-/// Whether this is a machine of the checks alone.
-pub(crate) fn in_ci() -> bool {
-    std::env::var("CI").as_deref() == Ok("true")
-}
-
 /// The repository's folder.
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -320,13 +316,6 @@ fn fits(python: &Path) -> bool {
 /// A virtual environment in the target folder.
 fn own_folder() -> Result<PathBuf> {
     in_target("e2e-python")
-}
-
-/// A folder of the target folder, for what checks install.
-pub(crate) fn in_target(name: &str) -> Result<PathBuf> {
-    let executable = std::env::current_exe().context("find this executable")?;
-    let target = executable.parent().and_then(Path::parent).context("the executable is in a target folder")?;
-    Ok(target.join(name))
 }
 
 /// What a virtual environment is made of: a version of Python, and packages.
@@ -354,14 +343,4 @@ fn install() -> Result<()> {
     }
     let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"];
     run(Command::new(folder.join("bin/python")).args(pip).arg(requirements()))
-}
-
-/// Runs a program to its end, which has to be a good one.
-pub(crate) fn run(command: &mut Command) -> Result<()> {
-    let status = command.stdin(Stdio::null()).stdout(Stdio::null()).status();
-    let status = status.with_context(|| format!("start {:?}", command.get_program()))?;
-    if !status.success() {
-        bail!("{:?} {:?} ended with {status}", command.get_program(), command.get_args().collect::<Vec<_>>());
-    }
-    Ok(())
 }

@@ -7,9 +7,10 @@ use std::process::{Command, Output};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::repository_file;
+use weft_e2e::machine::in_ci;
 
 use super::parts::{self, KUBERNETES};
-use crate::python::{Python, in_ci};
+use crate::python::Python;
 use crate::report::Report;
 use crate::{beside, frame};
 

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::free_ports;
+use weft_e2e::machine::{in_ci, in_target, run, unpack};
 
-use crate::python::{in_ci, in_target, run};
 use crate::report::Report;
 
 /// The program. A machine of the checks alone gets Debian's: unpacked, since installing it would start a service.
@@ -24,11 +24,7 @@ pub(crate) fn find(report: &mut Report) -> Result<Option<PathBuf>> {
         report.skip("there is no Prometheus: install the package `prometheus`");
         return Ok(None);
     }
-    let fetched = TempDir::with_prefix("weft-e2e-prometheus-")?;
-    let download = || run(Command::new("apt-get").args(["-q", "download", "prometheus"]).current_dir(&fetched));
-    download().or_else(|_| run(Command::new("apt-get").args(["-q", "update"])).and_then(|()| download()))?;
-    let package = fs::read_dir(&fetched)?.next().context("apt-get has fetched nothing")??.path();
-    run(Command::new("dpkg").arg("--extract").arg(package).arg(folder))?;
+    unpack("prometheus", &folder)?;
     Ok(Some(own))
 }
 
