@@ -8,8 +8,8 @@ struct Aim {
     figure: &'static str,
     measure: &'static str,
     aim: f64,
-    /// The best of NATS 2.15, Kafka 4.1 and etcd 3.4, measured on a machine like this one (two cores, client beside the
-    /// servers, R=3); see docs/performance.md.
+    /// The best of NATS 2.15, Kafka 4.1, etcd 3.4, nginx 1.22, HAProxy 2.6 and Envoy 1.40, measured on a machine with two cores
+    /// (client beside the servers, R=3). `bench peers` measures them on this one.
     peer: &'static str,
 }
 
@@ -19,27 +19,50 @@ const fn aim(figure: &'static str, measure: &'static str, aim: f64, peer: &'stat
 
 const RATE: &str = "events_per_s";
 const CPU: &str = "node_cpu_s_per_million";
+const CALLS: &str = "calls_per_s";
+const PROXY_CPU: &str = "proxy_cpu_s_per_million";
 
 /// Measures of which more is better; of all others less is.
-const MORE_IS_BETTER: [&str; 3] = [RATE, "mb_per_s", "percent_of_grpc"];
+const MORE_IS_BETTER: [&str; 4] = [RATE, CALLS, "mb_per_s", "percent_of_grpc"];
 
-const AIMS: [Aim; 32] = [
-    aim("bulk 128 B, 128 KiB", RATE, 500_000.0, "Kafka 500,000; 355,000 with sync"),
-    aim("bulk 128 B, 128 KiB", CPU, 2.0, "Kafka 1.8; 2.5 with sync"),
-    aim("bulk 1 KiB, 128 KiB", RATE, 95_000.0, "Kafka 94,500; 66,000 with sync"),
-    aim("bulk 1 KiB, 128 KiB", CPU, 10.0, "Kafka 10.8; 16.6 with sync"),
-    aim("single 128 B, 1 publisher", RATE, 150_000.0, "NATS 117,000; 57,500 with sync"),
-    aim("single 128 B, 1 publisher", CPU, 7.0, "NATS 12; 24 with sync"),
-    aim("one at a time, unary", "p50_ms", 0.9, "NATS 0.35; 1.07 with sync"),
-    aim("one at a time, stream", "p50_ms", 0.9, "NATS 0.35; 1.07 with sync"),
-    aim("end to end at 5,000/s", "p50_ms", 1.5, "NATS 0.94; 5.3 with sync"),
-    aim("consume, bulk", RATE, 1_300_000.0, "Kafka 1,300,000"),
+const AIMS: &[Aim] = &[
+    aim("bulk 128 B, 128 KiB", RATE, 1_200_000.0, "Kafka 500,000; 316,000 with sync"),
+    aim("bulk 128 B, 128 KiB", CPU, 1.0, "Kafka 1.8; 3.4 with sync"),
+    aim("bulk 1 KiB, 128 KiB", RATE, 250_000.0, "Kafka 94,500; 58,000 with sync"),
+    aim("bulk 1 KiB, 128 KiB", CPU, 5.0, "Kafka 10.8; 21.7 with sync"),
+    aim("single 128 B, 1 publisher", RATE, 300_000.0, "NATS 192,000; 104,000 with sync"),
+    aim("single 128 B, 1 publisher", CPU, 3.5, "NATS 7.3; 13.5 with sync"),
+    aim("single 128 B, 64 publishers", RATE, 200_000.0, "NATS 150,000; 143,000 with sync"),
+    aim("single 128 B, 64 publishers", CPU, 6.0, "NATS 6.7; 9.7 with sync"),
+    aim("single 1 KiB, 1 publisher", RATE, 130_000.0, "NATS 120,000; 62,000 with sync"),
+    aim("single 16 KiB, 1 publisher", RATE, 25_000.0, "NATS 10,700; 9,100 with sync"),
+    aim("one at a time, unary", "p50_ms", 0.45, "NATS 0.20; 0.62 with sync"),
+    aim("one at a time, unary", "p99_ms", 0.9, "NATS 0.48; 0.97 with sync"),
+    aim("one at a time, unary", CPU, 350.0, "NATS 280; 680 with sync"),
+    aim("one at a time, stream", "p50_ms", 0.45, "NATS 0.20; 0.62 with sync"),
+    aim("one at a time, stream", "p99_ms", 0.9, "NATS 0.48; 0.97 with sync"),
+    aim("one at a time, stream", CPU, 350.0, "NATS 280; 680 with sync"),
+    aim("end to end at 5,000/s", "p50_ms", 1.0, "NATS 0.37; 2.5 with sync"),
+    aim("end to end at 5,000/s", "p99_ms", 3.0, "NATS 1.55; 5.8 with sync"),
+    aim("end to end at 5,000/s", CPU, 60.0, ""),
+    aim("consume, bulk", RATE, 4_100_000.0, "Kafka 1,300,000"),
     aim("consume, bulk", CPU, 0.34, "Kafka 0.34"),
-    aim("consume, ack per event", RATE, 120_000.0, "Kafka 70,000; NATS 62,000"),
-    aim("idle, per node", "cpu_percent", 2.0, "NATS 0.4"),
-    aim("idle, per node", "resident_mib_max", 40.0, "NATS 20"),
-    aim("kill", "p50_ms", 400.0, "etcd 1,300; NATS 5,200; Kafka 9,500"),
-    aim("kill", "p99_ms", 1000.0, ""),
+    aim("consume, ack per event", RATE, 718_000.0, "Kafka 70,000; NATS 62,000"),
+    aim("idle, per node", "cpu_percent", 0.5, "NATS 0.4"),
+    aim("idle, per node", "wake_ups_per_s", 20.0, ""),
+    aim("idle, per node", "resident_mib_max", 25.0, "NATS 20"),
+    aim("kill", "p50_ms", 110.0, "etcd 1,300; NATS 5,200; Kafka 9,500"),
+    aim("kill", "p99_ms", 235.0, ""),
+    aim("unary 100 B, 64 in flight, Weft, one hop", CALLS, 46_000.0, "HAProxy 44,300"),
+    aim("unary 100 B, 64 in flight, Weft, one hop", PROXY_CPU, 13.0, "HAProxy 13.4"),
+    aim("unary 100 B, 64 in flight, Weft, two hops", CALLS, 30_000.0, "two Envoys 7,700"),
+    aim("unary 100 B, 64 in flight, Weft, two hops", PROXY_CPU, 35.0, "two Envoys 122"),
+    aim("one call at a time, Weft, one hop", "p50_us", 120.0, "nginx 120"),
+    aim("one call at a time, Weft, two hops", "p50_us", 220.0, "two Envoys 797"),
+    aim("2,000 calls/s, Weft, one hop", PROXY_CPU, 50.0, "nginx 50"),
+    aim("64 streams, Weft, one hop", CALLS, 115_000.0, "HAProxy 103,000"),
+    aim("unary 64 KiB, 16 in flight, Weft, one hop", CALLS, 9_000.0, "nginx 7,600"),
+    aim("unary 64 KiB, 16 in flight, Weft, two hops", CALLS, 6_000.0, ""),
     aim("handler, in batches", RATE, 60_000.0, ""),
     aim("handler, in batches", CPU, 15.0, ""),
     aim("request and reply", "p50_ms", 0.6, ""),
@@ -53,42 +76,42 @@ const AIMS: [Aim; 32] = [
     aim("proxy 1 KiB, 64 connections, Weft, one hop", "cpu_to_haproxy", 1.3, "HAProxy 1"),
     aim("framed binary 100 B, 1 connection, Weft, one hop", "added_p50_to_haproxy", 1.2, "HAProxy 1"),
     aim("framed binary 100 B, 64 connections, Weft, one hop", "cpu_to_haproxy", 1.3, "HAProxy 1"),
-    aim("framed binary 100 B, 64 connections, Weft, two hops", "proxy_cpu_s_per_million", 60.0, ""),
+    aim("framed binary 100 B, 64 connections, Weft, two hops", PROXY_CPU, 60.0, ""),
     aim("detection and head, framed binary", "ns", 50.0, ""),
     aim("detection and head, unframed compact", "ns", 150.0, ""),
 ];
 
 /// What peers did where nothing is aimed at.
-const PEERS: [(&str, &str, &str); 9] = [
+const PEERS: [(&str, &str, &str); 7] = [
     ("bulk 128 B, 16 KiB", RATE, "Kafka 284,000; 123,000 with sync"),
     ("bulk 128 B, 16 KiB", CPU, "Kafka 3.6; 8.9 with sync"),
     ("bulk 1 KiB, 16 KiB", RATE, "Kafka 50,000; 17,000 with sync"),
     ("bulk 1 KiB, 16 KiB", CPU, "Kafka 26; 67 with sync"),
     ("bulk 16 KiB, 128 KiB", RATE, "Kafka 4,200 with sync"),
     ("bulk 16 KiB, 128 KiB", CPU, "Kafka 259 with sync"),
-    ("single 1 KiB, 1 publisher", RATE, "NATS 65,900; 36,500 with sync"),
     ("single 1 KiB, 1 publisher", CPU, "NATS 23; 38 with sync"),
-    ("single 16 KiB, 1 publisher", RATE, "NATS 10,700; 9,100 with sync"),
 ];
 
 /// Measures in the order of the table.
-const MEASURES: [&str; 20] = [
+const MEASURES: [&str; 22] = [
     RATE,
     "percent_of_grpc",
-    "calls_per_s",
+    CALLS,
     "mb_per_s",
     CPU,
     "node_system_cpu_s_per_million",
     "client_cpu_s_per_million",
-    "proxy_cpu_s_per_million",
+    PROXY_CPU,
     "cpu_to_haproxy",
     "added_p50_to_haproxy",
     "node_cpu_s_per_gb",
+    "p50_us",
     "p50_ms",
     "p99_ms",
     "behind_ms_max",
     "kib",
     "cpu_percent",
+    "wake_ups_per_s",
     "resident_mib_max",
     "link_bytes_per_event",
     "us_per_kib",
@@ -139,10 +162,12 @@ mod tests {
     #[test]
     fn a_ratio_above_one_is_better_than_the_aim() {
         assert_eq!(
-            row("bulk 128 B, 128 KiB", RATE, 1_000_000.0),
-            "| bulk 128 B, 128 KiB | events_per_s | 1,000,000 | 500,000 | 2.00 | Kafka 500,000; 355,000 with sync |"
+            row("bulk 128 B, 128 KiB", RATE, 2_400_000.0),
+            "| bulk 128 B, 128 KiB | events_per_s | 2,400,000 | 1,200,000 | 2.00 | Kafka 500,000; 316,000 with sync |"
         );
-        assert!(row("bulk 128 B, 128 KiB", CPU, 4.0).contains("| 4.00 | 2.00 | 0.50 |"));
+        assert!(row("bulk 128 B, 128 KiB", CPU, 4.0).contains("| 4.00 | 1.00 | 0.25 |"));
+        assert!(row("64 streams, Weft, one hop", CALLS, 57_500.0).contains("| 115,000 | 0.50 |"));
+        assert!(AIMS.iter().all(|aim| MEASURES.contains(&aim.measure)), "an aim is in no table");
         assert!(row("upload", "mb_per_s", 100.0).contains("| 200 | 0.50 |"));
         assert_eq!(row("kill", "kills", 3.0), "| kill | kills | 3.00 |  |  |  |");
         assert_eq!(number(12_345.6), "12,346");

@@ -21,6 +21,11 @@ impl Figure {
         Figure { name: name.into(), values: Map::new() }
     }
 
+    /// The same under another name.
+    pub(crate) fn named(self, name: &str) -> Figure {
+        Figure { name: name.to_owned(), ..self }
+    }
+
     /// Adds a value, to three decimals.
     pub(crate) fn set(&mut self, measure: &str, value: f64) {
         self.values.insert(measure.to_owned(), json!((value * 1000.0).round() / 1000.0));
@@ -77,7 +82,11 @@ pub(crate) struct Stretch {
 
 impl Stretch {
     pub(crate) fn begin(cluster: &Cluster) -> Result<Stretch> {
-        let nodes = cluster.pids();
+        Stretch::of(cluster.pids())
+    }
+
+    /// The same with other servers than Weft's nodes.
+    pub(crate) fn of(nodes: Vec<u32>) -> Result<Stretch> {
         let (nodes_cpu, client_cpu) = (Cpu::of(&nodes)?, Cpu::of(&[std::process::id()])?);
         Ok(Stretch { nodes, nodes_cpu, client_cpu, started: Instant::now() })
     }
@@ -101,13 +110,18 @@ pub(crate) struct Cost {
 impl Cost {
     /// Adds the rate of `events`, and the CPU seconds per million of them.
     pub(crate) fn of(&self, events: u64, figure: &mut Figure) {
+        self.of_servers(events, figure);
+        figure.set("client_cpu_s_per_million", self.client_cpu.total() / (events.max(1) as f64 / 1e6));
+    }
+
+    /// The same where this process is not the client.
+    pub(crate) fn of_servers(&self, events: u64, figure: &mut Figure) {
         let millions = events.max(1) as f64 / 1e6;
         figure.count("events", events);
         figure.set("events_per_s", (events as f64 / self.seconds).round());
         figure.set("node_cpu_s_per_million", self.nodes_cpu.total() / millions);
         // The kernel's part is the one that the machine decides: how dear a fresh page, a sync and a wake-up are.
         figure.set("node_system_cpu_s_per_million", self.nodes_cpu.system / millions);
-        figure.set("client_cpu_s_per_million", self.client_cpu.total() / millions);
     }
 
     /// Adds the megabytes per second, and the CPU seconds per gigabyte.

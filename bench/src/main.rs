@@ -5,18 +5,22 @@ mod aims;
 mod backup;
 mod budget;
 mod calls;
+mod check;
 mod events;
 mod figure;
 mod growth;
 mod http;
 mod http1;
 mod parts;
+mod peers;
 mod process;
 mod race;
 mod spine;
 mod table;
 mod time;
 mod work;
+
+use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -36,7 +40,7 @@ enum Bench {
     Spine(spine::Args),
     /// Events that do work: handlers, requests, receipts of handled events, delays, retries, and a thousand observers.
     Work(work::Args),
-    /// An echo called directly, through one node, through two, and through nginx and HAProxy where they are installed.
+    /// An echo called directly, through one node, through two, and through nginx, HAProxy and Envoy where they are installed.
     Calls(calls::Args),
     /// The same for Thrift, with HAProxy passing on its bytes.
     Thrift(calls::Args),
@@ -46,17 +50,24 @@ enum Bench {
     Budget(budget::Args),
     /// What access control, TLS and traces cost calls and publishes, beside a node without them.
     Access(access::Args),
-    /// Throughput and cost with more nodes, topics and shards; or what many topics cost that nobody uses.
+    /// Throughput and cost with more nodes, topics, connections and shards; or what many topics cost that nobody uses.
     Growth(growth::Args),
     /// How fast a backup is made, verified and restored.
     Backup(backup::Args),
+    /// Weft beside NATS, Kafka, nginx, HAProxy and Envoy, each where it is installed.
+    Peers(peers::Args),
+    /// Instructions of the pure hot pieces against their baseline, counted by valgrind.
+    Check(check::Args),
+    /// So many turns of each piece that is counted.
+    #[command(hide = true)]
+    Pieces { turns: u64 },
     /// The echo that is called.
     #[command(hide = true)]
     Echo { protocol: Protocol },
 }
 
 #[tokio::main]
-async fn main() -> Result<()> {
+async fn main() -> Result<ExitCode> {
     match Args::parse().bench {
         Bench::Spine(args) => spine::run(args).await,
         Bench::Work(args) => work::run(args).await,
@@ -67,6 +78,10 @@ async fn main() -> Result<()> {
         Bench::Access(args) => access::run(args).await,
         Bench::Growth(args) => growth::run(args).await,
         Bench::Backup(args) => backup::run(args).await,
+        Bench::Peers(args) => peers::run(args).await,
+        Bench::Check(args) => return check::run(&args),
+        Bench::Pieces { turns } => check::pieces::run(turns),
         Bench::Echo { protocol } => calls::echo(protocol).await,
-    }
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Places of fields in `stat`, from 0, after the name: the 10th, 12th, 14th and 15th of proc(5).
 const MINOR_FAULTS: usize = 7;
@@ -49,6 +50,12 @@ pub(crate) fn resident_bytes(pid: u32) -> Result<u64> {
         fs::read_to_string(format!("/proc/{pid}/statm")).with_context(|| format!("read the memory of {pid}"))?;
     let pages: u64 = statm.split_whitespace().nth(1).context("a field of statm")?.parse().context("pages")?;
     Ok(pages * rustix::param::page_size() as u64)
+}
+
+/// Lets this process open as many files and connections as it may: many systems begin with 1,024.
+pub(crate) fn allow_all_descriptors() -> Result<()> {
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("allow more open files")
 }
 
 /// What threads have used.

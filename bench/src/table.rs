@@ -4,11 +4,20 @@ use crate::figure::Figure;
 
 /// Prints a row for each figure, to stderr: stdout has the lines for programs. `columns`: their headings, and the measures below.
 pub(crate) fn print(figures: &[Figure], columns: &[(&str, &str)]) {
+    print_with(figures, columns, |figure, measure| figure.get(measure).map(number));
+}
+
+/// The same with cells of one's own, which are made of a figure and a measure.
+pub(crate) fn print_with<'a>(
+    figures: impl IntoIterator<Item = &'a Figure>,
+    columns: &[(&str, &str)],
+    cell: impl Fn(&Figure, &str) -> Option<String>,
+) {
     let headings: Vec<&str> = columns.iter().map(|(heading, _)| *heading).collect();
     eprintln!("| | {} |", headings.join(" | "));
     eprintln!("|---|{}", "---|".repeat(columns.len()));
     for figure in figures {
-        let cell = |(_, measure): &(&str, &str)| figure.get(measure).map_or_else(String::new, number);
+        let cell = |(_, measure): &(&str, &str)| cell(figure, measure).unwrap_or_default();
         eprintln!("| {} | {} |", figure.name, columns.iter().map(cell).collect::<Vec<_>>().join(" | "));
     }
 }

@@ -8,7 +8,7 @@ pub(crate) struct Time {
     /// Seconds for each figure. Default: 3 or 5, with --quick 1 or 2.
     #[arg(long)]
     seconds: Option<u64>,
-    /// All figures within 2 to 3 minutes.
+    /// All figures within 2 to 4 minutes.
     #[arg(long)]
     quick: bool,
 }

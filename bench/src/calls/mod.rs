@@ -1,5 +1,6 @@
 //! The figures of calls: an echo called directly, through one node, through two, and through other proxies beside them.
 
+mod envoy;
 mod grpc;
 mod load;
 mod proxies;
@@ -11,7 +12,6 @@ use std::time::Duration;
 use anyhow::Result;
 
 use self::load::Load;
-use self::thrift::Wire;
 use self::ways::{HAPROXY, Way, Ways};
 use crate::aims;
 use crate::figure::Figure;
@@ -23,8 +23,9 @@ use crate::time::Time;
 
 pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
-pub(crate) use self::proxies::start_echo;
-pub(crate) use self::ways::start_behind;
+pub(crate) use self::proxies::{Process, installed, start_echo};
+pub(crate) use self::thrift::{Wire, call as thrift_call, read_head};
+pub(crate) use self::ways::{ONE_HOP, TWO_ENVOYS, TWO_HOPS, start_behind};
 
 /// How long a way may leave its last calls without an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -134,12 +135,15 @@ pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let print = |figures: &[Figure]| {
         let heads = figures.iter().take_while(|figure| figure.name.starts_with(thrift::HEADS)).count();
         table::print(&figures[heads..], &COLUMNS);
-        if is_thrift {
-            eprintln!();
-            aims::print_aimed(figures);
-        }
+        eprintln!();
+        aims::print_aimed(figures);
     };
     parts.end(print).and(outcome)
+}
+
+/// Whether any load of gRPC is.
+pub(crate) fn is_wanted(parts: &Parts) -> bool {
+    GRPC.iter().any(|(name, _)| parts.wants(name))
 }
 
 /// Runs all loads, each as a part with a figure for each way whose name begins with `way`.
@@ -194,7 +198,7 @@ async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Durati
             haproxy_us = haproxy_us.or(added_us.filter(|_| way.name == HAPROXY));
             let cpu = median(|it| it.cpu_s_per_million);
             figure.set("proxy_cpu_s_per_million", cpu);
-            // Of the ways behind it, which are Weft's.
+            // Of the ways behind it, among which are Weft's.
             if let Some(haproxy) = haproxy_cpu.filter(|haproxy| *haproxy > 0.0) {
                 figure.set("cpu_to_haproxy", cpu / haproxy);
             }

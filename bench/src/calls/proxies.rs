@@ -15,14 +15,14 @@ use super::Protocol;
 pub(crate) struct Process(Child);
 
 impl Process {
-    fn start(command: &mut Command) -> Result<Process> {
+    pub(crate) fn start(command: &mut Command) -> Result<Process> {
         let name = command.get_program().to_string_lossy().into_owned();
         let child = command.stdin(Stdio::null()).spawn().with_context(|| format!("start {name}"))?;
         Ok(Process(child))
     }
 
     /// Its id and those of its children.
-    pub(super) fn tree(&self) -> Vec<u32> {
+    pub(crate) fn tree(&self) -> Vec<u32> {
         let id = self.0.id();
         let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
         std::iter::once(id).chain(children.split_whitespace().filter_map(|child| child.parse().ok())).collect()
@@ -39,6 +39,22 @@ impl Drop for Process {
     }
 }
 
+/// Another proxy than Weft: where it listens, and its processes.
+pub(super) struct Proxy {
+    pub(super) address: String,
+    pub(super) processes: Vec<Process>,
+}
+
+/// Whether a program is in `PATH`.
+///
+/// # Errors
+/// It is not, and `how` to get it.
+pub(crate) fn installed(program: &str, how: &str) -> Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    ensure!(std::env::split_paths(&path).any(|it| it.join(program).is_file()), "there is no {program} in PATH: {how}");
+    Ok(())
+}
+
 /// Starts what all proxies have behind them; returns its address, too.
 pub(crate) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
     let executable = std::env::current_exe().context("find this executable")?;
@@ -48,12 +64,13 @@ pub(crate) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
     Ok((process, format!("127.0.0.1:{}", port.trim())))
 }
 
-fn free_address() -> Result<String> {
+pub(super) fn free_address() -> Result<String> {
     Ok(TcpListener::bind("127.0.0.1:0").context("find a free port")?.local_addr()?.to_string())
 }
 
 /// Before an echo of gRPC or HTTP/1.1.
-pub(super) fn start_nginx(folder: &Path, echo: &str, protocol: Protocol) -> Result<(Process, String)> {
+pub(super) fn start_nginx(folder: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
+    installed("nginx", "install the package `nginx`")?;
     let address = free_address()?;
     let (speaks, pass) = match protocol {
         Protocol::Grpc => (" http2", "grpc_pass grpc://echo; grpc_read_timeout 1h; grpc_send_timeout 1h;"),
@@ -81,7 +98,8 @@ pub(super) fn start_nginx(folder: &Path, echo: &str, protocol: Protocol) -> Resu
 }
 
 /// Before an echo of any protocol: gRPC and HTTP/1.1 by their requests, Thrift by its bytes.
-pub(super) fn start_haproxy(folder: &Path, echo: &str, protocol: Protocol) -> Result<(Process, String)> {
+pub(super) fn start_haproxy(folder: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
+    installed("haproxy", "install the package `haproxy`")?;
     let address = free_address()?;
     let (mode, speaks, reuse) = match protocol {
         Protocol::Grpc => ("http", " proto h2", ""),
@@ -102,10 +120,10 @@ pub(super) fn start_haproxy(folder: &Path, echo: &str, protocol: Protocol) -> Re
 }
 
 /// Starts a proxy and gives it a moment to refuse its configuration.
-fn start_proxy(command: &mut Command, address: String) -> Result<(Process, String)> {
+pub(super) fn start_proxy(command: &mut Command, address: String) -> Result<Proxy> {
     let mut process = Process::start(command)?;
     std::thread::sleep(Duration::from_millis(500));
     let ended = process.0.try_wait()?;
     ensure!(ended.is_none(), "it ended at once: {ended:?}");
-    Ok((process, address))
+    Ok(Proxy { address, processes: vec![process] })
 }

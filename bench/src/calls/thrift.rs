@@ -14,7 +14,7 @@ use crate::race::Asks;
 
 /// How a client and its server speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wire {
+pub(crate) enum Wire {
     FramedBinary,
     UnframedCompact,
 }
@@ -114,7 +114,7 @@ fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
 }
 
 /// A call with a string of `bytes`, as it is sent.
-fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
+pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
     let (protocol, transport, envelope) = match wire {
         Wire::FramedBinary => (Protocol::Binary, Transport::Framed, Envelope::Framed),
         Wire::UnframedCompact => (Protocol::Compact, Transport::Unframed, Envelope::Unframed),
@@ -135,11 +135,7 @@ pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
             let mut buffer = BytesMut::from(&calls[..]);
             let started = Instant::now();
             while !buffer.is_empty() {
-                let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer))? else {
-                    anyhow::bail!("a call is no TLS")
-                };
-                let message = Messages::new(transport, Limits::default()).next(&mut buffer)?;
-                black_box(Head::read(&message.payload)?);
+                read_head(&mut buffer)?;
             }
             (took, rounds) = (took + started.elapsed(), rounds + 1);
         }
@@ -148,6 +144,16 @@ pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
         figures.push(figure);
     }
     Ok(figures)
+}
+
+/// Takes the first call out of a buffer, as a door does that knows nothing of the connection yet.
+pub(crate) fn read_head(buffer: &mut BytesMut) -> Result<()> {
+    let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer[..]))? else {
+        anyhow::bail!("a call is no TLS")
+    };
+    let message = Messages::new(transport, Limits::default()).next(buffer)?;
+    black_box(Head::read(&message.payload)?);
+    Ok(())
 }
 
 /// The client's side of one connection to an echo, or to a proxy before it.

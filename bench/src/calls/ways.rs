@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, weft};
 
 use super::proxies::{Process, start_echo, start_haproxy, start_nginx};
-use super::{Protocol, grpc, thrift};
+use super::{Protocol, envoy, grpc, thrift};
 use crate::http1::{ECHO_HOST, Posts};
 use crate::parts::{in_time, waits_for};
 use crate::race::Asks;
@@ -17,6 +17,12 @@ const ANSWERS_MAX: Duration = Duration::from_secs(20);
 
 /// The way through HAProxy.
 pub(super) const HAPROXY: &str = "HAProxy";
+/// That through two Envoys, with mTLS between them.
+pub(crate) const TWO_ENVOYS: &str = "two Envoys";
+/// That through the echo's home node.
+pub(crate) const ONE_HOP: &str = "Weft, one hop";
+/// That through another node, and then the home node.
+pub(crate) const TWO_HOPS: &str = "Weft, two hops";
 
 /// One way: its name, where it begins, and the processes between client and echo.
 pub(super) struct Way {
@@ -34,8 +40,8 @@ pub(super) struct Ways {
 }
 
 impl Ways {
-    /// Starts the echo, a cluster of three nodes whose first is the echo's home, and nginx (not for Thrift) and HAProxy where
-    /// they are found.
+    /// Starts the echo, a cluster of three nodes whose first is the echo's home, and where they are found nginx (not for
+    /// Thrift), HAProxy and Envoy (for gRPC).
     pub(super) async fn open(protocol: Protocol) -> Result<Ways> {
         let folder = TempDir::with_prefix("weft-bench-calls-").context("make a folder for configurations")?;
         let (echo, address) = start_echo(protocol)?;
@@ -43,13 +49,26 @@ impl Ways {
         register(&cluster.addresses()[0], &address, protocol)?;
         let mut processes = vec![echo];
         let mut all = vec![Way { name: "direct", address: address.clone(), processes: Vec::new() }];
-        let haproxy = (HAPROXY, start_haproxy(folder.path(), &address, protocol));
-        let nginx = (protocol != Protocol::Thrift).then(|| ("nginx", start_nginx(folder.path(), &address, protocol)));
-        for (name, started) in nginx.into_iter().chain([haproxy]) {
-            match started {
-                Ok((process, address)) => {
-                    all.push(Way { name, address, processes: process.tree() });
-                    processes.push(process);
+        let mut proxies = Vec::new();
+        if protocol != Protocol::Thrift {
+            proxies.push(("nginx", start_nginx(folder.path(), &address, protocol)));
+        }
+        proxies.push((HAPROXY, start_haproxy(folder.path(), &address, protocol)));
+        if protocol == Protocol::Grpc {
+            proxies.push(("Envoy", envoy::start_one(folder.path(), &address)));
+            proxies.push((TWO_ENVOYS, envoy::start_two(folder.path(), &address)));
+        }
+        for (name, started) in proxies {
+            let answering = async {
+                let proxy = started?;
+                answers(&proxy.address, protocol).await.map(|()| proxy)
+            };
+            match answering.await {
+                Ok(proxy) => {
+                    // Only now: workers may have been started by the first call.
+                    let pids = proxy.processes.iter().flat_map(Process::tree).collect();
+                    all.push(Way { name, address: proxy.address, processes: pids });
+                    processes.extend(proxy.processes);
                 }
                 Err(error) => eprintln!("{name} is left out: {error:#}"),
             }
@@ -58,15 +77,11 @@ impl Ways {
             Protocol::Grpc | Protocol::Http => cluster.addresses(),
             Protocol::Thrift => cluster.thrift_addresses(),
         };
-        for (name, door) in [("Weft, one hop", &doors[0]), ("Weft, two hops", &doors[1])] {
+        for (name, door) in [(ONE_HOP, &doors[0]), (TWO_HOPS, &doors[1])] {
             all.push(Way { name, address: door.clone(), processes: cluster.pids() });
         }
         for way in &all {
             answers(&way.address, protocol).await.with_context(|| format!("the way {}", way.name))?;
-        }
-        // Workers may have been started by the first call.
-        for (way, process) in all.iter_mut().skip(1).zip(processes.iter().skip(1)) {
-            way.processes = process.tree();
         }
         Ok(Ways { all, _cluster: cluster, _processes: processes, _folder: folder })
     }

@@ -8,7 +8,6 @@ use http::Request;
 use http::header::{ACCEPT, HOST};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use weft_e2e::cluster::Cluster;
@@ -18,6 +17,7 @@ use crate::events::{Events, topic};
 use crate::figure::{Figure, Stretch, micros};
 use crate::http1::Connection;
 use crate::parts::waits_for;
+use crate::process::allow_all_descriptors;
 
 /// Over all nodes, each with a connection of its own.
 const OBSERVERS: usize = 1_000;
@@ -29,9 +29,7 @@ const EVENT_BYTES: usize = 128;
 
 /// Every observer gets every event. How far it is behind counts from when an event was due, whenever that was published.
 pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
-    // Many systems begin with 1,024.
-    let most = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("allow more open files")?;
+    allow_all_descriptors()?;
     let topic = topic(client, "observed-over-http").await?;
     waits_for("observers to be connected");
     let (nodes, path) = (cluster.addresses(), format!("/v1/topics/{topic}/events?from=earliest"));

@@ -8,6 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
+use super::quiet_disk;
 use crate::events::{Events, size, topic};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
@@ -15,19 +16,20 @@ use crate::parts::waits_for;
 /// One event of so many is timed from its push to its receipt.
 const TIMED_EVERY: u64 = 1_024;
 
-pub(super) fn name(event_bytes: usize, batch_bytes: usize) -> String {
+pub(crate) fn name(event_bytes: usize, batch_bytes: usize) -> String {
     format!("bulk {}, {}", size(event_bytes), size(batch_bytes))
 }
 
 /// Events of `event_bytes` in batches of `batch_bytes`, over all partitions. The first fifth of the time warms up and
 /// is not counted.
-pub(super) async fn bulk(
+pub(crate) async fn bulk(
     cluster: &Cluster,
     client: &Client,
     event_bytes: usize,
     batch_bytes: usize,
     time: Duration,
 ) -> Result<Figure> {
+    quiet_disk().await?;
     waits_for("receipts");
     let name = name(event_bytes, batch_bytes);
     let topic = topic(client, &format!("bulk-{event_bytes}-{batch_bytes}")).await?;

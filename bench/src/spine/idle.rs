@@ -7,24 +7,33 @@ use weft_e2e::cluster::Cluster;
 
 use crate::figure::Figure;
 use crate::parts::waits_for;
-use crate::process::{Cpu, resident_bytes};
+use crate::process::{Threads, resident_bytes};
+
+pub(crate) const NAME: &str = "idle, per node";
 
 /// Time for the founding to settle; its checkpoint comes after `storage.checkpoint_interval`, 15 s.
 const SETTLE: Duration = Duration::from_secs(20);
-/// Less time would measure the ticks of the clock in /proc.
+/// Less time would miss what is done every few seconds.
 const TIME_MIN: Duration = Duration::from_secs(10);
 
-/// CPU share of a core and resident memory, per node, of three nodes with 64 shards.
+/// CPU share of a core, wake-ups and resident memory, per node, of three nodes with 64 shards.
 pub(crate) async fn idle(cluster: &Cluster, time: Duration) -> Result<Figure> {
     waits_for("the nodes to settle");
     tokio::time::sleep(SETTLE).await;
-    let (pids, time) = (cluster.pids(), time.max(TIME_MIN));
-    let before = Cpu::of(&pids)?;
+    at_rest(&cluster.pids(), time).await
+}
+
+/// The same of any servers, from now on. A wake-up is a context switch of one of their threads.
+pub(crate) async fn at_rest(pids: &[u32], time: Duration) -> Result<Figure> {
+    let (before, time) = (Threads::of(pids)?, time.max(TIME_MIN));
     tokio::time::sleep(time).await;
-    let share = Cpu::of(&pids)?.since(&before).total() / time.as_secs_f64() / pids.len() as f64;
+    let after = Threads::of(pids)?;
+    let used = after.since(&before);
+    let each_second = |sum: u64| sum as f64 / time.as_secs_f64() / pids.len() as f64;
     let resident: Vec<u64> = pids.iter().map(|pid| resident_bytes(*pid)).collect::<Result<_>>()?;
-    let mut figure = Figure::new("idle, per node");
-    figure.set("cpu_percent", share * 100.0);
+    let mut figure = Figure::new(NAME);
+    figure.set("cpu_percent", each_second(used.values().map(|used| used.cpu_ns).sum()) / 1e9 * 100.0);
+    figure.set("wake_ups_per_s", each_second(used.values().map(|used| used.switches).sum()));
     figure.set("resident_mib_max", resident.into_iter().max().unwrap_or(0) as f64 / f64::from(1 << 20));
     Ok(figure)
 }

@@ -3,20 +3,22 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use hdrhistogram::Histogram;
 use tokio::runtime::Handle;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Ack, Client, Producer, StartAt};
 
+use super::quiet_disk;
 use crate::events::{Events, topic};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
 pub(super) const UNARY: &str = "one at a time, unary";
-pub(super) const STREAM: &str = "one at a time, stream";
-pub(super) const END_TO_END: &str = "end to end at 5,000/s";
+pub(crate) const STREAM: &str = "one at a time, stream";
+pub(crate) const END_TO_END: &str = "end to end at 5,000/s";
 
 /// Bytes of an event.
-const EVENT_BYTES: usize = 128;
+pub(crate) const EVENT_BYTES: usize = 128;
 /// Events a second in the open loop.
 const OPEN_LOOP_PER_S: u32 = 5_000;
 /// Events of the open loop before those that count.
@@ -36,7 +38,7 @@ pub(super) async fn unary(cluster: &Cluster, client: &Client, time: Duration) ->
 }
 
 /// The same over a producer's stream.
-pub(super) async fn stream(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
+pub(crate) async fn stream(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     let topic = topic(client, "one-stream").await?;
     let events = Events::of(EVENT_BYTES);
     let producer = client.producer(&topic).open().await?;
@@ -53,6 +55,7 @@ async fn one_by_one(
     time: Duration,
     publish: impl AsyncFn(u64) -> Result<()>,
 ) -> Result<Figure> {
+    quiet_disk().await?;
     waits_for("a receipt");
     let mut histogram = micros()?;
     let mut figure = Figure::new(name);
@@ -69,53 +72,70 @@ async fn one_by_one(
 }
 
 /// From the instant at which an event was due, whatever the answers do, to an observer that has it.
-pub(super) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
+pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
+    quiet_disk().await?;
     waits_for("events to be observed");
     let topic = topic(client, "end-to-end").await?;
     let mut observer = client.subscriber(&topic).start(StartAt::Earliest).observe().await?;
     let producer = client.producer(&topic).open().await?;
-    let count = u64::from(OPEN_LOOP_PER_S) * time.as_secs() + WARM_UP;
-    let schedule = Schedule { started: Instant::now(), count };
+    let schedule = Schedule::new(time);
     let stretch = Stretch::begin(cluster)?;
-    let (sending, handle) = (schedule, Handle::current());
+    let handle = Handle::current();
     // A thread of its own: the runtime's timers are as coarse as what is measured.
-    let sender = std::thread::spawn(move || sending.send(&producer, &handle));
+    let sender = std::thread::spawn(move || send(schedule, &producer, &handle));
     let mut histogram = micros()?;
-    for _ in 0..count {
+    for _ in 0..schedule.count {
         let observed = observer.next().await?.context("the observer goes on")?;
-        let number: u64 = observed.event()?.id.parse().context("the number of an event")?;
-        if number >= WARM_UP {
-            histogram.saturating_record(schedule.due(number).elapsed().as_micros() as u64);
-        }
+        schedule.arrived(observed.event()?.id.parse().context("the number of an event")?, &mut histogram);
     }
     let mut figure = Figure::new(END_TO_END);
-    stretch.end()?.of(count, &mut figure);
+    stretch.end()?.of(schedule.count, &mut figure);
     figure.percentiles(&histogram);
     sender.join().map_err(|_| anyhow::anyhow!("the sending thread panicked"))??;
     Ok(figure)
 }
 
-/// When each event is due.
+fn send(schedule: Schedule, producer: &Producer, runtime: &Handle) -> Result<()> {
+    let events = Events::of(EVENT_BYTES);
+    schedule.each(|number| {
+        let mut event = events.make(number);
+        event.id = number.to_string();
+        Ok(runtime.block_on(producer.push(event))?)
+    })?;
+    runtime.block_on(producer.close())?;
+    Ok(())
+}
+
+/// When each event of the open loop is due.
 #[derive(Clone, Copy)]
-struct Schedule {
+pub(crate) struct Schedule {
     started: Instant,
-    count: u64,
+    /// Events, with those that warm up.
+    pub(crate) count: u64,
 }
 
 impl Schedule {
-    fn due(&self, number: u64) -> Instant {
-        self.started + Duration::from_secs(1) * u32::try_from(number).unwrap_or(u32::MAX) / OPEN_LOOP_PER_S
+    /// One that begins now, and whose events count for so long.
+    pub(crate) fn new(time: Duration) -> Schedule {
+        Schedule { started: Instant::now(), count: u64::from(OPEN_LOOP_PER_S) * time.as_secs() + WARM_UP }
     }
 
-    fn send(&self, producer: &Producer, runtime: &Handle) -> Result<()> {
-        let events = Events::of(EVENT_BYTES);
-        for number in 0..self.count {
+    /// Has each event sent when it is due, by its number. The thread sleeps between them.
+    pub(crate) fn each(&self, mut send: impl FnMut(u64) -> Result<()>) -> Result<()> {
+        (0..self.count).try_for_each(|number| {
             std::thread::sleep(self.due(number).saturating_duration_since(Instant::now()));
-            let mut event = events.make(number);
-            event.id = number.to_string();
-            runtime.block_on(producer.push(event))?;
+            send(number)
+        })
+    }
+
+    /// Notes how long ago an event was due, if it counts.
+    pub(crate) fn arrived(&self, number: u64, micros: &mut Histogram<u64>) {
+        if number >= WARM_UP {
+            micros.saturating_record(self.due(number).elapsed().as_micros() as u64);
         }
-        runtime.block_on(producer.close())?;
-        Ok(())
+    }
+
+    fn due(&self, number: u64) -> Instant {
+        self.started + Duration::from_secs(1) * u32::try_from(number).unwrap_or(u32::MAX) / OPEN_LOOP_PER_S
     }
 }

@@ -11,27 +11,29 @@ use tokio::task::JoinSet;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
+use super::quiet_disk;
 use crate::events::{Events, size, topic};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 use crate::race::gather;
 
 /// Publishes in flight, over all publishers.
-const IN_FLIGHT: usize = 1_000;
+pub(crate) const IN_FLIGHT: usize = 1_000;
 
-pub(super) fn name(event_bytes: usize, publishers: usize) -> String {
+pub(crate) fn name(event_bytes: usize, publishers: usize) -> String {
     format!("single {}, {publishers} publishers", size(event_bytes)).replace(" 1 publishers", " 1 publisher")
 }
 
 /// `publishers` producers, each with a stream of its own, share 1,000 publishes in flight. The first fifth of the time
 /// warms up and is not counted.
-pub(super) async fn single(
+pub(crate) async fn single(
     cluster: &Cluster,
     client: &Client,
     event_bytes: usize,
     publishers: usize,
     time: Duration,
 ) -> Result<Figure> {
+    quiet_disk().await?;
     waits_for("receipts");
     let topic = topic(client, &format!("single-{event_bytes}-{publishers}")).await?;
     let events = Arc::new(Events::of(event_bytes));

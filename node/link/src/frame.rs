@@ -102,6 +102,13 @@ impl Decoder {
     }
 }
 
+/// How many whole frames are in these chunks: the decoder without a stream, for benchmarks.
+pub fn count_frames(chunks: &[Bytes]) -> usize {
+    let mut decoder = Decoder::new(usize::MAX);
+    chunks.iter().for_each(|chunk| decoder.push(chunk.clone()));
+    std::iter::from_fn(|| decoder.next().ok().flatten()).count()
+}
+
 /// Why a stream gave no further frame.
 pub(super) enum Broken {
     /// The peer or the link is gone, or the peer gave the stream up.

@@ -42,7 +42,7 @@ mod tripwire;
 
 use bind::{bind_both, report};
 pub use config::{LinkConfig, MTU_MAX, MTU_MIN};
-pub use frame::{FrameReceiver, FrameSender};
+pub use frame::{FrameReceiver, FrameSender, count_frames};
 use metrics::Metrics;
 use peers::{Table, code};
 pub use starts::{KeepStarts, Starts};

@@ -1,0 +1,86 @@
+//! Valgrind's callgrind, which counts the instructions that a program runs.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+use weft_e2e::machine::{in_ci, in_target, unpack};
+
+use super::pieces::{COUNTED, PIECES, TURNS};
+use super::{Counts, said};
+
+/// One that starts.
+pub(super) struct Callgrind {
+    /// Where its package is unpacked, if it is not installed.
+    unpacked: Option<PathBuf>,
+}
+
+impl Callgrind {
+    /// The machine's own. A machine of the checks alone gets Debian's: unpacked, since callgrind needs none of the symbols and
+    /// debuggers that would be installed with it.
+    ///
+    /// # Errors
+    /// There is none, and why.
+    pub(super) fn find() -> Result<Callgrind> {
+        let folder = in_target("bench-valgrind")?;
+        let own = || Callgrind { unpacked: Some(folder.clone()) };
+        if let Some(found) = [own(), Callgrind { unpacked: None }].into_iter().find(|it| it.version().is_some()) {
+            return Ok(found);
+        }
+        ensure!(in_ci(), "there is no valgrind: install the package `valgrind`");
+        unpack("valgrind", &folder).context("there is no valgrind, and Debian's cannot be had")?;
+        own().version().context("Debian's valgrind does not start here")?;
+        Ok(own())
+    }
+
+    /// `None`: it does not start.
+    pub(super) fn version(&self) -> Option<String> {
+        said(self.command().arg("--version"))
+    }
+
+    /// Runs all pieces in one process. `slower`: each does more than is counted for it.
+    pub(super) fn count(&self, slower: bool) -> Result<Counts> {
+        let folder = TempDir::with_prefix("weft-bench-check-").context("make a folder for the counts")?;
+        let turns = if slower { TURNS + TURNS / 10 } else { TURNS };
+        let mut command = self.command();
+        // Only within that function, and only on its thread; a file each time that it returns.
+        command.args([format!("--toggle-collect={COUNTED}"), format!("--dump-after={COUNTED}")]);
+        command.arg(format!("--callgrind-out-file={}", folder.path().join("counts").display()));
+        command.arg(std::env::current_exe().context("find this executable")?).args(["pieces", &turns.to_string()]);
+        let output = command.output().context("start valgrind")?;
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "the pieces ended with {}: {complaint}", output.status);
+        let count = |((name, _), part): (&(&str, _), u32)| {
+            let dump = fs::read_to_string(folder.path().join(format!("counts.{part}")));
+            let total = total(&dump.with_context(|| format!("read the count of {name}"))?);
+            Ok(((*name).to_owned(), total.with_context(|| format!("nothing of {name} was counted"))? / TURNS))
+        };
+        PIECES.iter().zip(1..).map(count).collect()
+    }
+
+    fn command(&self) -> Command {
+        let program = self.unpacked.as_ref().map_or("valgrind".into(), |folder| folder.join("usr/bin/valgrind"));
+        let mut command = Command::new(program);
+        command.envs(self.unpacked.iter().map(|folder| ("VALGRIND_LIB", folder.join("usr/libexec/valgrind"))));
+        command.args(["--tool=callgrind", "--quiet"]);
+        command
+    }
+}
+
+/// The instructions in a file of callgrind, if there are any.
+fn total(dump: &str) -> Option<u64> {
+    dump.lines().find_map(|line| line.strip_prefix("totals:"))?.trim().parse().ok().filter(|total| *total > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_of_nothing_is_none() {
+        assert_eq!(total("events: Ir\nfn=(1) main\n0 12\n\ntotals: 4711\n"), Some(4_711));
+        assert_eq!(total("events: Ir\n\ntotals: 0\n"), None);
+    }
+}

@@ -1,0 +1,146 @@
+//! The pure pieces that every event or call passes. Each does the same in every run: no clock, no chance and no thread decides.
+
+use std::collections::BTreeMap;
+use std::hint::black_box;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use bytes::{Bytes, BytesMut};
+use weft_batch::{Limits, Packer, Producer};
+use weft_cluster::delivery::{Config, ConsumerId, Dispatcher, Effect, Input, OffsetRange, Outline};
+use weft_cluster::ids::{Epoch, LogPosition};
+use weft_cluster::route::{Candidate, choose};
+use weft_cluster::shard::{AppendResult, Cursor, Outcome, State};
+use weft_proto::internal::v1::{Append, PutPartition, ShardEntry};
+use weft_proto::v1::Balance;
+
+use crate::calls::{Wire, read_head, thrift_call};
+use crate::events::Events;
+
+/// Turns of each piece that are counted.
+pub(super) const TURNS: u64 = 100;
+/// The function whose instructions are counted, as callgrind matches names.
+pub(super) const COUNTED: &str = "*pieces::counted_turns";
+
+/// One turn, which is given its number: 0, 1, 2 and so on. It fails if it has not done its work.
+type Turn = Box<dyn FnMut(u64) -> Result<()>>;
+
+/// The names, and what prepares so many turns of each.
+pub(super) const PIECES: [(&str, fn(u64) -> Result<Turn>); 8] = [
+    ("batch check, 100 events", |_| batch_check()),
+    ("shard apply, a batch of 1", |turns| shard_apply(turns, 1)),
+    ("shard apply, a batch of 100", |turns| shard_apply(turns, 100)),
+    ("group dispatch, 100 events until acked", |_| group_dispatch()),
+    ("route choose, of 16 instances", |_| route_choose()),
+    ("link frames, 100 out of datagrams", |_| link_frames()),
+    ("thrift head, framed binary", |turns| thrift_head(turns, Wire::FramedBinary)),
+    ("thrift head, unframed compact", |turns| thrift_head(turns, Wire::UnframedCompact)),
+];
+
+const EVENT_BYTES: usize = 128;
+
+/// Runs so many turns of each piece, after one that is not counted: it does what is done only once.
+pub(crate) fn run(turns: u64) -> Result<()> {
+    for (name, prepare) in PIECES {
+        let mut turn = prepare(turns + 1).context(name)?;
+        turn(0).context(name)?;
+        counted_turns(&mut turn, turns).context(name)?;
+    }
+    Ok(())
+}
+
+#[inline(never)]
+fn counted_turns(turn: &mut Turn, turns: u64) -> Result<()> {
+    for number in 1..=turns {
+        turn(number)?;
+    }
+    Ok(())
+}
+
+/// A producer's batch of so many events, after `before` others of that size.
+fn batch(events: &Events, count: u64, before: u64) -> Result<Bytes> {
+    let mut packer = Packer::new(Limits::default());
+    (0..count).try_for_each(|number| packer.push(&events.make(number), 1))?;
+    Ok(packer.finish(None, Some(Producer { id: 7, epoch: 0, first_sequence: before * count }))?)
+}
+
+fn batch_check() -> Result<Turn> {
+    let batch = batch(&Events::of(EVENT_BYTES), 100, 0)?;
+    Ok(Box::new(move |_| Ok(weft_batch::check(black_box(&batch)).map(drop)?)))
+}
+
+fn shard_apply(turns: u64, count: u64) -> Result<Turn> {
+    let (mut state, events) = (State::default(), Events::of(EVENT_BYTES));
+    let put =
+        ShardEntry { put_partitions: vec![PutPartition { topic: 1, ..Default::default() }], ..Default::default() };
+    state.apply(LogPosition { term: 1, index: 1 }, put, &mut Outcome::default())?;
+    let entry = |before| {
+        let append = Append { topic: 1, packed: batch(&events, count, before)?, ..Append::default() };
+        Ok(ShardEntry { appends: vec![append], log_time_ms: 1_000, ..ShardEntry::default() })
+    };
+    let mut entries = (0..turns).map(entry).collect::<Result<Vec<_>>>()?.into_iter();
+    Ok(Box::new(move |number| {
+        let (entry, mut outcome) = (entries.next().context("an entry for each turn")?, Outcome::default());
+        state.apply(LogPosition { term: 1, index: number + 2 }, entry, &mut outcome)?;
+        ensure!(matches!(outcome.appends[..], [AppendResult::Stored(_)]), "not stored: {:?}", outcome.appends);
+        Ok(())
+    }))
+}
+
+/// Events of as many keys come, are given to a consumer, and are acked; the acks are committed.
+fn group_dispatch() -> Result<Turn> {
+    const EVENTS: u64 = 100;
+    let (epoch, consumer, partition, dispatch) = (Epoch(1), ConsumerId(1), 0, 0);
+    let (mut dispatcher, now, mut effects) = (Dispatcher::new(epoch, Config::default(), 1), Instant::now(), Vec::new());
+    let open = Input::Open { partition, dispatch, cursor: Cursor::default(), failed: BTreeMap::new() };
+    dispatcher.handle(now, open, &mut effects);
+    dispatcher.handle(now, Input::Join { consumer, credit: EVENTS, room: i64::MAX }, &mut effects);
+    let outline = |key_hash| Outline { gone: 0, key_hash, bytes: EVENT_BYTES as u32, expires: None, skipped: false };
+    let events: Vec<Outline> = (1..=EVENTS).map(outline).collect();
+    Ok(Box::new(move |token| {
+        let (first, last) = (token * EVENTS, (token + 1) * EVENTS - 1);
+        effects.clear();
+        dispatcher.handle(now, Input::Events { partition, base: first, events: events.clone() }, &mut effects);
+        let all =
+            matches!(effects.first(), Some(Effect::Deliver { deliveries, .. }) if deliveries.len() == events.len());
+        ensure!(all, "not all are delivered: {effects:?}");
+        let ranges = vec![OffsetRange { partition, epoch, dispatch, first, last }];
+        dispatcher.handle(now, Input::Ack { consumer, token, ranges }, &mut effects);
+        dispatcher.handle(now, Input::Committed { partition, ranges: vec![(first, last)] }, &mut effects);
+        dispatcher.handle(now, Input::Credit { consumer, events: EVENTS }, &mut effects);
+        Ok(())
+    }))
+}
+
+fn route_choose() -> Result<Turn> {
+    let candidate =
+        |place: u32| Candidate { open: place != 3, weight: 100, in_flight: place % 5, latency_us: 900, hash: 0 };
+    let all: Vec<Candidate> = (0..16).map(candidate).collect();
+    Ok(Box::new(move |turn| {
+        let random = weft_cluster::rng::mix(turn);
+        choose(Balance::LeastRequest, None, all.len(), |place| all[place], turn, random).map(drop).context("a choice")
+    }))
+}
+
+/// Some frames lie within a datagram, and some across two.
+fn link_frames() -> Result<Turn> {
+    let frame = [&200_u32.to_be_bytes()[..], &[b'x'; 200]].concat();
+    let chunks: Vec<Bytes> = frame.repeat(100).chunks(1_200).map(Bytes::copy_from_slice).collect();
+    Ok(Box::new(move |_| {
+        ensure!(weft_link::count_frames(black_box(&chunks)) == 100, "frames are missing");
+        Ok(())
+    }))
+}
+
+fn thrift_head(turns: u64, wire: Wire) -> Result<Turn> {
+    let mut calls = BytesMut::from(&thrift_call(wire, 100).1.repeat(turns as usize)[..]);
+    Ok(Box::new(move |_| read_head(&mut calls)))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_piece_does_its_work() {
+        super::run(3).expect("each turn checks what it has done");
+    }
+}

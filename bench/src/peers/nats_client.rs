@@ -1,0 +1,115 @@
+//! As much of the text protocol of NATS as it takes to publish and to read one subject. Source: its manual, "Client Protocol".
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::{Buf, Bytes, BytesMut};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// What a client says first.
+pub(super) const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
+
+/// A publish as it is sent. `inbox`: where its answer goes.
+pub(super) fn publish(subject: &str, inbox: &str, data: &[u8]) -> Vec<u8> {
+    [format!("PUB {subject} {inbox} {}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat()
+}
+
+/// What came to an inbox.
+pub(super) struct Message {
+    pub(super) subject: Bytes,
+    pub(super) data: Bytes,
+}
+
+impl Message {
+    /// Whether it says that an event is stored.
+    pub(super) fn receipt(&self) -> Result<()> {
+        // A refusal names the stream, too, but behind its error.
+        ensure!(self.data.starts_with(b"{\"stream\""), "NATS refuses: {}", String::from_utf8_lossy(&self.data));
+        Ok(())
+    }
+}
+
+/// A connection that is subscribed to its inbox. It answers no pings: a server bears with that for minutes.
+pub(super) struct Connection {
+    io: TcpStream,
+    inbox: String,
+    buffer: BytesMut,
+}
+
+impl Connection {
+    pub(super) async fn open(address: &str, inbox: &str) -> Result<Connection> {
+        let io = TcpStream::connect(address).await.context("connect to NATS")?;
+        io.set_nodelay(true)?;
+        let mut connection = Connection { io, inbox: inbox.to_owned(), buffer: BytesMut::new() };
+        connection.send(format!("{HELLO}SUB {inbox} 1\r\n").as_bytes()).await?;
+        Ok(connection)
+    }
+
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
+        self.io.write_all(bytes).await.context("write to NATS")
+    }
+
+    /// Asks the API of JetStream, while nothing else comes to the inbox.
+    pub(super) async fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
+        self.send(&publish(subject, &self.inbox, body.to_string().as_bytes())).await?;
+        let answer: Value = serde_json::from_slice(&self.next().await?.data).context("an answer in JSON")?;
+        ensure!(answer["error"].is_null(), "{subject}: {}", answer["error"]);
+        Ok(answer)
+    }
+
+    /// Waits for the next message.
+    pub(super) async fn next(&mut self) -> Result<Message> {
+        loop {
+            if let Some(message) = self.buffered()? {
+                return Ok(message);
+            }
+            self.buffer.reserve(64 << 10);
+            ensure!(self.io.read_buf(&mut self.buffer).await? > 0, "NATS has closed the connection");
+        }
+    }
+
+    /// The next one, if it has been read already.
+    pub(super) fn buffered(&mut self) -> Result<Option<Message>> {
+        take(&mut self.buffer)
+    }
+}
+
+/// Takes the first whole message, and other lines before it: `MSG subject subscription [reply] bytes`, then the data on a line.
+fn take(buffer: &mut BytesMut) -> Result<Option<Message>> {
+    while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+        let line = str::from_utf8(&buffer[..end]).context("a line of text")?.trim_end();
+        let Some(head) = line.strip_prefix("MSG ") else {
+            if line.starts_with("-ERR") {
+                bail!("NATS says {line}");
+            }
+            buffer.advance(end + 1);
+            continue;
+        };
+        let subject = "MSG ".len().."MSG ".len() + head.find(' ').context("a subject")?;
+        let bytes: usize = head.rsplit(' ').next().unwrap_or_default().parse().context("the size of a message")?;
+        let data = end + 1..end + 1 + bytes;
+        if buffer.len() < data.end + 2 {
+            break;
+        }
+        let whole = buffer.split_to(data.end + 2).freeze();
+        return Ok(Some(Message { subject: whole.slice(subject), data: whole.slice(data) }));
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_taken_whole_and_refusals_are_no_receipts() {
+        let mut buffer =
+            BytesMut::from("INFO {}\r\nPING\r\nMSG in 1 reply 14\r\n{\"stream\":\"s\"}\r\nMSG in 1 9\r\n{\"err");
+        let stored = take(&mut buffer).expect("it is well formed").expect("it is whole");
+        assert!(stored.subject == "in" && stored.receipt().is_ok());
+        assert!(take(&mut buffer).expect("it is well formed so far").is_none());
+        buffer.extend_from_slice(b"or\"}\r\n-ERR 'Slow Consumer'\r\n");
+        assert!(take(&mut buffer).expect("it is well formed").expect("it is whole").receipt().is_err());
+        assert!(take(&mut buffer).is_err());
+    }
+}
