@@ -1,5 +1,6 @@
 //! What one operation costs the nodes: processor time by kind of thread, and what they ask of the kernel.
 
+mod memory;
 mod syscalls;
 
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use anyhow::{Context, Result};
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
+use self::memory::Counters;
 use self::syscalls::Counting;
 use crate::calls;
 use crate::events::{Events, NODE_VARIABLES, topic};
@@ -33,9 +35,21 @@ pub(crate) struct Args {
     only: String,
 }
 
-/// Measures all operations: a line of JSON for each on stdout, then a table on stderr.
+/// Measures all operations: a line of JSON for each on stdout, then tables on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let cluster = Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
+    operations(&mut parts, time, None).await?;
+    match Counters::build() {
+        Ok(counters) => operations(&mut parts, time, Some(&counters)).await?,
+        Err(error) => eprintln!("allocations and copies are skipped: {error:#}"),
+    }
+    parts.end(|figures| memory::print(figures, print))
+}
+
+/// All operations on a cluster of their own. With `memory` that alone is counted: it slows the nodes down.
+async fn operations(parts: &mut Parts, time: Duration, memory: Option<&Counters>) -> Result<()> {
+    let variables: Vec<_> = NODE_VARIABLES.into_iter().chain(memory.map(Counters::variable)).collect();
+    let cluster = Cluster::start_with(3, &variables).await?;
     let mut nodes = Vec::new();
     for address in cluster.addresses() {
         nodes.push(Client::connect([address]).await.context("connect")?);
@@ -44,12 +58,12 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let _echo = calls::start_behind(&cluster).await?;
     let counts = match counted(&cluster).await {
         Ok(()) => true,
+        Err(_) if memory.is_some() => false,
         Err(error) => {
             eprintln!("system calls, and futex calls among them, are skipped: {error:#}");
             false
         }
     };
-    let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
     // Each publisher waits for the receipts of its events before it sends the next.
     for (name, publishers, event_bytes, events) in [
         ("publish 128 B, alone", 1, 128, 1),
@@ -57,7 +71,10 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         ("publish 1 MiB in bulk, 4 publishers", 4, 1 << 10, 1 << 10),
     ] {
         let clients = async || publishers_of(&nodes, &topic, publishers, event_bytes, events).await;
-        parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await;
+        match memory {
+            None => parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await,
+            Some(memory) => parts.run(name, time, || memory.cost(name, clients, time)).await,
+        }
     }
     for (name, node, in_flight) in [
         ("call 100 B, one hop, alone", 0, 1),
@@ -67,9 +84,12 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     ] {
         let address = &cluster.addresses()[node];
         let clients = async || calls::callers(address, in_flight.min(4), in_flight, 100).await;
-        parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await;
+        match memory {
+            None => parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await,
+            Some(memory) => parts.run(name, time, || memory.cost(name, clients, time)).await,
+        }
     }
-    parts.end(print)
+    Ok(())
 }
 
 /// Whether system calls can be counted here.
