@@ -1,30 +1,51 @@
-//! What becomes of throughput and cost as a cluster grows: more nodes, more topics, more shards.
+//! What becomes of throughput and cost as a cluster grows: more nodes, more topics, more connections, more shards.
+
+mod plot;
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
-use weft_e2e::cluster::Cluster;
+use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event};
 
 use crate::events::{Events, NODE_VARIABLES, PARTITIONS};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
+use crate::process::allow_all_descriptors;
 use crate::race::{Asks, measured};
 use crate::spine::{idle, kills};
 use crate::table;
 use crate::time::Time;
 
-/// A cluster of its own for each: its nodes, topics and shards.
-const SIZES: [(&str, usize, usize, u32); 7] = [
-    ("3 nodes, 1 topic, 64 shards", 3, 1, 64),
-    ("5 nodes", 5, 1, 64),
-    ("7 nodes", 7, 1, 64),
-    ("100 topics", 3, 100, 64),
-    ("10,000 topics", 3, 10_000, 64),
-    ("8 shards", 3, 1, 8),
-    ("1,024 shards", 3, 1, 1_024),
+/// How large a cluster is.
+#[derive(Clone, Copy)]
+struct Size {
+    nodes: usize,
+    topics: usize,
+    /// Of clients, spread over the nodes. `None`: one to each node.
+    connections: Option<usize>,
+    shards: u32,
+}
+
+/// The size that all others differ from in one thing, and its name.
+const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64 };
+const BASE: &str = "3 nodes, 1 topic, 64 shards";
+
+/// A cluster of its own for each.
+const SIZES: [(&str, Size); 10] = [
+    (BASE, SMALL),
+    ("5 nodes", Size { nodes: 5, ..SMALL }),
+    ("7 nodes", Size { nodes: 7, ..SMALL }),
+    ("100 topics", Size { topics: 100, ..SMALL }),
+    ("10,000 topics", Size { topics: 10_000, ..SMALL }),
+    ("1 connection", Size { connections: Some(1), ..SMALL }),
+    ("100 connections", Size { connections: Some(100), ..SMALL }),
+    ("10,000 connections", Size { connections: Some(10_000), ..SMALL }),
+    ("8 shards", Size { shards: 8, ..SMALL }),
+    ("1,024 shards", Size { shards: 1_024, ..SMALL }),
 ];
 
 /// Clients that publish, over all nodes, each with one request at a time.
@@ -32,7 +53,7 @@ const PUBLISHERS: usize = 32;
 const REQUEST_EVENTS: usize = 100;
 const EVENT_BYTES: usize = 128;
 
-/// Topics that are created at a time.
+/// Topics that are created, or connections that are opened, at a time.
 const CREATED_AT_ONCE: usize = 64;
 /// Topics after which it is said how long they took.
 const TOLD_EVERY: usize = 10_000;
@@ -46,11 +67,12 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 const KILLS: u32 = 3;
 
 /// Headings and measures of the tables: of all sizes, and of topics that nobody uses.
-const COLUMNS: [(&str, &str); 4] = [
+const COLUMNS: [(&str, &str); 5] = [
     ("events/s", "events_per_s"),
     ("CPU s per million", "node_cpu_s_per_million"),
     ("p50 ms of 100 events", "p50_ms"),
     ("p99 ms", "p99_ms"),
+    ("MiB of the largest node", "resident_mib_max"),
 ];
 const UNUSED_COLUMNS: [(&str, &str); 5] = [
     ("created per second", "created_per_s"),
@@ -75,6 +97,9 @@ pub(crate) struct Args {
     /// Partitions of each topic.
     #[arg(long, default_value_t = PARTITIONS)]
     partitions: u32,
+    /// Draws the figures into this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "topics")]
+    svg: Option<PathBuf>,
 }
 
 /// Measures all sizes: a line of JSON for each on stdout, then a table on stderr.
@@ -89,47 +114,49 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             .await;
         return parts.end(|figures| table::print(figures, &UNUSED_COLUMNS));
     }
-    for (name, nodes, topics, shards) in SIZES {
-        let part = || at_size(name, nodes, shards, topics, partitions, time);
-        parts.run(name, time + TOPIC_MAX * topics as u32, part).await;
+    allow_all_descriptors()?;
+    for (name, size) in SIZES {
+        parts.run(name, time + TOPIC_MAX * size.topics as u32, || at_size(name, size, partitions, time)).await;
     }
-    parts.end(|figures| table::print(figures, &COLUMNS))
+    let mut drawn = Ok(());
+    let ended = parts.end(|figures| {
+        table::print(figures, &COLUMNS);
+        if let Some(file) = &args.svg {
+            drawn = std::fs::write(file, plot::svg(figures)).with_context(|| format!("write {}", file.display()));
+        }
+    });
+    ended.and(drawn)
 }
 
-/// All topics get events in turn.
-async fn at_size(
-    name: &str,
-    nodes: usize,
-    shards: u32,
-    topics: usize,
-    partitions: u32,
-    time: Duration,
-) -> Result<Figure> {
+/// All topics get events in turn, and all connections carry them in turn.
+async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Result<Figure> {
     waits_for("a healthy cluster");
-    let shards = shards.to_string();
+    let (topics, shards) = (size.topics, size.shards.to_string());
     let variables = [NODE_VARIABLES[0], ("WEFT_RAFT__SHARDS", shards.as_str())];
-    let cluster = Cluster::start_with(nodes, &variables).await?;
-    let mut clients = Vec::new();
-    for address in cluster.addresses() {
-        clients.push(Client::connect([address]).await.context("connect")?);
-    }
+    let cluster = Cluster::start_with(size.nodes, &variables).await?;
+    waits_for("connections");
+    let doors = cluster.addresses().into_iter().cycle().take(size.connections.unwrap_or(size.nodes));
+    let connecting = stream::iter(doors).map(|door| Client::connect([door])).buffered(CREATED_AT_ONCE);
+    let clients: Vec<Client> = connecting.try_collect().await.context("connect")?;
     create(&clients[0], 0..topics, partitions).await?;
     tokio::time::sleep(SETTLE).await;
     let made = Events::of(EVENT_BYTES);
     let events: Vec<Event> = (0..REQUEST_EVENTS as u64).map(|number| made.make(number)).collect();
     let publishers = async || {
-        let mut all = Vec::new();
-        for (client, first) in clients.iter().cycle().zip(0..PUBLISHERS) {
-            all.push(Publisher { client: client.clone(), events: events.clone(), first, topics });
-        }
-        anyhow::Ok(all)
+        let publisher = |first| {
+            let own = clients.iter().cycle().skip(first).step_by(PUBLISHERS).take(clients.len().div_ceil(PUBLISHERS));
+            Publisher { clients: own.cloned().collect(), events: events.clone(), first, topics }
+        };
+        anyhow::Ok((0..PUBLISHERS).map(publisher).collect())
     };
-    measured(&cluster, name, publishers, REQUEST_EVENTS, time).await
+    let mut figure = measured(&cluster, name, publishers, REQUEST_EVENTS, time).await?;
+    figure.count("resident_mib_max", largest_mib(&cluster.pids(), "VmRSS")?);
+    Ok(figure)
 }
 
-/// Publishes to one topic after the other.
+/// Publishes to one topic after the other, over one of its connections after the other.
 struct Publisher {
-    client: Client,
+    clients: Vec<Client>,
     events: Vec<Event>,
     first: usize,
     topics: usize,
@@ -138,7 +165,8 @@ struct Publisher {
 impl Asks for Publisher {
     async fn ask(&mut self, turn: usize) -> Result<()> {
         let topic = topic((self.first + turn * PUBLISHERS) % self.topics);
-        for stored in self.client.publish(&topic, self.events.clone(), Ack::Committed).await? {
+        let client = &self.clients[turn % self.clients.len()];
+        for stored in client.publish(&topic, self.events.clone(), Ack::Committed).await? {
             stored?;
         }
         Ok(())
@@ -169,8 +197,7 @@ async fn unused(name: &str, count: usize, partitions: u32, time: Duration) -> Re
         eprintln!("{end} topics after {:.1?}", started.elapsed());
     }
     let created_per_s = count as f64 / started.elapsed().as_secs_f64();
-    let mut figure = idle::idle(&cluster, time).await?;
-    figure.name = name.to_owned();
+    let mut figure = idle::idle(&cluster, time).await?.named(name);
     figure.set("created_per_s", created_per_s);
     waits_for("a node to stop");
     cluster.terminate(0, RESTART_MAX).await?;
