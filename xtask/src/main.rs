@@ -17,7 +17,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// What CI runs: format, clippy, walls, tests, 20 seeds, the meta-test, the end-to-end checks.
+    /// What CI runs: format, clippy, walls, tests, 20 seeds, the meta-test, counts of instructions, the end-to-end checks.
     Test,
     /// The walls of the house: who may import whom, and what is named where.
     Walls,
@@ -33,7 +33,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         rest: Vec<String>,
     },
-    /// One benchmark on a release build, for example `bench spine`.
+    /// One benchmark on a release build, for example `bench spine`; or `bench check`, which counts instructions.
     Bench {
         /// Passed on to weft-bench.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]

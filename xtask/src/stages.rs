@@ -55,7 +55,7 @@ pub(crate) fn test() -> Result<()> {
     // The crates of tests bring features of libraries along that the program must not need.
     report.stage("check of the program alone", || cargo(&["check", "--package", "weft-cli"]))?;
     report.stage("walls", walls::check)?;
-    report.stage("build", || cargo(&["build", "--workspace", "--bins", "--test", "*"]))?;
+    report.stage("build", build_all)?;
     // It mostly waits for the network.
     let tools = std::thread::spawn(|| run_check("tools", &[]));
     report.stage("unit tests", unit_tests)?;
@@ -65,6 +65,8 @@ pub(crate) fn test() -> Result<()> {
     report.stage("sim seeds", || run_built("weft-sim", "debug", &["run", "--seeds", SEEDS_CI]))?;
     report.stage("sim meta", || run_built("weft-sim", "debug", &["meta", "--seed", "1"]))?;
     report.check("e2e tools", || tools.join().expect("nothing panics there"))?;
+    // Not before: one `apt-get update` at a time.
+    report.check("bench check", || count_instructions(&[]))?;
     for (check, _) in CHECKS {
         // A third of the flights takes a third of the time, and both nodes still die under them. `proof` has all.
         let less: &[&str] = if check == "flights" { &["--rows", "120000"] } else { &[] };
@@ -85,14 +87,15 @@ fn unit_tests() -> Result<()> {
 /// The long versions of the checks.
 pub(crate) fn proof() -> Result<()> {
     let mut report = Report::default();
-    report.stage("build", build_bins)?;
+    report.stage("build", build_all)?;
+    report.with_breaks("bench check", &["slower"], count_instructions)?;
     report.stage("sim scenarios", || {
         run(cargo_command(&["test", "--workspace", "--test", "sim"]).env("WEFT_SIM_SEEDS", "all"))
     })?;
     report.stage("sim seeds", || run_built("weft-sim", "debug", &["run", "--seeds", SEEDS_PROOF]))?;
     report.stage("sim meta", || run_built("weft-sim", "debug", &["meta", "--seed", "7"]))?;
     for (check, breaks) in CHECKS {
-        report.with_breaks(check, breaks, |rest| run_check(check, rest))?;
+        report.with_breaks(&format!("e2e {check}"), breaks, |rest| run_check(check, rest))?;
     }
     report.check("e2e http with 1 GiB", || run_check("http", &["--upload-mib", "1024"]))?;
     report.check("e2e backup --moto", || run_check("backup", &["--moto"]))?;
@@ -101,10 +104,10 @@ pub(crate) fn proof() -> Result<()> {
     report.check("package", package)?;
     report.stage("image twice", release::image_twice)?;
     for (check, breaks) in LONG_CHECKS {
-        report.with_breaks(check, breaks, |rest| run_check(check, rest))?;
+        report.with_breaks(&format!("e2e {check}"), breaks, |rest| run_check(check, rest))?;
     }
-    report.with_breaks("containers", &["abrupt"], containers)?;
-    report.with_breaks("upgrade", &["abrupt"], upgrade)?;
+    report.with_breaks("e2e containers", &["abrupt"], containers)?;
+    report.with_breaks("e2e upgrade", &["abrupt"], upgrade)?;
     for long in ["damaged-folder-all", "flood-long", "neighbours-many", "silent-observers-many"] {
         report.stage(&format!("e2e faults {long}"), || run_built("weft-e2e", "debug", &["faults", "--only", long]))?;
     }
@@ -132,15 +135,20 @@ pub(crate) fn e2e(rest: &[String]) -> Result<()> {
     .map(drop)
 }
 
-/// `weft-bench` with `rest`, on a release build or on the node that `WEFT_BIN` names.
+/// `weft-bench` with `rest`, on a release build or on the node that `WEFT_BIN` names. `check` counts the build that CI has.
 pub(crate) fn bench(rest: &[String]) -> Result<()> {
+    let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
+    if let ["check", rest @ ..] = &rest[..] {
+        build_all()?;
+        return count_instructions(rest).map(drop);
+    }
     // Only what is measured: a release build of everything takes many minutes.
     let mut build = vec!["build", "--release", "--bins", "--package", "weft-bench"];
     if std::env::var_os("WEFT_BIN").is_none() {
         build.extend(["--package", "weft-cli"]);
     }
     cargo(&build)?;
-    run_built("weft-bench", "release", &rest.iter().map(String::as_str).collect::<Vec<_>>())
+    run_built("weft-bench", "release", &rest)
 }
 
 /// The decoders' tests, for so long each. They print the seed of what panics.
@@ -164,6 +172,11 @@ pub(crate) fn hooks() -> Result<()> {
     std::fs::set_permissions(&hook, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     println!("{} runs before each commit", hook.display());
     Ok(())
+}
+
+/// The tests bring features of libraries along, so the executables are not quite those of `build_bins`.
+fn build_all() -> Result<()> {
+    cargo(&["build", "--workspace", "--bins", "--test", "*"])
 }
 
 fn build_bins() -> Result<()> {
@@ -236,12 +249,22 @@ enum Ended {
 
 /// `weft-e2e` with one check.
 fn run_check(check: &str, rest: &[&str]) -> Result<Ended> {
-    let mut command = Command::new(target_folder().join("debug").join("weft-e2e"));
-    let status = command.arg(check).args(rest).current_dir(root()).status().context("start weft-e2e")?;
+    run_skippable("weft-e2e", check, rest)
+}
+
+/// The instructions of the hot pieces against their baseline.
+fn count_instructions(rest: &[&str]) -> Result<Ended> {
+    run_skippable("weft-bench", "check", rest)
+}
+
+fn run_skippable(program: &str, check: &str, rest: &[&str]) -> Result<Ended> {
+    let mut command = Command::new(target_folder().join("debug").join(program));
+    let status = command.arg(check).args(rest).current_dir(root()).status();
+    let status = status.with_context(|| format!("start {program}"))?;
     match status.code() {
         Some(0) => Ok(Ended::Passed),
         Some(SKIPPED) => Ok(Ended::Skipped),
-        _ => bail!("weft-e2e {check} {rest:?} ended with {status}"),
+        _ => bail!("{program} {check} {rest:?} ended with {status}"),
     }
 }
 
@@ -318,9 +341,9 @@ impl Report {
 
     /// A check as it is, and with each way to break it: then it must fail.
     fn with_breaks(&mut self, check: &str, breaks: &[&str], run: impl Fn(&[&str]) -> Result<Ended>) -> Result<()> {
-        self.check(&format!("e2e {check}"), || run(&[]))?;
+        self.check(check, || run(&[]))?;
         for name in breaks {
-            self.check(&format!("e2e {check} --break {name}"), || match run(&["--break", name]) {
+            self.check(&format!("{check} --break {name}"), || match run(&["--break", name]) {
                 Ok(Ended::Passed) => bail!("the check passed although its input was broken"),
                 Ok(Ended::Skipped) => Ok(Ended::Skipped),
                 Err(_) => Ok(Ended::Passed),
