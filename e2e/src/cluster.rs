@@ -76,8 +76,8 @@ impl Cluster {
     }
 
     /// The same with the `weft` of another version.
-    pub async fn start_other(count: usize, other: &Path) -> Result<Cluster> {
-        Cluster::start_as(count, &[], &[], &[], Some(other)).await
+    pub async fn start_other(count: usize, variables: &[(&str, &str)], other: &Path) -> Result<Cluster> {
+        Cluster::start_as(count, variables, &[], &[], Some(other)).await
     }
 
     async fn start_as(

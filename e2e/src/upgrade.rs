@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_e2e::cluster::{Cluster, weft};
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
 use weft_sdk::{Ack, Client, ErrorCode};
 
 use crate::flights::TOPIC;
@@ -35,7 +35,8 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let start = || Cluster::start_other(3, &args.previous);
+    let variables = [&SMALL_FOLDERS[..], &beside::STOPS_LATE].concat();
+    let start = || Cluster::start_other(3, &variables, &args.previous);
     beside::python_on(start, "upgrade", args.frame.how, args.frame.keep, async |python, folder, cluster, report| {
         check(python, folder, &args, cluster, report).await
     })
