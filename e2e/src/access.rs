@@ -101,9 +101,22 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         audited(&ask, &token).await?;
         bounded(ask)?;
         crowded(&nodes[0], admin, &ask).await?;
-        filled(ask)
+        filled(ask)?;
+        no_token_is_logged(cluster)
     };
     frame::on(cluster, args.keep, report, check).await;
+    Ok(())
+}
+
+/// Of all that were shown, good or not: tokens of the cluster have a secret of 64 digits, and the parts of a JWT begin alike.
+fn no_token_is_logged(cluster: &Cluster) -> Result<()> {
+    let is_secret = |word: &str| word.len() >= 64 && word.chars().all(|letter| letter.is_ascii_hexdigit());
+    let has_token = |line: &&str| line.contains("eyJ") || line.split(|it: char| !it.is_alphanumeric()).any(is_secret);
+    for (index, name) in cluster.names().iter().enumerate() {
+        let log = cluster.log(index)?;
+        let line = log.lines().find(has_token);
+        ensure!(!log.is_empty() && line.is_none(), "{name} has logged nothing, or a token: {line:?}");
+    }
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use weft_sdk::event;
 use weft_thrift_wire::Tree;
 
 use super::instances::{GRPC, THRIFT, mark};
+use super::matrix::DENIED;
 use super::visit::{Outcome, Visit, check_status, check_text};
 
 /// The topic that is published to, and the one that is subscribed to: nothing comes there.
@@ -39,7 +40,7 @@ const fn door(name: &'static str, needs: Permission, visit: Visiting) -> Door {
 }
 
 /// Those of the client port and of the Thrift port.
-pub(super) const FOR_CLIENTS: [Door; 21] = [
+pub(super) const FOR_CLIENTS: [Door; 22] = [
     door("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
     door("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
     door("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
@@ -48,6 +49,7 @@ pub(super) const FOR_CLIENTS: [Door; 21] = [
     door("gRPC watch members", Unspecified, |visit| Box::pin(grpc_watch(visit))),
     door("gRPC call", Call, |visit| Box::pin(grpc_call(visit))),
     door("gRPC-Web call", Call, |visit| Box::pin(web_call(visit))),
+    door("JSON call", Call, |visit| Box::pin(json_call(visit))),
     door("HTTP publish", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/events", "x"))),
     door("HTTP upload", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/files?name=x", "x"))),
     door("HTTP list tokens", Admin, |visit| Box::pin(http_again(visit, "GET", "/v1/tokens", ""))),
@@ -152,6 +154,13 @@ async fn web_call(visit: Visit) -> Result<()> {
     check_status(visit.http(&visit.ports.client).await?.begin(request, "\0\0\0\0\0").await?.headers())
 }
 
+/// Its method is one that the service's descriptors have: the mark is in its metadata.
+async fn json_call(visit: Visit) -> Result<()> {
+    let request = visit.request("POST", &format!("/v1/call/{GRPC}/Open?timeout=10m"));
+    let request = request.header("content-type", "application/json").header("visit", mark(&visit));
+    visit.http(&visit.ports.client).await?.ask(request, "{}").await
+}
+
 async fn http_again(visit: Visit, method: &str, path: &str, body: &'static str) -> Result<()> {
     let mut http = visit.http(&visit.ports.client).await?;
     loop {
@@ -233,7 +242,14 @@ async fn thrift_call(visit: Visit) -> Result<()> {
 async fn browse(visit: Visit, method: &str, path: &str, form: &'static str) -> Result<()> {
     let mut http = visit.http(&visit.ports.admin).await?;
     loop {
-        http.ask(visit.browse(method, path), form).await?;
+        match http.ask(visit.browse(method, path), form).await {
+            // A request that was under way when its role was taken is refused further in than the next one.
+            Err(error) if error.downcast_ref() == Some(&DENIED) => {
+                visit.http(&visit.ports.admin).await?.ask(visit.browse(method, path), form).await?;
+                bail!("served again after a refusal");
+            }
+            asked => asked?,
+        }
         visit.is_in();
         sleep(EVERY).await;
     }

@@ -12,6 +12,8 @@ use super::visit::{Served, Visit};
 /// The service of gRPC, and that of Thrift. That of HTTP has the path `/vault`.
 pub(super) const GRPC: &str = "vault.Vault";
 pub(super) const THRIFT: &str = "Vault";
+/// What that of gRPC is registered with, for calls with JSON.
+const PROTO: &str = "syntax = \"proto3\"; package vault; message Key {} service Vault { rpc Open(Key) returns (Key); }";
 
 /// The method or path by which a visit's call is known.
 pub(super) fn mark(visit: &Visit) -> String {
@@ -43,6 +45,10 @@ impl Instances {
             });
             ask(&[&["service", "register"], service, &["--address", &address, "--check", "tcp"]].concat())?;
         }
+        let folder = tempfile::tempdir()?;
+        let file = folder.path().join("vault.proto");
+        std::fs::write(&file, PROTO)?;
+        ask(&["service", "configure", GRPC, "--descriptors", &file.to_string_lossy()])?;
         Ok(instances)
     }
 
