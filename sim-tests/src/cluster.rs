@@ -1,21 +1,21 @@
 //! A simulated cluster: nodes that live, die and come back, and the faults that a plan names.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use bytesize::ByteSize;
+use anyhow::Result;
+use futures::TryFutureExt;
+use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
-use weft_node::config::{AccessMode, Config, Role};
-use weft_tls::Authority;
 
 use crate::history::{History, What};
-use crate::host::{Control, SimHost, step, until_abort};
+use crate::host::{Control, step};
 use crate::network::Network;
+use crate::node::{self, Ended};
 use crate::operator;
 use crate::plan::{Fault, Plan};
 use crate::workload::{calls, thrift};
@@ -26,15 +26,8 @@ pub const CLIENTS: &str = "clients";
 pub const INSTANCES: [&str; 2] = ["i1", "i2"];
 /// Where a node keeps its data.
 pub const DATA: &str = "/data";
-/// The token of an administrator, in plans whose nodes enforce access.
-pub(crate) const ADMIN_TOKEN: &str =
-    "weft_00000000000000ad_5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed";
-/// Where nodes have it.
-const ADMIN_TOKEN_FILE: &str = "/tls/admin.token";
 /// The usual latency of a message.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
-/// Where nodes tell their metrics, in plans that look at them.
-pub(crate) const ADMIN_PORT: u16 = 7403;
 /// A process that ended by itself is started again after this.
 const RESTART: Duration = Duration::from_millis(500);
 /// How often the harness looks whether an operator has begun.
@@ -52,6 +45,7 @@ pub struct Cluster<'a> {
     ended: Ended,
     network: Network,
     addresses: Vec<IpAddr>,
+    servers: Vec<String>,
     clients: IpAddr,
     instances: [IpAddr; 2],
     down: Vec<bool>,
@@ -62,9 +56,6 @@ pub struct Cluster<'a> {
     /// So many have handed shards over.
     operators: u32,
 }
-
-/// Nodes whose `run` has returned, with what it said.
-type Ended = Arc<Mutex<Vec<(usize, String)>>>;
 
 /// The files of a data folder, by name.
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -110,17 +101,22 @@ impl<'a> Cluster<'a> {
             .tcp_capacity(16_384)
             .build();
         let names: Vec<String> = (1..=plan.nodes).map(|number| format!("n{number}")).collect();
-        let addresses: Vec<IpAddr> = names.iter().map(|name| sim.lookup(name.as_str())).collect();
+        let addresses: Vec<IpAddr> = (0..plan.nodes).map(|node| sim.lookup(names[plan.host(node)].as_str())).collect();
         let clients = sim.lookup(CLIENTS);
         let control = |(number, name): (usize, &String)| Control::new(name, plan.seed.wrapping_mul(64) + number as u64);
         let controls: Vec<Arc<Control>> = names.iter().enumerate().map(control).collect();
-        make_certificates(&controls, &addresses)?;
+        node::make_certificates(&controls, &addresses)?;
         let ended = Ended::default();
-        for (node, control) in controls.iter().enumerate() {
-            control.feature_level.store(plan.feature_level, Ordering::Relaxed);
-            let config = config(plan, node, &addresses);
-            let (control, ended) = (control.clone(), ended.clone());
-            sim.host(names[node].as_str(), move || life(node, config.clone(), control.clone(), ended.clone()));
+        controls.iter().for_each(|control| control.feature_level.store(plan.feature_level, Ordering::Relaxed));
+        for (host, name) in names[..plan.nodes - plan.guests].iter().enumerate() {
+            let here = (0..plan.nodes).filter(|node| plan.host(*node) == host);
+            let here: Vec<_> = here.map(|it| (it, node::config(plan, it, &addresses), controls[it].clone())).collect();
+            let ended = ended.clone();
+            sim.host(name.as_str(), move || {
+                let lives =
+                    here.iter().cloned().map(|(it, config, control)| node::life(it, config, control, ended.clone()));
+                try_join_all(lives).map_ok(drop)
+            });
         }
         for late in &addresses[plan.founders()..] {
             sim.crash(*late);
@@ -141,6 +137,7 @@ impl<'a> Cluster<'a> {
             history,
             ended,
             network: Network::default(),
+            servers: (0..plan.nodes).map(|it| format!("{}:{}", addresses[it], node::port(plan, it))).collect(),
             addresses,
             clients,
             instances,
@@ -155,7 +152,7 @@ impl<'a> Cluster<'a> {
 
     /// Where clients reach the nodes.
     pub fn client_addresses(&self) -> Vec<String> {
-        self.addresses.iter().map(|ip| format!("{ip}:7400")).collect()
+        self.servers.clone()
     }
 
     /// Where the instances run.
@@ -512,79 +509,4 @@ impl<'a> Cluster<'a> {
 /// Whether a file says how often the node has started.
 fn tells_starts(path: &std::path::Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("FORMAT"))
-}
-
-/// One life of a node: runs until it is killed, or tells the harness that it has ended.
-async fn life(node: usize, config: Config, control: Arc<Control>, ended: Ended) -> turmoil::Result {
-    control.close_sockets();
-    let stop = control.begin();
-    let mut config = config;
-    config.node.feature_level_max = control.feature_level.load(Ordering::Relaxed);
-    let host = SimHost::new(control);
-    let outcome = until_abort(weft_node::run(config, host, stop)).await;
-    let reason = match outcome {
-        Ok(()) => "stopped".to_owned(),
-        Err(error) => format!("{error:#}"),
-    };
-    ended.lock().unwrap_or_else(PoisonError::into_inner).push((node, reason));
-    std::future::pending().await
-}
-
-fn make_certificates(controls: &[Arc<Control>], addresses: &[IpAddr]) -> Result<()> {
-    let maker = SimHost::new(Control::new("ca", 1));
-    let authority = Authority::create(&*maker, "simulated").context("make a CA")?;
-    let ca = authority.issued().cert_pem;
-    for (control, ip) in controls.iter().zip(addresses) {
-        let issued = authority.issue(&*maker, &control.name, &[], &[*ip]).context("issue a certificate")?;
-        control.disk.place("/tls/ca.pem".as_ref(), ca.as_bytes())?;
-        control.disk.place("/tls/node.pem".as_ref(), issued.cert_pem.as_bytes())?;
-        control.disk.place("/tls/node.key".as_ref(), issued.key_pem.as_bytes())?;
-        control.disk.place(ADMIN_TOKEN_FILE.as_ref(), ADMIN_TOKEN.as_bytes())?;
-    }
-    Ok(())
-}
-
-/// The same configuration as in production, with small files and short times.
-fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
-    let mut config = Config::default();
-    config.node.name = format!("n{}", node + 1);
-    config.node.zone = format!("z{}", node % 3);
-    config.api.insecure = true;
-    config.node.dir = DATA.into();
-    config.node.role = if node >= plan.nodes - plan.edges { Role::Edge } else { Role::Core };
-    config.node.advertise = format!("{}:7400", addresses[node]);
-    config.node.peer_advertise = format!("{}:7401", addresses[node]);
-    let seeds = addresses[..plan.nodes - plan.edges].iter().filter(|ip| **ip != addresses[node]);
-    config.node.seeds = seeds.map(|ip| format!("{ip}:7401")).collect();
-    config.link.unused_after = Duration::from_secs(2);
-    if plan.gauges {
-        config.node.admin_listen = (Ipv4Addr::UNSPECIFIED, ADMIN_PORT).into();
-    }
-    if plan.thrift {
-        config.thrift.listen = format!("0.0.0.0:{}", thrift::DOOR);
-        config.thrift.call_timeout = plan.thrift_timeout;
-    }
-    config.tls.ca = "/tls/ca.pem".into();
-    config.tls.cert = "/tls/node.pem".into();
-    config.tls.key = "/tls/node.key".into();
-    if plan.guarded {
-        config.access.mode = AccessMode::Enforce;
-        config.access.admin_token_file = ADMIN_TOKEN_FILE.into();
-    }
-    config.raft.bootstrap_expect = plan.founders() as u32;
-    config.raft.shards = plan.shards;
-    config.raft.replication = 3;
-    config.raft.forget_after = plan.forget_after;
-    config.shards.retention_interval = Duration::from_millis(500);
-    config.storage.journal_slot_bytes = ByteSize::kib(256);
-    config.storage.journal_slots = 3;
-    config.storage.checkpoint_bytes = ByteSize::kib(512);
-    config.storage.checkpoint_interval = Duration::from_secs(3);
-    config.storage.segment_bytes = ByteSize::kib(64);
-    config.storage.free_bytes_min = ByteSize::mib(1);
-    config.storage.ballast_bytes = ByteSize::b(0);
-    if plan.heals {
-        config.storage.scrub_interval = Duration::from_secs(2);
-    }
-    config
 }

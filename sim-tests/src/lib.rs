@@ -10,6 +10,7 @@ pub mod history;
 pub mod host;
 pub mod net;
 mod network;
+mod node;
 mod ondisk;
 mod operator;
 pub mod plan;

@@ -20,12 +20,15 @@ const THRIFT_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Plan {
     /// All randomness comes from it.
     pub seed: u64,
-    /// 3 to 7, and edge nodes; 63 in all at most.
+    /// 3 to 7, and edge nodes.
     pub nodes: usize,
     /// So many of them, the last ones, are no founders: they start when a fault lets them join.
     pub late: usize,
     /// So many of these are edge nodes.
     pub edges: usize,
+    /// So many of these, the last ones, run on the host of the node before them, and start when that does: turmoil's work grows with the
+    /// cube of its hosts. No fault names them.
+    pub guests: usize,
     /// Shards of the cluster.
     pub shards: u32,
     /// Partitions of the workload's topic.
@@ -191,6 +194,7 @@ impl Plan {
             nodes,
             late: 0,
             edges: 0,
+            guests: 0,
             shards: [4, 8][rng.random_range(0..2)],
             partitions: rng.random_range(2..=6),
             faults: Vec::new(),
@@ -239,6 +243,7 @@ impl Plan {
             nodes: 3,
             late: 0,
             edges: 0,
+            guests: 0,
             shards: 4,
             partitions: 3,
             faults: Vec::new(),
@@ -257,6 +262,11 @@ impl Plan {
             forget_after: FORGET_AFTER,
             guarded: false,
         }
+    }
+
+    /// The node on whose host a node runs.
+    pub(crate) fn host(&self, node: usize) -> usize {
+        node.min(self.nodes - self.guests - 1)
     }
 
     fn draw_faults(&mut self, rng: &mut StdRng) {

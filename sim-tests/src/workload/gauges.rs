@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Shared;
-use crate::cluster::ADMIN_PORT;
 use crate::history::What;
+use crate::node::ADMIN;
 
 /// Between two looks.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -48,8 +48,8 @@ impl Shared {
 }
 
 async fn page(shared: &Shared, node: usize) -> Result<String> {
-    let (host, _) = shared.servers[node].rsplit_once(':').context("a server has a port")?;
-    let mut door = crate::net::connect(None, crate::host::resolve(&format!("{host}:{ADMIN_PORT}"))?).await?;
+    let server = crate::host::resolve(&shared.servers[node])?;
+    let mut door = crate::net::connect(None, (server.ip(), server.port() + ADMIN).into()).await?;
     door.write_all(b"GET /metrics HTTP/1.0\r\nhost: node\r\n\r\n").await?;
     let mut page = String::new();
     door.read_to_string(&mut page).await?;

@@ -23,8 +23,8 @@ use rand::{RngExt as _, SeedableRng};
 use tokio::sync::watch;
 use weft_sdk::{Builder, Client, Connector, Event, StartAt, Token};
 
-use crate::cluster::ADMIN_TOKEN;
 use crate::history::{History, Place, What};
+use crate::node::ADMIN_TOKEN;
 use crate::plan::{Habits, Plan};
 use crate::promises;
 

@@ -102,7 +102,9 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
         let took = at.saturating_duration_since(revoked);
         let is_cut_off = away == Away::CutOff(node);
         let max = ms(if is_cut_off || away == Away::Dead(node) { BACK_MS } else { REVOKED_MS });
-        assert!(took <= max, "node {node}: a revoked token was good for {took:?} more");
+        if took > max {
+            return Err(format!("node {node}: a revoked token was good for {took:?} more").into());
+        }
         assert!(!is_cut_off || !seen.iter().any(|id| id == "late"), "what is new came through a node that is cut off");
     }
     Ok(())
@@ -134,4 +136,14 @@ fn a_node_that_is_cut_off_brings_nothing_new_to_a_revoked_token() {
         let parted = Plan { guarded: true, ..plan(seed, ms(10_000), vec![(ms(500), fault)]) };
         conduct(parted, |shared| client(shared, Away::CutOff(2)));
     }
+}
+
+/// As it must: one node does not hear of the revocation, and the client expects that all do.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+#[should_panic(expected = "a revoked token was good for")]
+fn it_breaks_when_a_revocation_does_not_come_to_a_node() {
+    let fault = Fault::Partition { side: vec![2], clients: false, lasts: ms(3 * AWAY_MS) };
+    let parted = Plan { guarded: true, ..plan(163, ms(10_000), vec![(ms(500), fault)]) };
+    conduct(parted, |shared| client(shared, Away::Nobody));
 }

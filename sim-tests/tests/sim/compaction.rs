@@ -13,7 +13,7 @@ use weft_batch::{Batch, Header};
 use weft_sdk::{Client, Event, Retention, StartAt};
 use weft_sim::cluster::Cluster;
 use weft_sim::host::Control;
-use weft_sim::plan::Fault;
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared};
 
 use super::scenarios::{conduct_then, ms, plan, seeds};
@@ -102,7 +102,8 @@ async fn consume(client: &Client) -> Known {
     known.clone()
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
+/// `tombstones`: for so many of the keys that are gone, one comes to the cluster.
+async fn client(shared: Shared, tombstones: u64) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
     while client.topics().create_kept(TOPIC, PARTITIONS, 0, Duration::ZERO, retention).await.is_err()
@@ -120,7 +121,7 @@ async fn client(shared: Shared) -> turmoil::Result {
         producer.push(event(key, number)).await?;
         if number < GONE_AFTER {
             producer.push(event(format!("gone{}", number % GONE), number)).await?;
-        } else if number < GONE_AFTER + GONE {
+        } else if number < GONE_AFTER + tombstones {
             producer.push(weft_sdk::tombstone(format!("gone{}", number % GONE))).await?;
         }
         sleep(PAUSE).await;
@@ -182,11 +183,23 @@ fn compare(cluster: &mut Cluster<'_>) {
     }
 }
 
+/// The nodes are killed in turn.
+fn dying(seed: u64) -> Plan {
+    let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
+    plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
+}
+
 #[test]
 fn the_newest_value_of_each_key_stays_while_owners_die() {
     for seed in seeds([183, 184]) {
-        let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
-        let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)];
-        conduct_then(plan(seed, ms(9_000), faults), client, compare);
+        conduct_then(dying(seed), |shared| client(shared, GONE), compare);
     }
+}
+
+/// As it must: the value of a key that is gone stays on the disks.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+#[should_panic(expected = "nothing is left of keys that are gone")]
+fn it_breaks_when_a_tombstone_is_lost() {
+    conduct_then(dying(183), |shared| client(shared, GONE - 1), compare);
 }

@@ -50,6 +50,8 @@ const TOPIC: &str = "clicks";
 const DEATHS: Duration = ms(15_000);
 const HOME: usize = CORES;
 const DEAD: [usize; 5] = [HOME, 6, 9, 12, 15];
+/// Hosts of edge nodes. The last one has all that are more.
+const HOSTS: usize = 14;
 /// An edge node that lives.
 const STAYS: usize = CORES + 1;
 /// Many times what anything takes.
@@ -89,7 +91,7 @@ async fn call(server: &str) -> Duration {
 }
 
 /// Waits until each edge node has one link, and the others those with each other and with the edge nodes that follow them.
-async fn at_rest(shared: &Shared) {
+async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         // A node may be away.
@@ -99,9 +101,9 @@ async fn at_rest(shared: &Shared) {
         let (cores, edges) = links.split_at(CORES);
         let of_cores = (CORES * (CORES - 1) + edges.len()) as i64;
         if edges.iter().all(|links| *links == 1) && cores.iter().sum::<i64>() == of_cores {
-            return;
+            return Ok(());
         }
-        assert!(began.elapsed() < TIMEOUT, "open links: {links:?}");
+        anyhow::ensure!(began.elapsed() < TIMEOUT, "open links: {links:?}");
         sleep(ms(500)).await;
     }
 }
@@ -153,7 +155,7 @@ async fn many(shared: Shared) -> turmoil::Result {
     let storm = Instant::now();
     let edges = &shared.servers[CORES..];
     join_all(edges.iter().map(|server| publish("before", server))).await;
-    at_rest(&shared).await;
+    at_rest(&shared).await?;
 
     // Nobody has a link with the instance's home, nor has that one with the owners.
     let address = format!("{}:{PORT}", turmoil::lookup(INSTANCES[0]));
@@ -178,7 +180,7 @@ async fn many(shared: Shared) -> turmoil::Result {
     // Those that have died come back.
     join_all(DEAD.map(|node| publish("after", &shared.servers[node]))).await;
     observing.await??;
-    at_rest(&shared).await;
+    at_rest(&shared).await?;
 
     let (bytes, proposals) = paid(&shared).await?;
     let each = (bytes - alone.0) / edges.len() as i64;
@@ -189,16 +191,32 @@ async fn many(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
-/// While nothing happens each has one link, and costs the voters a few pings; then edge nodes die, and one of those that they follow.
+/// So many edge nodes join; later some of them die, and one of those that they follow.
+fn with_edges(edges: usize) -> Plan {
+    let joins = |edge: usize| (ms(800) * edge as u32 / HOSTS as u32, Fault::Join { node: CORES + edge });
+    let mut faults: Vec<(Duration, Fault)> = (0..HOSTS).map(joins).collect();
+    faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
+    faults.push((DEATHS + ms(100), Fault::Kill { node: 1, away: ms(4_000) }));
+    let (nodes, guests) = (CORES + edges, edges - HOSTS);
+    Plan { nodes, late: edges, edges, guests, gauges: true, ..plan(161, DEATHS, faults) }
+}
+
+/// While nothing happens each has one link, and costs the voters a few pings.
 #[test]
 fn many_edge_nodes_cost_a_link_each_and_go_on_when_others_die() {
-    // Hundreds of hosts are too slow to simulate: a test of the core counts the links and pings of 300.
-    for edges in seeds([16, 48]) {
-        let joins = |edge: usize| (ms(800) * edge as u32 / edges as u32, Fault::Join { node: CORES + edge });
-        let mut faults: Vec<(Duration, Fault)> = (0..edges).map(joins).collect();
-        faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
-        faults.push((DEATHS + ms(100), Fault::Kill { node: 1, away: ms(4_000) }));
-        let nodes = Plan { nodes: CORES + edges, late: edges, edges, gauges: true, ..plan(161, DEATHS, faults) };
-        conduct(nodes, many);
-    }
+    conduct(with_edges(16), many);
+}
+
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn three_hundred_edge_nodes_do_so_too() {
+    conduct(with_edges(300), many);
+}
+
+/// As it must: the first of them is started as a node like those that hold replicas.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+#[should_panic(expected = "open links")]
+fn it_breaks_when_one_of_them_is_no_edge_node() {
+    conduct(Plan { edges: 15, ..with_edges(16) }, many);
 }

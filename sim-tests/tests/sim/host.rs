@@ -51,7 +51,7 @@ pub(crate) fn seeded<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Se
         work()
     })
     .join()
-    .expect("the simulation passes")
+    .unwrap_or_else(|why| std::panic::resume_unwind(why))
 }
 
 /// 20 echoes over QUIC with one datagram in ten lost, then one over TCP.

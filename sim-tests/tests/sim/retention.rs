@@ -11,7 +11,7 @@ use weft_sdk::{Client, GroupCursor, GroupSettings, Retention, StartAt, TopicDesc
 use weft_sim::cluster::Cluster;
 use weft_sim::history::Place;
 use weft_sim::host::Control;
-use weft_sim::plan::Fault;
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared};
 
 use super::scenarios::{conduct_then, ms, plan, seeds};
@@ -60,10 +60,10 @@ async fn done(client: &Client) -> Vec<GroupCursor> {
 }
 
 /// The topic, once each partition holds no more than it may.
-async fn trimmed(client: &Client) -> TopicDescription {
+async fn trimmed(client: &Client, kept_bytes: u64) -> TopicDescription {
     loop {
         if let Ok(topic) = client.topics().describe(TOPIC).await
-            && topic.partitions.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= KEPT_BYTES))
+            && topic.partitions.iter().all(|place| place.bytes.is_some_and(|bytes| bytes <= kept_bytes))
         {
             return topic;
         }
@@ -89,9 +89,10 @@ async fn held(client: &Client) -> BTreeSet<Place> {
     }
 }
 
-async fn client(shared: Shared) -> turmoil::Result {
+/// `kept_bytes`: what the cluster is told to keep of a partition.
+async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
-    let retention = Retention { partition_bytes: Some(KEPT_BYTES), ..Retention::default() };
+    let retention = Retention { partition_bytes: Some(kept_bytes), ..Retention::default() };
     while client.topics().create_kept(TOPIC, PARTITIONS, 0, Duration::ZERO, retention).await.is_err()
         && client.topics().describe(TOPIC).await.is_err()
     {
@@ -113,7 +114,7 @@ async fn client(shared: Shared) -> turmoil::Result {
     }
     assert_eq!(producer.flush().await?.events, EVENTS, "all are stored");
 
-    let topic = trimmed(&client).await;
+    let topic = trimmed(&client, kept_bytes).await;
     let expected = topic.partitions.iter().flat_map(|place| {
         let (start, end) = (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default());
         assert!(start > 0 && start < end, "partition {} is held from {start} to {end}", place.partition);
@@ -173,11 +174,43 @@ fn compare(cluster: &mut Cluster<'_>) {
     }
 }
 
+/// The nodes are killed in turn.
+fn dying(seed: u64) -> Plan {
+    let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
+    plan(seed, ms(9_000), vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)])
+}
+
 #[test]
 fn what_may_go_goes_on_all_replicas_while_owners_die() {
     for seed in seeds([181, 182]) {
-        let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
-        let faults = vec![kill(1_000, 0), kill(2_500, 1), kill(4_000, 2), kill(5_500, 0), kill(7_000, 1)];
-        conduct_then(plan(seed, ms(9_000), faults), client, compare);
+        conduct_then(dying(seed), |shared| client(shared, KEPT_BYTES), compare);
     }
+}
+
+/// As it must: the cluster lets go of events that are to be held.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+#[should_panic(expected = "bytes are on the disk")]
+fn it_breaks_when_too_much_goes() {
+    conduct_then(dying(181), |shared| client(shared, KEPT_BYTES / 2), compare);
+}
+
+/// As it must: one replica's events are not those of the others.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+#[should_panic(expected = "n3: other bytes")]
+fn it_breaks_when_a_replica_differs() {
+    conduct_then(
+        dying(181),
+        |shared| client(shared, KEPT_BYTES),
+        |cluster| {
+            let disk = &cluster.controls[2].disk;
+            for (path, bytes) in disk.files() {
+                if bytes > 0 && path.extension().is_some_and(|end| end == "seg") {
+                    disk.flip(&path, bytes - 1, 0).expect("it was just listed");
+                }
+            }
+            compare(cluster);
+        },
+    );
 }

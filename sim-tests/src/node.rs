@@ -1,0 +1,115 @@
+//! A simulated node: what it is started with, and one of its lives.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytesize::ByteSize;
+use weft_node::config::{AccessMode, Config, Role};
+use weft_tls::Authority;
+
+use crate::cluster::DATA;
+use crate::host::{Control, SimHost, until_abort};
+use crate::plan::Plan;
+use crate::workload::thrift;
+
+/// The token of an administrator, in plans whose nodes enforce access.
+pub(crate) const ADMIN_TOKEN: &str =
+    "weft_00000000000000ad_5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed5eed";
+/// Where nodes have it.
+const ADMIN_TOKEN_FILE: &str = "/tls/admin.token";
+/// Where the first node of a host takes clients, and how far from it the next one does.
+const PORT: u16 = 7400;
+const PORTS: u16 = 10;
+/// How far from its port for clients a node has that for other nodes, and that where it tells its metrics.
+const PEER: u16 = 1;
+pub(crate) const ADMIN: u16 = 3;
+
+/// Nodes whose `run` has returned, with what it said.
+pub(crate) type Ended = Arc<Mutex<Vec<(usize, String)>>>;
+
+/// Where a node takes clients.
+pub(crate) fn port(plan: &Plan, node: usize) -> u16 {
+    PORT + PORTS * (node - plan.host(node)) as u16
+}
+
+/// One life of a node: runs until it is killed, or tells the harness that it has ended.
+pub(crate) async fn life(node: usize, config: Config, control: Arc<Control>, ended: Ended) -> turmoil::Result {
+    control.close_sockets();
+    let stop = control.begin();
+    let mut config = config;
+    config.node.feature_level_max = control.feature_level.load(Ordering::Relaxed);
+    let host = SimHost::new(control);
+    let outcome = until_abort(weft_node::run(config, host, stop)).await;
+    let reason = match outcome {
+        Ok(()) => "stopped".to_owned(),
+        Err(error) => format!("{error:#}"),
+    };
+    ended.lock().unwrap_or_else(PoisonError::into_inner).push((node, reason));
+    std::future::pending().await
+}
+
+pub(crate) fn make_certificates(controls: &[Arc<Control>], addresses: &[IpAddr]) -> Result<()> {
+    let maker = SimHost::new(Control::new("ca", 1));
+    let authority = Authority::create(&*maker, "simulated").context("make a CA")?;
+    let ca = authority.issued().cert_pem;
+    for (control, ip) in controls.iter().zip(addresses) {
+        let issued = authority.issue(&*maker, &control.name, &[], &[*ip]).context("issue a certificate")?;
+        control.disk.place("/tls/ca.pem".as_ref(), ca.as_bytes())?;
+        control.disk.place("/tls/node.pem".as_ref(), issued.cert_pem.as_bytes())?;
+        control.disk.place("/tls/node.key".as_ref(), issued.key_pem.as_bytes())?;
+        control.disk.place(ADMIN_TOKEN_FILE.as_ref(), ADMIN_TOKEN.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// The same configuration as in production, with small files and short times.
+pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
+    let mut config = Config::default();
+    config.node.name = format!("n{}", node + 1);
+    config.node.zone = format!("z{}", node % 3);
+    config.api.insecure = true;
+    config.node.dir = DATA.into();
+    config.node.role = if node >= plan.nodes - plan.edges { Role::Edge } else { Role::Core };
+    let port = port(plan, node);
+    config.node.listen.set_port(port);
+    config.node.peer_listen.set_port(port + PEER);
+    config.node.admin_listen.set_port(port + ADMIN);
+    config.node.advertise = format!("{}:{port}", addresses[node]);
+    config.node.peer_advertise = format!("{}:{}", addresses[node], port + PEER);
+    let seeds = addresses[..plan.nodes - plan.edges].iter().filter(|ip| **ip != addresses[node]);
+    config.node.seeds = seeds.map(|ip| format!("{ip}:{}", PORT + PEER)).collect();
+    config.link.unused_after = Duration::from_secs(2);
+    if plan.gauges {
+        config.node.admin_listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+    if plan.thrift {
+        config.thrift.listen = format!("0.0.0.0:{}", thrift::DOOR);
+        config.thrift.call_timeout = plan.thrift_timeout;
+    }
+    config.tls.ca = "/tls/ca.pem".into();
+    config.tls.cert = "/tls/node.pem".into();
+    config.tls.key = "/tls/node.key".into();
+    if plan.guarded {
+        config.access.mode = AccessMode::Enforce;
+        config.access.admin_token_file = ADMIN_TOKEN_FILE.into();
+    }
+    config.raft.bootstrap_expect = plan.founders() as u32;
+    config.raft.shards = plan.shards;
+    config.raft.replication = 3;
+    config.raft.forget_after = plan.forget_after;
+    config.shards.retention_interval = Duration::from_millis(500);
+    config.storage.journal_slot_bytes = ByteSize::kib(256);
+    config.storage.journal_slots = 3;
+    config.storage.checkpoint_bytes = ByteSize::kib(512);
+    config.storage.checkpoint_interval = Duration::from_secs(3);
+    config.storage.segment_bytes = ByteSize::kib(64);
+    config.storage.free_bytes_min = ByteSize::mib(1);
+    config.storage.ballast_bytes = ByteSize::b(0);
+    if plan.heals {
+        config.storage.scrub_interval = Duration::from_secs(2);
+    }
+    config
+}
