@@ -163,6 +163,10 @@ fn compare(cluster: &mut Cluster<'_>) {
     while cluster.sim.elapsed() < end {
         cluster.tick(true).expect("the nodes go on");
     }
+    compare_now(cluster);
+}
+
+fn compare_now(cluster: &Cluster<'_>) {
     let first = segments(&cluster.controls[0]);
     let bytes: usize = first.values().map(Vec::len).sum();
     let most = usize::try_from(KEPT_BYTES).expect("it is small") * PARTITIONS as usize;
@@ -187,12 +191,12 @@ fn what_may_go_goes_on_all_replicas_while_owners_die() {
     }
 }
 
-/// As it must: the cluster lets go of events that are to be held.
+/// As it must: the cluster holds more than a partition may.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 #[should_panic(expected = "bytes are on the disk")]
-fn it_breaks_when_too_much_goes() {
-    conduct_then(dying(181), |shared| client(shared, KEPT_BYTES / 2), compare);
+fn it_breaks_when_too_little_goes() {
+    conduct_then(dying(181), |shared| client(shared, 2 * KEPT_BYTES), compare);
 }
 
 /// As it must: one replica's events are not those of the others.
@@ -204,13 +208,14 @@ fn it_breaks_when_a_replica_differs() {
         dying(181),
         |shared| client(shared, KEPT_BYTES),
         |cluster| {
+            compare(cluster);
             let disk = &cluster.controls[2].disk;
             for (path, bytes) in disk.files() {
                 if bytes > 0 && path.extension().is_some_and(|end| end == "seg") {
                     disk.flip(&path, bytes - 1, 0).expect("it was just listed");
                 }
             }
-            compare(cluster);
+            compare_now(cluster);
         },
     );
 }
