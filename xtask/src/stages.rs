@@ -90,7 +90,8 @@ pub(crate) fn proof() -> Result<()> {
     report.stage("build", build_all)?;
     report.with_breaks("bench check", &["slower"], count_instructions)?;
     report.stage("sim scenarios", || {
-        run(cargo_command(&["test", "--workspace", "--test", "sim"]).env("WEFT_SIM_SEEDS", "all"))
+        run(cargo_command(&["test", "--workspace", "--test", "sim", "--", "--include-ignored"])
+            .env("WEFT_SIM_SEEDS", "all"))
     })?;
     report.stage("sim seeds", || run_built("weft-sim", "debug", &["run", "--seeds", SEEDS_PROOF]))?;
     report.stage("sim meta", || run_built("weft-sim", "debug", &["meta", "--seed", "7"]))?;
