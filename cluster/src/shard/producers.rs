@@ -105,14 +105,20 @@ impl Producers {
     /// Notes a stored batch, and makes room for its producer.
     pub(super) fn stored(&mut self, batch: Producer, count: u32, base_offset: Offset, epoch: Epoch, now: Millis) {
         let id = ProducerId(batch.id);
-        let known = self.take(id).filter(|session| session.epoch == batch.epoch);
-        self.make_room();
-        let mut batches = known.map(|session| session.batches).unwrap_or_default();
-        if batches.len() == PRODUCER_BATCHES_KEPT {
-            batches.pop_front();
+        let kept = KeptBatch { first_sequence: batch.first_sequence, count, base_offset, epoch, ticket: None };
+        if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.epoch == batch.epoch) {
+            self.by_age.remove(&(session.newest(), id));
+            self.by_age.insert((base_offset, id));
+            if session.batches.len() == PRODUCER_BATCHES_KEPT {
+                session.batches.pop_front();
+            }
+            session.batches.push_back(kept);
+            session.last = now;
+        } else {
+            self.take(id);
+            self.make_room();
+            self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
         }
-        batches.push_back(KeptBatch { first_sequence: batch.first_sequence, count, base_offset, epoch, ticket: None });
-        self.put(id, Session { epoch: batch.epoch, batches, last: now });
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
     }
 
