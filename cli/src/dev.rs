@@ -25,6 +25,7 @@ use tls::PortFiles;
 use weft_host::descriptors::raise_limit;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
+use weft_host::threads::Threads;
 use weft_host::{Disk, Host, VolatileDisk};
 use weft_node::config::{Config, LogConfig, Shares};
 use weft_tls::{Authority, Keys};
@@ -53,7 +54,7 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     let started = Instant::now();
     eprintln!("starting {} ...", if dev.nodes == 1 { "a node".to_owned() } else { format!("{} nodes", dev.nodes) });
     let folder = Folder::open(dev.dir.clone())?;
-    let host: Arc<dyn Host> = Arc::new(Production::serving(folder.disk())?);
+    let host: Arc<dyn Host> = Arc::new(Production::serving(folder.disk(), Threads::default())?);
     let ports = dev.tls.then(|| PortFiles::prepare(&folder.path, &*host)).transpose()?;
     let admin = dev.access.then(|| Admin::prepare(&folder.path, &*host)).transpose()?;
     let mut configs = prepare(&dev, &folder.path, &*host, ports.as_ref())?;

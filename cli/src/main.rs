@@ -57,6 +57,7 @@ use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
+use weft_host::threads;
 
 use self::args::{Cli, Command};
 use self::failure::Failure;
@@ -68,7 +69,8 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return help_or_usage(&error),
     };
-    let runtime = match weft_host::production::core() {
+    let is_node = matches!(cli.command, Command::Dev(_) | Command::Start(_));
+    let runtime = match if is_node { threads::lane() } else { threads::of_client() } {
         Ok(runtime) => runtime,
         Err(error) => return Failure::from(error).report(!cli.json.is_empty()),
     };

@@ -52,7 +52,10 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
             std::process::exit(1);
         }
     });
-    let host = Arc::new(Production::serving(Arc::new(OsDisk))?);
+    if config.telemetry.stages {
+        weft_host::stage::count();
+    }
+    let host = Arc::new(Production::serving(Arc::new(OsDisk), config.node.threads())?);
     supervisor.watch(config.node.admin_listen);
     weft_node::run_reloading(config, host, stop, look).await.map_err(|error| Failure::failed(format!("{error:#}")))
 }

@@ -18,14 +18,17 @@ mod hang_up;
 pub mod instants;
 pub mod production;
 mod race;
+pub mod stage;
 pub mod tasks;
 pub mod testing;
+pub mod threads;
 mod turn;
 mod volatile;
 
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, Place};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
+pub use stage::Stage;
 pub use tasks::Tasks;
 pub use turn::YieldOnce;
 pub use volatile::VolatileDisk;
@@ -75,9 +78,11 @@ pub type Work = Box<dyn FnOnce() + Send>;
 /// The threads that run a task. Each kind has a queue of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Workers {
-    /// What other nodes wait for: links and their pings, gossip, Raft, the owners of shards, storage, probes.
+    /// What other nodes wait for: links and their pings, gossip, the registry, storage, probes. It is the first lane.
     #[default]
     Core,
+    /// The lane of the raft group with this number: its replica and its owner. Groups are spread over the lanes that there are.
+    Lane(u64),
     /// What clients cause: their connections, requests and calls. However much of it there is, the core gets its turn.
     Clients,
 }
@@ -127,6 +132,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Spawns a task on these workers. Only `Tasks` calls it.
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()>;
+
+    /// The runtime of these workers, for libraries that spawn tasks of their own. Only `Tasks` calls it.
+    fn runtime(&self, _of: Workers) -> tokio::runtime::Handle {
+        tokio::runtime::Handle::current()
+    }
 
     /// Ends the process at once: after an I/O error or a hung disk nothing it says can be trusted.
     /// In simulation it crashes the simulated host.

@@ -5,59 +5,25 @@
 use std::io;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::num::NonZero;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 use weft_cluster::ids::Millis;
 
-use super::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
-
-/// The runtime of a node's core, with a worker for every two processors. Each piece of its work is short and wakes the next: on a
-/// second worker it would begin later than on the one that is awake.
-///
-/// # Errors
-/// The system gives no more threads.
-pub fn core() -> io::Result<Runtime> {
-    runtime("weft-core", processors().div_ceil(2))
-}
-
-fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, NonZero::get)
-}
-
-/// A runtime whose threads say what they do: its workers have this name, all others are `weft-blocking`. The system keeps 15
-/// characters of a name.
-fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
-    let built = Arc::new(AtomicBool::new(false));
-    let is_built = built.clone();
-    let name = move || {
-        let name = if is_built.load(Ordering::Relaxed) { "weft-blocking" } else { workers };
-        name.to_owned()
-    };
-    let runtime = Builder::new_multi_thread().worker_threads(count).thread_name_fn(name).enable_all().build()?;
-    // Workers begin with their runtime; those that come later do blocking work.
-    built.store(true, Ordering::Relaxed);
-    Ok(runtime)
-}
-
-/// The runtimes of a node that serves clients.
-struct Apart {
-    core: Handle,
-    clients: Handle,
-}
+use super::threads::{Runtimes, Threads};
+use super::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, Work, Workers};
 
 /// The host of a real process.
 pub struct Production {
     disk: Arc<dyn Disk>,
     rng: SystemRandom,
     /// Without them, all tasks share the runtime that they are spawned from.
-    apart: Option<Apart>,
+    apart: Option<Runtimes>,
 }
 
 impl Production {
@@ -66,20 +32,13 @@ impl Production {
         Production { disk, rng: SystemRandom::new(), apart: None }
     }
 
-    /// The same for nodes that serve clients, with threads of their own for these; the core runs on the runtime from which
-    /// this is called.
-    ///
-    /// One runtime for all would let a flood of clients' work hold up the answers to links' pings, until the others take
-    /// this node for dead. Between two sets of threads the system's scheduler is fair.
+    /// The same for nodes that serve clients, with these threads. The first lane is the runtime from which this is called, one of
+    /// [`threads::lane`](super::threads::lane).
     ///
     /// # Errors
     /// The system gives no more threads.
-    pub fn serving(disk: Arc<dyn Disk>) -> io::Result<Self> {
-        let clients = runtime("weft-clients", processors())?;
-        let apart = Some(Apart { core: Handle::current(), clients: clients.handle().clone() });
-        // Its threads end with the process, as the nodes that they serve.
-        std::mem::forget(clients);
-        Ok(Production { apart, ..Production::new(disk) })
+    pub fn serving(disk: Arc<dyn Disk>, threads: Threads) -> io::Result<Self> {
+        Ok(Production { apart: Some(Runtimes::start(threads)?), ..Production::new(disk) })
     }
 }
 
@@ -131,7 +90,7 @@ impl Host for Production {
     ) -> BoxFuture<'a, io::Result<(quinn::Endpoint, SocketBuffers)>> {
         Box::pin(async move {
             let (socket, granted) = udp(bind, buffers)?;
-            let endpoint = quinn::Endpoint::new(config, Some(server), socket, Arc::new(quinn::TokioRuntime))?;
+            let endpoint = quinn::Endpoint::new(config, Some(server), socket, Arc::new(QuicRuntime))?;
             Ok((endpoint, granted))
         })
     }
@@ -188,11 +147,14 @@ impl Host for Production {
     }
 
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
-        match (&self.apart, on) {
-            (Some(apart), Workers::Core) => apart.core.spawn(task),
-            (Some(apart), Workers::Clients) => apart.clients.spawn(task),
-            (None, _) => tokio::spawn(task),
+        match &self.apart {
+            Some(apart) => apart.of(on).spawn(task),
+            None => tokio::spawn(task),
         }
+    }
+
+    fn runtime(&self, of: Workers) -> Handle {
+        self.apart.as_ref().map_or_else(Handle::current, |apart| apart.of(of).clone())
     }
 
     fn abort(&self, reason: &str) -> ! {
@@ -202,6 +164,24 @@ impl Host for Production {
         let _ = writeln!(err, "weft: abort: {reason}");
         let _ = err.flush();
         std::process::abort()
+    }
+}
+
+/// tokio for QUIC, whose tasks are a stage.
+#[derive(Debug)]
+struct QuicRuntime;
+
+impl quinn::Runtime for QuicRuntime {
+    fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn quinn::AsyncTimer>> {
+        quinn::TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(Stage::Quic.of(task));
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        quinn::TokioRuntime.wrap_udp_socket(socket)
     }
 }
 
@@ -256,15 +236,6 @@ fn usable(reported: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn threads_say_what_they_do() {
-        let runtime = runtime("weft-some", 1).expect("there are threads");
-        let name = || std::thread::current().name().map(str::to_owned);
-        let (worker, blocking) = (runtime.spawn(async move { name() }), runtime.spawn_blocking(name));
-        assert_eq!(runtime.block_on(worker).expect("it ends").as_deref(), Some("weft-some"));
-        assert_eq!(runtime.block_on(blocking).expect("it ends").as_deref(), Some("weft-blocking"));
-    }
 
     #[test]
     fn this_machine_is_reached_from_itself() {

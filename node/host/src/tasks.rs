@@ -1,13 +1,13 @@
 //! Tracked tasks: every long-lived task has a name and ends when the node stops.
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
@@ -46,7 +46,22 @@ impl Tasks {
 
     /// The same tasks for work that clients cause: what is spawned through the result runs apart from the core.
     pub fn for_clients(&self) -> Tasks {
-        Tasks { workers: Workers::Clients, ..self.clone() }
+        self.on(Workers::Clients)
+    }
+
+    /// The same tasks: what is spawned through the result runs on these workers.
+    pub fn on(&self, workers: Workers) -> Tasks {
+        Tasks { workers, ..self.clone() }
+    }
+
+    /// Does work in which a library spawns tasks of its own: they run on these workers, too.
+    pub async fn adopt<T>(&self, work: impl Future<Output = T>) -> T {
+        let (runtime, mut work) = (self.host.runtime(self.workers), pin!(work));
+        poll_fn(|cx| {
+            let _there = runtime.enter();
+            work.as_mut().poll(cx)
+        })
+        .await
     }
 
     /// Spawns a task that is cancelled at `stop`.
@@ -56,23 +71,9 @@ impl Tasks {
 
     /// The same, on these workers.
     pub fn spawn_on(&self, workers: Workers, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (stop, stops) = (self.stop.clone(), self.stops.clone());
-        let span = tracing::debug_span!("task", name);
-        let task = async move {
-            let (mut stopped, mut task) = (pin!(stop.cancelled()), pin!(task));
-            let mut waits = false;
-            // The waker of a task is always the same: once it waits for the stop, it need not say so with every poll, which
-            // would take a lock that all tasks share.
-            poll_fn(|cx| {
-                let is_due = !std::mem::replace(&mut waits, true) || stops.load(Ordering::Acquire);
-                if is_due && stopped.as_mut().poll(cx).is_ready() {
-                    return Poll::Ready(());
-                }
-                task.as_mut().poll(cx)
-            })
-            .await
-        };
-        self.host.spawn(workers, Box::pin(self.tracker.track_future(task.instrument(span))));
+        let (stopped, stops) = (self.stop.clone().cancelled_owned(), self.stops.clone());
+        let task = UntilStop { task, stopped, stops, waits: false }.instrument(tracing::debug_span!("task", name));
+        self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
     }
 
     /// Spawns a task without which the node cannot go on: if it ends before `stop`, the node stops.
@@ -129,5 +130,32 @@ impl Tasks {
         if tokio::time::timeout(timeout, self.tracker.wait()).await.is_err() {
             tracing::warn!(tasks = self.tracker.len(), "tasks did not end in time");
         }
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// A task that ends at the stop. An `async` block would hold it twice, and tasks of requests have kilobytes.
+    struct UntilStop<F> {
+        #[pin]
+        task: F,
+        #[pin]
+        stopped: WaitForCancellationFutureOwned,
+        stops: Arc<AtomicBool>,
+        waits: bool,
+    }
+}
+
+impl<F: Future<Output = ()>> Future for UntilStop<F> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = self.project();
+        // The waker of a task is always the same: once it waits for the stop, it need not say so with every poll, which
+        // would take a lock that all tasks share.
+        let is_due = !std::mem::replace(this.waits, true) || this.stops.load(Ordering::Acquire);
+        if is_due && this.stopped.poll(cx).is_ready() {
+            return Poll::Ready(());
+        }
+        this.task.poll(cx)
     }
 }

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::ids::NodeId;
+use weft_host::Stage;
 
 use super::frame::{Broken, FrameReader};
 use super::peers::Link;
@@ -123,7 +124,7 @@ impl LaneClient {
             down: CancellationToken::new(),
         });
         let run = run(inner.clone(), client.clone(), link.connection.clone(), lane, queued);
-        inner.tasks.spawn_on(lane.workers(), "link lane", run);
+        inner.tasks.spawn_on(lane.workers(), "link lane", Stage::LinkOut.of(run));
         client
     }
 
@@ -229,7 +230,7 @@ async fn run(
     };
     if let Some((send, receive)) = opened {
         let answers = read_answers(inner.clone(), client.clone(), receive, lane);
-        inner.tasks.spawn_on(lane.workers(), "link answers", answers);
+        inner.tasks.spawn_on(lane.workers(), "link answers", Stage::LinkIn.of(answers));
         tokio::select! {
             () = pump(send, queued) => {}
             () = client.down.cancelled() => {}
@@ -326,7 +327,7 @@ pub(super) async fn serve(
     }
     let Some(door) = inner.door().await else { return };
     let (answers, queue) = mpsc::channel(ANSWERING_MAX);
-    inner.tasks.spawn_on(lane.workers(), "link answering", pump(send, queue));
+    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(pump(send, queue)));
     let from = link.peer.id;
     let room = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
     let running = Running::default();
@@ -361,7 +362,7 @@ pub(super) async fn serve(
             let _ = answers.send(outgoing(number, answered, lane, Some(room))).await;
             drop(activity);
         };
-        inner.tasks.spawn_on(lane.workers(), "link request", answering);
+        inner.tasks.spawn_on(lane.workers(), "link request", Stage::Call.of(answering));
     };
     inner.broken_stream(from, lane, &reason);
 }

@@ -8,6 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ConnectionError, ConnectionStats, RecvStream, SendStream};
 use tokio::time::{Instant, sleep_until};
 use weft_cluster::link::{Because, Effect, End, Input, Liveness, Sight};
+use weft_host::Stage;
 use weft_host::instants::{SHARED_EVERY, shared};
 
 use super::clock::TELL_EVERY;
@@ -262,7 +263,7 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
     let _ = send.set_priority(lane.priority());
     inner.clone().tasks.spawn_on(lane.workers(), "link lane served", async move {
         match head[0] {
-            KIND_REQUESTS => lane::serve(inner, link, lane, send, receive).await,
+            KIND_REQUESTS => Stage::LinkIn.of(lane::serve(inner, link, lane, send, receive)).await,
             KIND_STREAM => {
                 let Some(door) = inner.door().await else { return };
                 let stream = own_stream(&inner, &link, lane, send, receive);

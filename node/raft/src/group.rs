@@ -26,6 +26,7 @@ use super::metrics::Fenced;
 use super::network::{Acked, Network};
 use super::types::{Command, LogId, Place, Raft, TypeConfig};
 use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError};
+use weft_host::Tasks;
 use weft_storage::GroupLog;
 
 /// How long a commit waits for the replication's figures to name the majority that has it.
@@ -83,9 +84,10 @@ pub struct End {
 }
 
 impl RaftReplica {
-    /// Starts the replica whose log and state machine are given.
+    /// Starts the replica whose log and state machine are given. `tasks`: of its lane.
     pub(super) async fn start(
         groups: &groups::Inner,
+        tasks: &Tasks,
         id: RaftGroup,
         log: GroupLog,
         machine: Box<dyn AnyMachine>,
@@ -95,8 +97,7 @@ impl RaftReplica {
         let of_openraft = Arc::new(config.of_openraft(id).map_err(io::Error::other)?);
         let metrics = groups.metrics.clone();
         let stopped = CancellationToken::new();
-        let (host, tasks) = (groups.host.clone(), groups.tasks.clone());
-        let machine = Machine::new(host, tasks, metrics.clone(), machine, stopped.clone());
+        let machine = Machine::new(groups.host.clone(), tasks.clone(), metrics.clone(), machine, stopped.clone());
         let network = Network {
             links: groups.links.clone(),
             metrics: metrics.clone(),
@@ -105,8 +106,8 @@ impl RaftReplica {
             acked: Acked::default(),
             commit_linger: config.commit_linger,
         };
-        let log = Log::new(log, config.append_bytes);
-        let built = Raft::build(replica.0, of_openraft, network.clone(), log, machine.clone()).await;
+        let entries = Log::new(log.clone(), config.append_bytes);
+        let built = Raft::build(replica.0, of_openraft, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
         machine.started();
         let group = RaftReplica {
@@ -132,8 +133,8 @@ impl RaftReplica {
             }),
         };
         group.inner.raft.run();
-        groups.tasks.spawn("raft leadership", group.clone().follow(groups.host.clone()));
-        groups.tasks.spawn("raft purge", group.clone().purge());
+        tasks.spawn("raft leadership", group.clone().follow(groups.host.clone()));
+        tasks.spawn("raft purge", group.clone().purge());
         Ok(group)
     }
 

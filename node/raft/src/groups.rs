@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
-use weft_host::{BoxFuture, Host, Tasks};
+use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::{Links, Parts as Frame};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
@@ -198,7 +198,7 @@ impl RaftGroups {
     /// The frame is none of ours.
     pub fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'_, Result<Frame, String>> {
         // Boxed as in `start`.
-        Box::pin(serve::request(self, from, body))
+        Box::pin(Stage::Raft.of(serve::request(self, from, body)))
     }
 
     /// Stops all replicas (at most 10 s). The storage may be closed afterwards.
@@ -231,7 +231,8 @@ impl RaftGroups {
     ) -> BoxFuture<'_, io::Result<RaftReplica>> {
         Box::pin(async move {
             let (machine, started) = self.0.machines.open(id, checkpoint)?;
-            match RaftReplica::start(&self.0, id, log, machine).await {
+            let tasks = self.0.tasks.on(Workers::Lane(id.0));
+            match tasks.adopt(RaftReplica::start(&self.0, &tasks, id, log, machine)).await {
                 Ok(group) => {
                     started(&group);
                     self.running().insert(id, group.clone());

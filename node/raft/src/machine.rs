@@ -15,7 +15,7 @@ use super::any::{AnyMachine, Made as Staged};
 use super::convert::{log_id, position, stored_from_bytes, stored_to_bytes};
 use super::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{Manifest, Metrics};
-use weft_host::{BoxFuture, Host, Tasks};
+use weft_host::{BoxFuture, Host, Stage, Tasks};
 
 /// A snapshot as openraft hands it around.
 pub(super) struct Snapshot {
@@ -228,7 +228,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     machine.note(at, Some(stored_to_bytes(&stored)));
                     Response::none()
                 }
-                EntryPayload::Normal(command) => match machine.apply(at, command.body()) {
+                EntryPayload::Normal(command) => match Stage::Apply.run(|| machine.apply(at, command.body())) {
                     Ok(applied) => Response::new(applied),
                     Err(error) => return self.end(format!("apply committed entry {at}: {error}")).await,
                 },

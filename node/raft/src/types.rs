@@ -16,7 +16,7 @@ use weft_cluster::ids::NodeId;
 
 use super::any::Made;
 use super::ticks;
-use weft_host::Host;
+use weft_host::{Host, Stage};
 
 openraft::declare_raft_types!(
     /// One configuration for the registry and for every shard.
@@ -156,7 +156,7 @@ impl AsyncRuntime for NodeRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        TokioRuntime::spawn(Stage::Raft.of(future))
     }
     fn sleep(duration: Duration) -> Self::Sleep {
         TokioRuntime::sleep(duration)

@@ -11,6 +11,8 @@ use super::Config;
 const SHARDS_MAX: u32 = 4_096;
 /// The longest node name or zone.
 const NAME_LENGTH_MAX: usize = 64;
+/// The most threads of a kind.
+const THREADS_MAX: u16 = 1_024;
 /// The most seeds.
 const SEEDS_MAX: usize = 256;
 
@@ -78,6 +80,11 @@ impl Config {
         }
         if node.dir.as_os_str().is_empty() {
             return wrong("node.dir", "must name the data folder");
+        }
+        for (key, count) in [("node.lanes", node.lanes), ("node.workers", node.workers)] {
+            if count > THREADS_MAX {
+                return wrong(key, format!("is {count}, but must be at most {THREADS_MAX}; 0 suits the machine"));
+            }
         }
         if !(1..=10_000).contains(&node.weight) {
             return wrong("node.weight", format!("is {}, but must be 1 to 10,000; 100 is the default", node.weight));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use weft_cluster::registry::limits::FEATURE_LEVEL;
+use weft_host::threads::Threads;
 
 /// The zone of nodes that name none.
 const ZONE_DEFAULT: &str = "default";
@@ -45,6 +46,11 @@ pub struct NodeConfig {
     /// Descriptors (of `ulimit -n`) that connections of clients leave to the journal, the links and the connections to
     /// instances; at most a quarter of all.
     pub descriptors_reserved: u32,
+    /// Threads for Raft and the owners of shards, which are spread over them; the first also has the links and the storage. 0: one for
+    /// every two processors.
+    pub lanes: u16,
+    /// Threads for clients: their connections, requests and calls. 0: one for each processor.
+    pub workers: u16,
     /// How long a stop may take: hand over leadership, finish what is in flight, take a last checkpoint.
     #[serde(with = "humantime_serde")]
     pub stop_timeout: Duration,
@@ -87,6 +93,8 @@ impl Default for NodeConfig {
             peer_advertise: String::new(),
             seeds: Vec::new(),
             descriptors_reserved: 256,
+            lanes: 0,
+            workers: 0,
             stop_timeout: Duration::from_secs(20),
             erase_when_removed: false,
             feature_level_max: FEATURE_LEVEL,
@@ -95,6 +103,11 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
+    /// The threads that its host is to have.
+    pub fn threads(&self) -> Threads {
+        Threads { lanes: self.lanes.into(), workers: self.workers.into() }
+    }
+
     /// The `host:port` told to clients.
     pub fn client_address(&self) -> String {
         if self.advertise.is_empty() { self.listen.to_string() } else { self.advertise.clone() }

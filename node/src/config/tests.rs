@@ -29,6 +29,7 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
         ("[node]\nadvertise = \"a b:1\"", vec!["node.advertise:", "not host:port"]),
         ("[node]\nname = \"a b\"", vec!["node.name:", "a-z"]),
         ("[node]\npeer_listen = \"127.0.0.1:7400\"", vec!["node.peer_listen:", "taken by node.listen"]),
+        ("[node]\nlanes = 2000", vec!["node.lanes:", "at most 1024"]),
         ("[node]\nweight = 0", vec!["node.weight:", "1 to 10,000"]),
         ("[raft]\nshards = 48", vec!["raft.shards:", "power of two", "64"]),
         ("[raft]\nreplication = 2", vec!["raft.replication:", "1, 3, 5 or 7"]),

@@ -55,7 +55,7 @@ use plain::PlainBatches;
 use crate::forward::Forward;
 use crate::replicas::registry::Registry;
 use crate::wire::{self, checks};
-use weft_host::Host;
+use weft_host::{Host, Stage};
 
 /// Responses that a door lets wait for a client on one stream.
 pub(crate) const RESPONSES_WAITING_MAX: usize = 4;
@@ -218,7 +218,7 @@ impl Sessions {
         timeout: Option<Duration>,
     ) -> Result<PublishResponse, Error> {
         self.inner.metrics.publishes.inc();
-        publish::publish(self, caller, request, timeout).await
+        Stage::Session.of(publish::publish(self, caller, request, timeout)).await
     }
 
     /// Publishes an event that asks for replies, and waits for them.
@@ -249,7 +249,7 @@ impl Sessions {
         responses: &Sender<Result<PublishStreamResponse, E>>,
     ) -> Result<(), E> {
         let _counted = Counted::new(&self.inner.metrics.publish_streams);
-        publisher::serve(self, caller, requests, responses).await
+        Stage::Session.of(publisher::serve(self, caller, requests, responses)).await
     }
 
     /// Serves an observer, or a consumer of a group, until either side ends it.
@@ -263,7 +263,7 @@ impl Sessions {
         responses: &Sender<Result<SubscribeResponse, E>>,
     ) -> Result<(), E> {
         let _counted = Counted::new(&self.inner.metrics.subscriptions);
-        subscribe::serve(self, caller, requests, responses).await
+        Stage::Session.of(subscribe::serve(self, caller, requests, responses)).await
     }
 
     /// Opens an idempotent producer's session. `name`: of one that comes back; it may be empty.

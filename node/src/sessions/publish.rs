@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
+use weft_host::Stage;
 use weft_proto::v1::{
     Ack, Error, Handled, Permission, PublishRequest, PublishResponse, PublishResult, Receipt, publish_result,
 };
@@ -89,7 +90,7 @@ pub(super) async fn publish(
     };
     let mut under_way = FuturesUnordered::new();
     while !publisher.is_idle() {
-        for (names, outcome) in publisher.answers().await {
+        for (names, outcome) in Stage::Forward.of(publisher.answers()).await {
             match (outcome, &waits) {
                 (Ok(receipt), Some(waits)) => {
                     under_way.push(events.outcome(waits, receipt).map(|waited| (names, waited.receipt)));

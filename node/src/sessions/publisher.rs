@@ -17,6 +17,7 @@ use weft_cluster::access::On;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::ids::{PartitionId, TopicId};
 use weft_cluster::registry::COMPRESSION;
+use weft_host::Stage;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{
     Ack, Error, ErrorCode, Event, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen,
@@ -81,7 +82,7 @@ pub(super) async fn serve<E: Failure>(
         let may_read = reading && waiting.is_none() && stream.reserved.bytes() < stream.bytes_max;
         tokio::select! {
             biased;
-            answers = stream.publisher.answers() => stream.answered(answers),
+            answers = Stage::Forward.of(stream.publisher.answers()) => stream.answered(answers),
             Some((asked, waited)) = stream.under_way.next(), if !stream.under_way.is_empty() => {
                 stream.waited(asked, waited);
             }

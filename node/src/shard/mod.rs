@@ -56,7 +56,7 @@ use queue::NodeRoom;
 use replica::ShardReplica;
 
 use crate::telemetry::{Counted, Kind, Telemetry, Tracer};
-use weft_host::{BoxFuture, Host, Tasks};
+use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::Links;
 use weft_raft::{AnyMachine, RaftReplica};
 use weft_storage::Storage;
@@ -182,23 +182,16 @@ impl Shards {
     pub(crate) fn started(&self, shard: ShardId, group: RaftReplica) {
         let Some(replica) = self.replica(shard) else { return };
         replica.started(group);
-        let (gone, timed) = (replica.gone.clone(), replica.clone());
-        self.inner.shared.tasks.spawn("shard timer", async move {
-            let gone = timed.gone.clone();
-            gone.run_until_cancelled(timer::run(timed)).await;
-        });
-        let limited = replica.clone();
-        self.inner.shared.tasks.spawn("shard retention", async move {
-            let gone = limited.gone.clone();
-            gone.run_until_cancelled(retention::run(limited)).await;
-        });
-        let compacted = replica.clone();
-        self.inner.shared.tasks.spawn("shard compaction", async move {
-            let gone = compacted.gone.clone();
-            gone.run_until_cancelled(compaction::run(compacted)).await;
-        });
-        self.inner.shared.tasks.spawn("shard owner", async move {
-            gone.run_until_cancelled(owner::run(replica.clone())).await;
+        let tasks = self.inner.shared.tasks.on(Workers::Lane(RaftGroup::of(shard).0));
+        let until_gone = |name, work: BoxFuture<'static, ()>| {
+            let gone = replica.gone.clone();
+            tasks.spawn(name, async move { gone.run_until_cancelled(work).await.unwrap_or(()) });
+        };
+        until_gone("shard timer", Box::pin(timer::run(replica.clone())));
+        until_gone("shard retention", Box::pin(retention::run(replica.clone())));
+        until_gone("shard compaction", Box::pin(compaction::run(replica.clone())));
+        tasks.spawn("shard owner", async move {
+            replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;
             owner::leave(&replica);
         });
     }
@@ -223,7 +216,8 @@ impl Shards {
     ) -> BoxFuture<'static, Result<v1::Receipt, v1::Error>> {
         let shard = append.shard;
         let replica = self.replica(ShardId(shard));
-        match replica.ok_or_else(|| refusal::elsewhere(None)).and_then(|replica| admit::append(&replica, append)) {
+        let admit = |replica| Stage::Owner.run(|| admit::append(&replica, append));
+        match replica.ok_or_else(|| refusal::elsewhere(None)).and_then(admit) {
             Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, Kind::Internal, || "append".into()) {
                 Some(span) => Box::pin(async move {
                     let mut span = span.with("weft.shard", shard.to_string());

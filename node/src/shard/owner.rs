@@ -20,6 +20,7 @@ use super::queue::{Ack, Append, OutboxProgress, Timed, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::{bytes_of, refusal};
+use weft_host::Stage;
 use weft_raft::{Committed, Leadership, ProposeError, RaftReplica};
 
 /// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
@@ -107,7 +108,7 @@ impl Owner {
         if !refused && round.settings < SETTINGS_MAX {
             self.settled = Some((leadership.epoch, round.registry.clone()));
         }
-        round.answer(&self.replica, &self.view.borrow(), proposed);
+        Stage::Receipt.run(|| round.answer(&self.replica, &self.view.borrow(), proposed));
         self.replica.shared.metrics.queued_bytes.set(self.replica.shared.queued_bytes());
         if !refused {
             return true;

@@ -65,11 +65,14 @@ pub struct TelemetryConfig {
     /// The part of requests without a trace in which one begins here, from 0 to 1. What callers have recorded is recorded
     /// always.
     pub trace_sample: f64,
+    /// Count the processor time of each stage of publishes and calls, as `weft_node_stage_cpu_seconds_total`. That costs a tenth to a
+    /// third more of it: for a look at where it goes.
+    pub stages: bool,
 }
 
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        TelemetryConfig { label_sets_max: 1_000, otlp_endpoint: String::new(), trace_sample: 0.0 }
+        TelemetryConfig { label_sets_max: 1_000, otlp_endpoint: String::new(), trace_sample: 0.0, stages: false }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
@@ -23,6 +24,7 @@ const FILE_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct Process {
     resident_bytes: Gauge,
     cpu_seconds: Counter<f64, AtomicU64>,
+    stage_cpu_seconds: Family<[(&'static str, &'static str); 1], Counter<f64, AtomicU64>>,
     open_files: Gauge,
     open_files_max: Gauge,
 }
@@ -32,6 +34,8 @@ impl Process {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("weft_node_resident_bytes", "Memory in use (RSS)", self.resident_bytes.clone());
         registry.register("weft_node_cpu_seconds", "Processor time used, user and system", self.cpu_seconds.clone());
+        let stages = self.stage_cpu_seconds.clone();
+        registry.register("weft_node_stage_cpu_seconds", "The same by stage, with telemetry.stages", stages);
         registry.register("weft_node_open_files", "Open file descriptors", self.open_files.clone());
         registry.register("weft_node_open_files_max", "How many may be open", self.open_files_max.clone());
         registry.register("weft_log_left_out", "Log lines left out: log.repeats_per_second", left_out());
@@ -49,6 +53,10 @@ impl Process {
         }
         if let Some(seconds) = text(disk, "/proc/self/stat").as_deref().and_then(cpu_seconds) {
             self.cpu_seconds.inc_by((seconds - self.cpu_seconds.get()).max(0.0));
+        }
+        for (stage, time) in weft_host::stage::spent() {
+            let seconds = self.stage_cpu_seconds.get_or_create(&[("stage", stage)]);
+            seconds.inc_by((time.as_secs_f64() - seconds.get()).max(0.0));
         }
         if let Some(max) = text(disk, "/proc/self/limits").as_deref().and_then(open_files_max) {
             self.open_files_max.set(max);

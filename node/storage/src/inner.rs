@@ -114,7 +114,10 @@ impl Inner {
             stopping: tasks.stopping().clone(),
         });
         space::look(&inner).await;
-        tasks.spawn_vital("storage journal", journal::run(Arc::clone(&inner), inner.prev_crc, lock));
+        tasks.spawn_vital(
+            "storage journal",
+            weft_host::Stage::Journal.of(journal::run(Arc::clone(&inner), inner.prev_crc, lock)),
+        );
         tasks.spawn_vital("storage checkpoints", checkpoint::run(Arc::clone(&inner), requests));
         tasks.spawn("storage space", space::watch(Arc::clone(&inner)));
         tasks.spawn("storage scrub", scrub::run(Arc::clone(&inner)));

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_cluster::ids::LogPosition;
+use weft_host::Stage;
 
 use super::frame::{Encoder, Kind, Place, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
@@ -245,7 +246,7 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
         let work = {
             let inner = Arc::clone(inner);
             move || {
-                let result = writer.write(&inner.journal.slots, &batch);
+                let result = Stage::Journal.run(|| writer.write(&inner.journal.slots, &batch));
                 (writer, batch, result)
             }
         };

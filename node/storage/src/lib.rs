@@ -390,7 +390,7 @@ impl Segments {
     /// # Errors
     /// One of which [`is_full`] is true: nothing is lost, the next call tries again. Any other is the disk's.
     pub async fn flush(&self) -> io::Result<()> {
-        self.run(ShardFiles::flush).await
+        self.run(|files| weft_host::Stage::Segments.run(|| files.flush())).await
     }
 
     /// Stored batches from the one that contains `from` on, while they fit `bytes_max` (at least one), in

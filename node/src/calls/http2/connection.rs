@@ -20,7 +20,7 @@ use weft_cluster::keepalive::{Effect, Input, Keepalive};
 
 use crate::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
 use crate::telemetry::Counted;
-use weft_host::YieldOnce;
+use weft_host::{Stage, YieldOnce};
 
 /// With fewer calls a connection does at once what it is woken for.
 const GATHERED_CALLS_MIN: usize = 4;
@@ -181,7 +181,7 @@ pub(in crate::calls) async fn run(
     let upgraded = connection.upgrade().map(|it| (it.given_up.clone(), it.stats.clone(), it.window.clone()));
     let Some((given_up, stats, window)) = upgraded else { return Ok(()) };
     let mut look = std::pin::pin!(sleep_until(Instant::from_std(keepalive.next_deadline())));
-    poll_fn(|cx| {
+    let running = poll_fn(|cx| {
         // Those who may still make calls over it keep it; it does not keep itself.
         let busy = || connection.upgrade().is_some_and(|it| it.calls() >= GATHERED_CALLS_MIN);
         ready!(turn.poll(cx, busy()));
@@ -231,6 +231,6 @@ pub(in crate::calls) async fn run(
         }
         turn.sleeps();
         Poll::Pending
-    })
-    .await
+    });
+    Stage::Instance.of(running).await
 }

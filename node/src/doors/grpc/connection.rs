@@ -21,7 +21,7 @@ use super::metrics::Ending;
 use super::sniff::PREFACE;
 use super::{ApiConfig, Inner, request};
 use crate::http2::{IoStats, Traffic, WriteBuffer};
-use weft_host::{Bundle, Workers, YieldOnce, hang_up};
+use weft_host::{Bundle, Stage, Workers, YieldOnce, hang_up};
 
 /// How long a connection that is to end at once may take to say so to its client.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "a client's HTTP/2 handshake failed"),
         Err(_) => return door.metrics.refused(super::Refusal::Handshake),
     };
-    Served::new(door, connection, stats, outbox.clone(), share, peer).run(stop).await;
+    Stage::Door.of(Served::new(door, connection, stats, outbox.clone(), share, peer).run(stop)).await;
     // The last answers are on their way.
     hang_up(&mut outbox).await;
 }

@@ -8,7 +8,7 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderName, Request, Response};
 use weft_cluster::caller::{Caller, Trace};
-use weft_host::Bundle;
+use weft_host::{Bundle, Stage};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::greet::Peer;
@@ -75,7 +75,7 @@ pub(super) fn dispatch(
     if is_own {
         door.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == own::PUBLISH_STREAM;
-        let serving = open.during(own::serve(door.clone(), request, respond, caller, peer.remote));
+        let serving = Stage::Door.of(open.during(own::serve(door.clone(), request, respond, caller, peer.remote)));
         // A commit answers many of them at once, and they write to one connection.
         match is_publish_stream {
             true => publishes.spawn(serving),
@@ -83,7 +83,7 @@ pub(super) fn dispatch(
         }
     } else {
         door.metrics.calls.inc();
-        door.tasks.spawn("api call", open.during((door.calls)(request, respond, caller)));
+        door.tasks.spawn("api call", Stage::Call.of(open.during((door.calls)(request, respond, caller))));
     }
     true
 }

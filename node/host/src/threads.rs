@@ -1,0 +1,143 @@
+//! The threads of a real node: lanes for what other nodes wait for, and workers for what clients cause.
+//!
+//! Source: docs/adr/007-threads.md.
+
+use std::io;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use super::Workers;
+
+/// How many threads a node has of each kind, beside those that wait for files. 0: as many as suit this machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Threads {
+    /// Lanes: each is one thread with a queue and timers of its own.
+    pub lanes: usize,
+    /// Workers for clients: they share their work.
+    pub workers: usize,
+}
+
+impl Threads {
+    /// With a number for each 0.
+    fn for_processors(self, processors: usize) -> Threads {
+        let or = |given: usize, default: usize| if given == 0 { default } else { given };
+        Threads { lanes: or(self.lanes, processors.div_ceil(2)), workers: or(self.workers, processors) }
+    }
+}
+
+/// The runtime of a lane. A commit is a chain of short tasks, each of which wakes the next: on a second thread that would begin
+/// later than on the one that is awake.
+///
+/// # Errors
+/// The system gives no more threads.
+pub fn lane() -> io::Result<Runtime> {
+    // Not the runtime for a current thread: that makes a system call for each task that another thread wakes, this one only if it
+    // sleeps.
+    runtime("weft-lane", 1)
+}
+
+/// The runtime of a process that is no node.
+///
+/// # Errors
+/// The system gives no more threads.
+pub fn of_client() -> io::Result<Runtime> {
+    runtime("weft-client", processors())
+}
+
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+/// A runtime whose threads say what they do: its workers have this name, all others are `weft-blocking`. The system keeps 15
+/// characters of a name.
+fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
+    let built = Arc::new(AtomicBool::new(false));
+    let is_built = built.clone();
+    let name = move || {
+        let name = if is_built.load(Ordering::Relaxed) { "weft-blocking" } else { workers };
+        name.to_owned()
+    };
+    let runtime = Builder::new_multi_thread().worker_threads(count).thread_name_fn(name).enable_all().build()?;
+    // Workers begin with their runtime; those that come later do blocking work.
+    built.store(true, Ordering::Relaxed);
+    Ok(runtime)
+}
+
+/// The runtimes of a node that serves clients.
+///
+/// One for all would let a flood of clients' work hold up the answers to links' pings, until the others take this node for dead.
+/// Between threads the system's scheduler is fair.
+pub(super) struct Runtimes {
+    lanes: Vec<Handle>,
+    clients: Handle,
+}
+
+impl Runtimes {
+    /// The first lane is the runtime from which this is called.
+    pub(super) fn start(threads: Threads) -> io::Result<Runtimes> {
+        // Their threads end with the process, as the nodes that they serve.
+        let lasting = |runtime: Runtime| Box::leak(Box::new(runtime)).handle().clone();
+        let Threads { lanes, workers } = threads.for_processors(processors());
+        let more = (1..lanes).map(|_| lane().map(lasting));
+        let lanes = std::iter::once(Ok(Handle::current())).chain(more).collect::<io::Result<_>>()?;
+        Ok(Runtimes { lanes, clients: lasting(runtime("weft-clients", workers)?) })
+    }
+
+    pub(super) fn of(&self, workers: Workers) -> &Handle {
+        match workers {
+            Workers::Core => &self.lanes[0],
+            Workers::Lane(group) => &self.lanes[(group % self.lanes.len() as u64) as usize],
+            Workers::Clients => &self.clients,
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "it stands for a library that spawns tasks")]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::Tasks;
+    use crate::disk::OsDisk;
+    use crate::production::Production;
+
+    #[test]
+    fn threads_say_what_they_do() {
+        let runtime = runtime("weft-some", 1).expect("there are threads");
+        let name = || std::thread::current().name().map(str::to_owned);
+        let (worker, blocking) = (runtime.spawn(async move { name() }), runtime.spawn_blocking(name));
+        assert_eq!(runtime.block_on(worker).expect("it ends").as_deref(), Some("weft-some"));
+        assert_eq!(runtime.block_on(blocking).expect("it ends").as_deref(), Some("weft-blocking"));
+    }
+
+    #[test]
+    fn threads_follow_the_processors_unless_a_number_is_given() {
+        for (processors, lanes, workers) in [(1, 1, 1), (2, 1, 2), (3, 2, 3), (16, 8, 16)] {
+            assert_eq!(Threads::default().for_processors(processors), Threads { lanes, workers });
+        }
+        let given = Threads { lanes: 3, workers: 5 };
+        assert_eq!(given.for_processors(2), given);
+    }
+
+    #[test]
+    fn groups_are_spread_over_the_lanes_with_the_tasks_that_libraries_spawn_for_them() {
+        lane().expect("there are threads").block_on(async {
+            let host = Production::serving(Arc::new(OsDisk), Threads { lanes: 3, workers: 1 });
+            let tasks = Tasks::new(Arc::new(host.expect("there are threads")));
+            let mut threads = Vec::new();
+            for workers in [0, 1, 2, 4].map(Workers::Lane).into_iter().chain([Workers::Core, Workers::Clients]) {
+                let (tasks, (tell, told)) = (tasks.on(workers), tokio::sync::oneshot::channel());
+                tasks.spawn("ours", async move { tell.send(std::thread::current().id()).expect("it is awaited") });
+                let theirs = tasks.adopt(async { tokio::spawn(async { std::thread::current().id() }).await }).await;
+                threads.push(told.await.expect("it runs"));
+                assert_eq!(theirs.ok().as_ref(), threads.last(), "{workers:?}");
+            }
+            assert_eq!((threads[3], threads[4]), (threads[1], threads[0]));
+            assert_eq!(threads.into_iter().collect::<HashSet<_>>().len(), 4);
+        });
+    }
+}
