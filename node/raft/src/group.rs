@@ -52,6 +52,7 @@ pub(super) struct Inner {
     pub(super) me: NodeId,
     pub(super) raft: Raft,
     pub(super) machine: Machine,
+    pub(super) log: GroupLog,
     leadership: watch::Sender<Leadership>,
     /// Index of the newest durable checkpoint.
     checkpointed: watch::Sender<Option<u64>>,
@@ -117,6 +118,7 @@ impl RaftReplica {
                 me: groups.me,
                 raft,
                 machine,
+                log,
                 leadership: watch::Sender::default(),
                 checkpointed: watch::Sender::default(),
                 entries_kept: config.entries_kept,
@@ -174,6 +176,7 @@ impl RaftReplica {
             Ok(response) => {
                 let at = position(&response.log_id);
                 let fsynced = self.witnesses(&response.log_id).await;
+                self.inner.log.release(self.slowest(at.index).min(at.index));
                 Ok(Committed { at, applied: response.data.take(), fsynced })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),

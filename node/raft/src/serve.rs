@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse};
 use prost::Message;
-use weft_cluster::ids::{NodeId, RaftGroup};
+use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
@@ -16,6 +16,7 @@ use super::convert;
 use super::types::TypeConfig;
 use super::{Manifest, RaftGroups, RaftReplica};
 use weft_link::Parts;
+use weft_storage::LogState;
 
 /// Serves one request. `Err` is a frame that no node of ours sends.
 pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
@@ -49,9 +50,14 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             }
             let term = append.vote.leader_id.term;
             if let Some(acked) = request.acked {
-                has_what_it_acked(groups, id, term, acked)?;
+                has_what_it_acked(groups, &group, term, acked)?;
             }
-            agrees(groups, &group, &append)?;
+            let applied = group.applied();
+            agrees(&group, applied, &append)?;
+            // A follower sends its entries to nobody.
+            if let Some(applied) = applied {
+                group.inner.log.release(applied.index);
+            }
             let response = raft.append_entries(append).await.map_err(|e| text(&e))?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 group.hear(term);
@@ -97,8 +103,8 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
 ///
 /// # Errors
 /// It is so.
-fn has_what_it_acked(groups: &RaftGroups, id: RaftGroup, term: u64, acked: u64) -> Result<(), String> {
-    let log = groups.0.storage.log(id).map(|log| log.state()).unwrap_or_default();
+fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
+    let (id, log) = (group.id(), group.inner.log.state());
     let last = log.last.map(|last| last.index);
     if last >= Some(acked) || log.vote.is_some_and(|vote| vote.term > term) {
         return Ok(());
@@ -115,18 +121,21 @@ fn has_what_it_acked(groups: &RaftGroups, id: RaftGroup, term: u64, acked: u64) 
 ///
 /// # Errors
 /// It is so.
-fn agrees(groups: &RaftGroups, group: &RaftReplica, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
-    let log = groups.0.storage.log(group.id());
-    let committed = log.as_ref().and_then(|log| log.state().committed).max(group.applied());
-    let Some(committed) = committed else { return Ok(()) };
-    let vote = log.as_ref().and_then(|log| log.state().vote);
+fn agrees(
+    group: &RaftReplica,
+    applied: Option<LogPosition>,
+    append: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), String> {
+    let log = &group.inner.log;
+    let LogState { committed, vote, .. } = log.state();
+    let Some(committed) = committed.max(applied) else { return Ok(()) };
     if vote.is_some_and(|vote| vote.term > append.vote.leader_id.term) {
         // It has been replaced and does not know it yet: it is told by the answer.
         return Ok(());
     }
     let told = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id)).map(convert::position);
     for at in told.take_while(|at| at.index <= committed.index) {
-        let here = log.as_ref().and_then(|log| log.term_at(at.index));
+        let here = log.term_at(at.index);
         if at.term > committed.term || here.is_some_and(|term| term != at.term) {
             let id = group.id();
             tracing::error!(

@@ -43,6 +43,8 @@ pub(super) struct Log {
     pub(super) deleted: bool,
     /// Bytes of cached payloads with their overhead.
     cached: usize,
+    /// No entry before this index has its payload in memory.
+    cached_from: u64,
     serial_next: u64,
 }
 
@@ -113,6 +115,7 @@ impl Log {
         self.serial_next += 1;
         let entry = Entry { term, serial, bytes, crc, place, payload };
         self.cached += entry.cached();
+        self.cached_from = self.cached_from.min(self.end());
         self.entries.push_back(entry);
         serial
     }
@@ -168,15 +171,24 @@ impl Log {
 
     /// Drops durable payloads from memory, oldest first, until at most `budget` bytes are held.
     pub(super) fn evict(&mut self, budget: usize) {
-        for entry in &mut self.entries {
-            if self.cached <= budget {
-                return;
-            }
-            if entry.place.is_some() {
-                self.cached -= entry.cached();
-                entry.payload = None;
-            }
-        }
+        while self.cached > budget && self.drop_oldest(u64::MAX) {}
+    }
+
+    /// Drops the durable payloads up to and including index `last` from memory.
+    pub(super) fn release(&mut self, last: u64) {
+        while self.drop_oldest(last) {}
+    }
+
+    /// False if the oldest payload is beyond index `last`, or not durable yet: then none behind it is.
+    fn drop_oldest(&mut self, last: u64) -> bool {
+        let index = self.cached_from.max(self.first());
+        let Some(entry) = self.get_mut(index).filter(|entry| index <= last && entry.place.is_some()) else {
+            return false;
+        };
+        let bytes = entry.cached();
+        entry.payload = None;
+        (self.cached, self.cached_from) = (self.cached - bytes, index + 1);
+        true
     }
 
     /// The LSN of the oldest frame that holds an entry of this log.

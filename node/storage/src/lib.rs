@@ -305,6 +305,12 @@ impl GroupLog {
         self.group.save_committed(&self.inner, at);
     }
 
+    /// Says that entries up to and including index `last` will hardly be read again: those that are durable leave memory, which the
+    /// next ones can then use while the processor's caches still have it.
+    pub fn release(&self, last: u64) {
+        self.group.log.lock().release(last);
+    }
+
     /// Removes all entries after `last` (all, if `None`).
     pub fn truncate_after(&self, last: Option<LogPosition>, done: Done) {
         self.group.truncate_after(&self.inner, last, done);
