@@ -1,0 +1,28 @@
+//! Which entries of a log are in memory.
+
+use super::*;
+
+#[test]
+fn released_entries_come_from_the_disk_and_the_others_from_memory() {
+    live(&MemoryDisk::default(), &small(), async |storage, _, _| {
+        let log = storage.create_group(GROUP, 1).await.unwrap();
+        let comes_from_disk = async |index: u64, payload: &[u8]| {
+            let before = storage.metrics().entries_read.get();
+            assert_eq!(log.read(index..index + 1, 1).await.unwrap()[0].payload, payload);
+            storage.metrics().entries_read.get() > before
+        };
+        append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"b"), entry(1, 2, b"c")]).await.unwrap();
+        log.release(1);
+        assert!(comes_from_disk(0, b"a").await && comes_from_disk(1, b"b").await && !comes_from_disk(2, b"c").await);
+
+        // Another leader's entry takes the place of one that was released. Until it is durable, memory alone has it.
+        wait(|done| log.truncate_after(Some(at(1, 0)), done)).await;
+        let (tell, durable) = done();
+        log.append(vec![entry(2, 1, b"d")], tell);
+        log.release(1);
+        assert!(!comes_from_disk(1, b"d").await);
+        durable.await.unwrap();
+        log.release(1);
+        assert!(comes_from_disk(1, b"d").await);
+    });
+}
