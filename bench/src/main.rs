@@ -46,7 +46,7 @@ enum Bench {
     Thrift(calls::Args),
     /// Events, calls and files over HTTP beside gRPC, what conversions cost, and an echo of HTTP/1.1 through proxies.
     Http(http::Args),
-    /// What one publish, and one call, costs the nodes: processor time by kind of thread, and what they ask of the kernel.
+    /// What one publish, and one call, costs the nodes: processor time by stage and by kind of thread, memory, and what they ask of the kernel.
     Budget(budget::Args),
     /// What access control, TLS and traces cost calls and publishes, beside a node without them.
     Access(access::Args),

@@ -21,7 +21,7 @@ use crate::table;
 const COLUMNS: [(&str, &str); 3] =
     [("allocations", "allocations"), ("bytes allocated", "allocated_bytes"), ("bytes copied", "copied_bytes")];
 /// What the names of the figures end with.
-const ENDING: &str = ": memory";
+pub(super) const ENDING: &str = ": memory";
 
 /// The library, and the file that it counts in.
 pub(super) struct Counters {
@@ -77,12 +77,6 @@ impl Counters {
     }
 }
 
-/// Has the others printed, and then prints the table of those of memory, which come last.
-pub(super) fn print(figures: &[Figure], print_others: fn(&[Figure])) {
-    let (others, own) = figures.split_at(figures.partition_point(|figure| !figure.name.ends_with(ENDING)));
-    print_others(others);
-    if !own.is_empty() {
-        eprintln!();
-        table::print(own, &COLUMNS);
-    }
+pub(super) fn print(figures: &[Figure]) {
+    table::print(figures, &COLUMNS);
 }

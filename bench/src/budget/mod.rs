@@ -1,6 +1,7 @@
-//! What one operation costs the nodes: processor time by kind of thread, and what they ask of the kernel.
+//! What one operation costs the nodes: processor time by stage and by kind of thread, memory, and what they ask of the kernel.
 
 mod memory;
+mod stages;
 mod syscalls;
 
 use std::collections::BTreeSet;
@@ -38,17 +39,52 @@ pub(crate) struct Args {
 /// Measures all operations: a line of JSON for each on stdout, then tables on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
-    operations(&mut parts, time, None).await?;
+    let counts = system_calls_are_counted().await;
+    operations(&mut parts, time, Count::Threads { system_calls: counts }).await?;
+    operations(&mut parts, time, Count::Stages).await?;
     match Counters::build() {
-        Ok(counters) => operations(&mut parts, time, Some(&counters)).await?,
+        Ok(counters) => operations(&mut parts, time, Count::Memory(&counters)).await?,
         Err(error) => eprintln!("allocations and copies are skipped: {error:#}"),
     }
-    parts.end(|figures| memory::print(figures, print))
+    parts.end(print)
 }
 
-/// All operations on a cluster of their own. With `memory` that alone is counted: it slows the nodes down.
-async fn operations(parts: &mut Parts, time: Duration, memory: Option<&Counters>) -> Result<()> {
-    let variables: Vec<_> = NODE_VARIABLES.into_iter().chain(memory.map(Counters::variable)).collect();
+/// What is counted. Stages and memory slow the nodes down, so each has a cluster of its own.
+#[derive(Clone, Copy)]
+enum Count<'a> {
+    Threads { system_calls: bool },
+    Stages,
+    Memory(&'a Counters),
+}
+
+impl Count<'_> {
+    /// What the nodes are started with.
+    fn variable(&self) -> Option<(&str, &str)> {
+        match self {
+            Count::Threads { .. } => None,
+            Count::Stages => Some(stages::VARIABLE),
+            Count::Memory(counters) => Some(counters.variable()),
+        }
+    }
+
+    async fn cost<A: Asks>(
+        self,
+        cluster: &Cluster,
+        name: &str,
+        clients: impl AsyncFn() -> Result<Vec<A>>,
+        time: Duration,
+    ) -> Result<Figure> {
+        match self {
+            Count::Threads { system_calls } => cost(cluster, name, clients, time, system_calls).await,
+            Count::Stages => stages::cost(cluster, name, clients, time).await,
+            Count::Memory(counters) => counters.cost(name, clients, time).await,
+        }
+    }
+}
+
+/// All operations on a cluster of their own.
+async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Result<()> {
+    let variables: Vec<_> = NODE_VARIABLES.into_iter().chain(count.variable()).collect();
     let cluster = Cluster::start_with(3, &variables).await?;
     let mut nodes = Vec::new();
     for address in cluster.addresses() {
@@ -56,14 +92,6 @@ async fn operations(parts: &mut Parts, time: Duration, memory: Option<&Counters>
     }
     let topic = topic(&nodes[0], "budget").await?;
     let _echo = calls::start_behind(&cluster).await?;
-    let counts = match counted(&cluster).await {
-        Ok(()) => true,
-        Err(_) if memory.is_some() => false,
-        Err(error) => {
-            eprintln!("system calls, and futex calls among them, are skipped: {error:#}");
-            false
-        }
-    };
     // Each publisher waits for the receipts of its events before it sends the next.
     for (name, publishers, event_bytes, events) in [
         ("publish 128 B, alone", 1, 128, 1),
@@ -71,10 +99,7 @@ async fn operations(parts: &mut Parts, time: Duration, memory: Option<&Counters>
         ("publish 1 MiB in bulk, 4 publishers", 4, 1 << 10, 1 << 10),
     ] {
         let clients = async || publishers_of(&nodes, &topic, publishers, event_bytes, events).await;
-        match memory {
-            None => parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await,
-            Some(memory) => parts.run(name, time, || memory.cost(name, clients, time)).await,
-        }
+        parts.run(name, 2 * time, || count.cost(&cluster, name, clients, time)).await;
     }
     for (name, node, in_flight) in [
         ("call 100 B, one hop, alone", 0, 1),
@@ -84,17 +109,18 @@ async fn operations(parts: &mut Parts, time: Duration, memory: Option<&Counters>
     ] {
         let address = &cluster.addresses()[node];
         let clients = async || calls::callers(address, in_flight.min(4), in_flight, 100).await;
-        match memory {
-            None => parts.run(name, 2 * time, || cost(&cluster, name, clients, time, counts)).await,
-            Some(memory) => parts.run(name, time, || memory.cost(name, clients, time)).await,
-        }
+        parts.run(name, 2 * time, || count.cost(&cluster, name, clients, time)).await;
     }
     Ok(())
 }
 
-/// Whether system calls can be counted here.
-async fn counted(cluster: &Cluster) -> Result<()> {
-    Counting::begin(&cluster.pids()).await?.end().await.map(drop)
+/// Whether system calls can be counted here. If not, it says why.
+async fn system_calls_are_counted() -> bool {
+    let tried = async { Counting::begin(&[std::process::id()]).await?.end().await };
+    tried
+        .await
+        .inspect_err(|error| eprintln!("system calls, and futex calls among them, are skipped: {error:#}"))
+        .is_ok()
 }
 
 /// Has clients ask as fast as they are answered, and divides what the nodes have used by the number of answers.
@@ -133,7 +159,20 @@ pub(crate) async fn cost<A: Asks>(
     Ok(figure)
 }
 
+/// A table for each count.
 fn print(figures: &[Figure]) {
+    let ending = |figure: &Figure| [stages::ENDING, memory::ENDING].into_iter().find(|end| figure.name.ends_with(end));
+    for figures in figures.chunk_by(|one, next| ending(one) == ending(next)) {
+        eprintln!();
+        match ending(&figures[0]) {
+            Some(stages::ENDING) => stages::print(figures),
+            Some(_) => memory::print(figures),
+            None => print_threads(figures),
+        }
+    }
+}
+
+fn print_threads(figures: &[Figure]) {
     let measures = figures.iter().flat_map(|figure| figure.measures());
     let kinds: BTreeSet<&str> = measures.filter(|measure| measure.starts_with(CPU_OF)).collect();
     let mut columns = vec![("per second", "per_s"), ("CPU us", "cpu_us")];
