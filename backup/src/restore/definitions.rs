@@ -38,18 +38,26 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
 /// it stands beside the topic that it was.
 pub(super) async fn topic(target: &Target, renamed: bool) -> Result<Vec<String>, Error> {
     let (topics, name) = (target.client.topics(), target.full_name());
-    let settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
-    // One that was there may take larger events than the backup's did.
-    let change = v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, ..settings };
-    let mut refused: Vec<String> =
-        refusal(format!("settings of topic {name}"), topics.change(change).await).into_iter().collect();
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
-    refused.extend(refusal(format!("schema of topic {name}"), set_schemas(target, schemas?).await));
+    let mut refused: Vec<String> =
+        refusal(format!("schema of topic {name}"), set_schemas(target, schemas?).await).into_iter().collect();
+    let without_groups = refused.len();
     for group in &target.source.groups {
         let known: v1::Group = message(&group.settings)?;
         let restored = set_group(target, group, &known, renamed).await?;
         refused.extend(refusal(format!("group {} of topic {name}", known.name), restored));
     }
+    let mut settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
+    // Retention comes behind the groups, and without one of them not whole: what all others have handled would go before it is read.
+    if refused.len() > without_groups
+        && let Some(retention) = &mut settings.retention
+        && retention.acked.take() == Some(true)
+    {
+        refused.push(format!("retention of what is acked in topic {name}: one of its groups is missing"));
+    }
+    // One that was there may take larger events than the backup's did.
+    let change = v1::ConfigureTopicRequest { name: target.name.clone(), event_bytes_max: None, ..settings };
+    refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }
 

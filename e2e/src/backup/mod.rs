@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, command, weft};
-use weft_sdk::Client;
+use weft_sdk::{Client, GroupSettings, Retention, StartAt};
 
 use self::burnt::{EVENTS, ORDERS, Was};
 use self::moto::Moto;
@@ -84,8 +84,17 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
         weft(&["backup", "verify", "--from", place])?;
     }
     let s3 = real.unwrap_or(&store.endpoint);
-    let new = async |cluster: &mut Cluster, report: &mut Report| restore(cluster, place, s3, &was, report).await;
-    frame::on(Cluster::start(3).await?, args.frame.keep, report, new).await;
+    let new = async |cluster: &mut Cluster, report: &mut Report| {
+        restore(cluster, place, s3, &was, report).await?;
+        restore_queue(cluster).await
+    };
+    frame::on(
+        Cluster::start_with(3, &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")]).await?,
+        args.frame.keep,
+        report,
+        new,
+    )
+    .await;
     Ok(())
 }
 
@@ -181,6 +190,28 @@ async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was
     burnt::publish(&client, ORDERS, 0..1).await?;
     let refused = Running::start(&nodes, &arguments)?.json().err().context("events went among those of others")?;
     ensure!(refused.to_string().contains("--as"), "it is not told what would help: {refused:#}");
+    Ok(())
+}
+
+/// A topic that lets go of what all groups have handled keeps its events for the group that comes back last.
+async fn restore_queue(cluster: &Cluster) -> Result<()> {
+    let folder = TempDir::with_prefix("weft-e2e-backup-").context("make a folder for backups")?;
+    let (nodes, place) = (cluster.addresses(), folder.path().to_str().context("a folder with a plain name")?);
+    let client = Client::connect(nodes.clone()).await?;
+    let acked = Retention { acked: Some(true), ..Retention::default() };
+    client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;
+    client.groups().create("queue", "waiting", StartAt::Earliest, GroupSettings::default()).await?;
+    burnt::publish(&client, "queue", 0..100).await?;
+    for number in 0..20 {
+        let group = format!("done-{number}");
+        client.groups().create("queue", &group, StartAt::Earliest, GroupSettings::default()).await?;
+        client.groups().skip("queue", &group, &[(0, 0, 99)]).await?;
+    }
+    Running::start(&nodes, &["backup", "create", "--to", place, "--topic", "queue"])?.json()?;
+    Running::start(&nodes, &["backup", "restore", "--from", place, "--prefix", "again."])?.json()?;
+    let partitions = client.topics().describe("again.queue").await?.partitions;
+    let held: Vec<_> = partitions.iter().map(|partition| (partition.start_offset, partition.end_offset)).collect();
+    ensure!(held == [(Some(0), Some(100))], "of 100 events that a group waits for, a restored topic holds {held:?}");
     Ok(())
 }
 
