@@ -76,6 +76,12 @@ impl Caller {
         Caller::proven(&format!("{NODE}{name}"), Proof::Node)
     }
 
+    /// The handlers of a topic, whose replies a node passes on. They may do what is granted to `handler:NAMESPACE/TOPIC`.
+    pub fn handler(namespace: &str, topic: &str) -> Caller {
+        // It has the node's word, as who shows a certificate has that of its issuer, and is in no group.
+        Caller::proven(&format!("handler:{namespace}/{topic}"), Proof::Certificate)
+    }
+
     /// A caller that has proved its name.
     pub fn proven(principal: &str, proof: Proof) -> Caller {
         Caller { principal: principal.into(), proof, ..Caller::anonymous() }

@@ -56,15 +56,27 @@ pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permissio
     })
 }
 
-/// The topic that a command has a group's parked events go to, if it names one: whoever asks for that publishes there by it.
+/// The topic that whoever asks for a command publishes to by a group's parked events, if that is not the group's own matter: one
+/// that the command names; or that of another group, whose parked events have the same topic by default.
 pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Option<On<'a>> {
-    let (topic, settings) = match command {
-        Command::CreateGroup(it) => (it.topic, it.settings.as_ref()?),
-        Command::ConfigureGroup(it) => (it.topic, it.settings.as_ref()?),
+    let (topic, group, settings) = match command {
+        Command::CreateGroup(it) => (it.topic, &it.name, it.settings.as_ref()),
+        Command::ConfigureGroup(it) => {
+            (it.topic, &it.name, it.settings.as_ref().filter(|it| it.dead_letter_topic.is_some()).map(Some)?)
+        }
         _ => return None,
     };
-    let name = settings.dead_letter_topic.as_deref().filter(|name| !name.is_empty())?;
-    Some(On::Topic(&registry.topic_by_id(TopicId(topic))?.namespace, name))
+    let topic = registry.topic_by_id(TopicId(topic))?;
+    if let Some(name) = settings.and_then(|it| it.dead_letter_topic.as_deref()).filter(|name| !name.is_empty()) {
+        return Some(On::Topic(&topic.namespace, name));
+    }
+    // Names may have dots: `eu.billing` of `orders` and `billing` of `orders.eu` both park in `orders.eu.billing.parked`.
+    let both = format!("{}.{group}", topic.name);
+    let other = both.match_indices('.').filter(|(at, _)| *at != topic.name.len()).find_map(|(at, _)| {
+        let other = registry.topic(&topic.namespace, &both[..at])?;
+        registry.group(TopicId(other.id), &both[at + 1..]).map(|_| other)
+    })?;
+    Some(On::Topic(&other.namespace, &other.name))
 }
 
 /// What a command does, in words for people who look later.

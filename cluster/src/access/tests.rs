@@ -126,6 +126,31 @@ fn whoever_names_a_dead_letter_topic_publishes_there() {
 }
 
 #[test]
+fn whoever_shares_the_parked_events_of_another_topic_publishes_there() {
+    use weft_proto::internal::v1::registry_command::Command;
+    use weft_proto::internal::v1::{CreateGroup, GroupRecord};
+    let mut state = view(vec![], &[]).registry.to_proto();
+    state.topics.push(TopicRecord { id: 2, name: "orders.eu".into(), ..state.topics[0].clone() });
+    state.groups.push(GroupRecord { id: 1, topic: 2, name: "billing".into(), ..GroupRecord::default() });
+    let registry = State::from_proto(state).expect("a good state");
+    for (topic, name, parks) in
+        [(1, "eu.billing", Some(On::Topic("default", "orders.eu"))), (1, "eu.audit", None), (2, "billing", None)]
+    {
+        let create = Command::CreateGroup(CreateGroup { topic, name: name.into(), ..CreateGroup::default() });
+        assert_eq!(parks_in(&registry, &create), parks, "{name}");
+    }
+}
+
+#[test]
+fn handlers_reply_where_they_are_allowed_to() {
+    let roles = vec![role("answer", &[Permission::Publish], [&["default"], &["answers"], &[]])];
+    let view = view(roles, &[("answer", "handler:default/orders")]);
+    let may =
+        |of, to| check(&view, &Caller::handler("default", of), Permission::Publish, On::Topic("default", to)).is_ok();
+    assert!(may("orders", "answers") && !may("orders", "payments") && !may("clicks", "answers"));
+}
+
+#[test]
 fn a_token_counts_as_long_as_the_registry_has_it() {
     let view = view(vec![], &[("admin", "group:ops")]);
     let carol = |id: &str| Caller::proven("carol", Proof::Token(id.into()));

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::access::On;
+use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Millis, TopicId};
 use weft_cluster::registry::{names, place_of};
 use weft_cluster::schedule;
+use weft_cluster::view::ClusterView;
 use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -69,11 +70,13 @@ impl Schedules {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`: that is no namespace.
-    pub(crate) async fn list(&self, namespace: &str) -> Result<Vec<v1::Schedule>, v1::Error> {
+    pub(crate) async fn list(&self, caller: &Caller, namespace: &str) -> Result<Vec<v1::Schedule>, v1::Error> {
         self.catalogue.settled()?;
         checks::name("namespace", names::namespace_or_default(namespace))?;
         let registry = self.catalogue.newest().await;
-        Ok(registry.schedules(namespace).map(|record| record.schedule.clone().unwrap_or_default()).collect())
+        let view = self.catalogue.view();
+        let seen = |record: &ScheduleRecord| seen_by(caller, &view, record.schedule.clone().unwrap_or_default());
+        Ok(registry.schedules(namespace).map(seen).collect())
     }
 
     /// Stops a schedule for a while, or has it go on.
@@ -128,7 +131,7 @@ impl Schedules {
             next_ms: next.map(|next| next.0),
             ticks: progress.map(|(ticks, _)| ticks),
             last_ms,
-            schedule: record.schedule,
+            schedule: record.schedule.map(|schedule| seen_by(caller, &self.catalogue.view(), schedule)),
         })
     }
 
@@ -195,5 +198,31 @@ impl Schedules {
         let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
         let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
         Ok((topic.id, topic.event_bytes_max, topic.partitions))
+    }
+}
+
+/// What a caller is told of a schedule: its event only if it may read or write those of the topic.
+fn seen_by(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
+    let may = |wants| access::check(view, caller, wants, On::Topic(&schedule.namespace, &schedule.topic)).is_ok();
+    if may(Permission::Subscribe) || may(Permission::Publish) {
+        schedule
+    } else {
+        v1::Schedule { event: None, ..schedule }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::testing::FakeRegistry;
+
+    #[test]
+    fn the_event_of_a_schedule_is_for_those_who_may_have_the_events_of_its_topic() {
+        let open = FakeRegistry::founded().catalogue().view();
+        let guarded = ClusterView { enforces_access: true, ..ClusterView::clone(&open) };
+        let schedule = v1::Schedule { event: Some(v1::Event::default()), ..v1::Schedule::default() };
+        let sees = |caller, view| seen_by(&caller, view, schedule.clone()).event.is_some();
+        assert!(sees(Caller::anonymous(), &open) && sees(Caller::node("n1"), &guarded));
+        assert!(!sees(Caller::anonymous(), &guarded));
     }
 }

@@ -217,7 +217,7 @@ impl Backend for Rooms {
     }
 
     fn schedules<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Schedule>> {
-        Box::pin(self.schedules.list(namespace))
+        Box::pin(self.schedules.list(&self.caller, namespace))
     }
 
     fn schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::ScheduleDescription> {

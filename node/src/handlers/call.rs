@@ -169,7 +169,7 @@ pub(super) async fn handle(
     let mut responses = read(spec, answer, events.len())?;
     for (delivery, response) in events.iter().zip(&mut responses) {
         if let Some(result) = response.result.clone().filter(|_| response.verdict() == Verdict::Handled)
-            && let Err(reason) = answered(delivery, result, reply).await
+            && let Err(reason) = answered(spec, delivery, result, reply).await
         {
             // It is handled once more, and its reply is tried again with it.
             *response = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };
@@ -213,10 +213,11 @@ fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>
 }
 
 /// Brings a result to whoever has asked for it, if anybody has.
-async fn answered(delivery: &Delivery, result: Event, reply: &Reply) -> Result<(), String> {
+async fn answered(spec: &Spec, delivery: &Delivery, result: Event, reply: &Reply) -> Result<(), String> {
     let asked = Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
     let Some(result) = weft_batch::reply_to(&asked, result) else { return Ok(()) };
-    match reply(result).await {
+    // Not in the node's name, which may publish anywhere: whoever publishes an event says where its reply goes.
+    match reply(Caller::handler(&spec.namespace, &spec.topic_name), result).await {
         Err(error) if error.code() != ErrorCode::NotFound => Err(format!("its reply: {}", error.message)),
         _ => Ok(()),
     }
@@ -238,6 +239,18 @@ mod tests {
             topic_name: "orders".into(),
             group_name: "billing".into(),
         }
+    }
+
+    #[tokio::test]
+    async fn a_reply_is_made_in_the_name_of_the_handler() {
+        let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/bank/payments".to_owned())].into();
+        let event = Event { headers, ..Event::default() }.encode_to_vec().into();
+        let refuse: Reply = Arc::new(|caller, _| {
+            let refusal = crate::wire::error(ErrorCode::PermissionDenied, format!("not for {caller}"));
+            Box::pin(std::future::ready(Err(refusal)))
+        });
+        let said = answered(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
+        assert_eq!(said, Err("its reply: not for handler:default/orders".to_owned()));
     }
 
     /// The messages that nodes write are those that handlers read.

@@ -63,7 +63,7 @@ const FINISH_PAUSE: Duration = Duration::from_millis(50);
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Brings a handler's result to whoever asked for it.
-pub(crate) type Reply = Arc<dyn Fn(ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+pub(crate) type Reply = Arc<dyn Fn(Caller, ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
 /// Asks the webhook at a URL whether it takes events; the error says why not.
 pub(crate) type Ask = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;

@@ -79,7 +79,7 @@ impl World {
         });
         let (shards, links) = node.rooms();
         let handlers = Handlers::new(links, node.registry.view());
-        let reply: Reply = Arc::new(|_| Box::pin(std::future::ready(Ok(()))));
+        let reply: Reply = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
         let agreed = Arc::<AtomicBool>::default();
         let asked = agreed.clone();
         let ask: Ask = Arc::new(move |_| {

@@ -99,7 +99,7 @@ impl Planes {
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let (for_clients, caller) = (tasks.for_clients(), Caller::node(name));
         let webhooks = Webhooks::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
-        let (replies, answering) = (sessions.clone(), caller.clone());
+        let replies = sessions.clone();
         let (grpc, thrift, tracer) = (calls.grpc.clone(), calls.thrift.clone(), shards.tracer().clone());
         let (ask, formats) = (webhooks.asking(), sessions.clone());
         let invoke = handlers::through(grpc, thrift, webhooks, caller, tracer);
@@ -111,8 +111,8 @@ impl Planes {
                 formats.convert_pushed(&mut invocation.request);
                 invoke(invocation)
             }),
-            reply: Arc::new(move |reply| {
-                let (replies, caller) = (replies.clone(), answering.clone());
+            reply: Arc::new(move |caller, reply| {
+                let replies = replies.clone();
                 Box::pin(async move { replies.reply(&caller, reply).await })
             }),
             config: config.handlers.clone(),

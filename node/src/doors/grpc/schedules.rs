@@ -34,7 +34,7 @@ impl schedules_server::Schedules for Schedules {
     }
 
     async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ListSchedulesResponse> {
-        let schedules = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
+        let schedules = self.0.list(&caller(&request), &request.into_inner().namespace).await.map_err(status)?;
         Ok(Response::new(v1::ListSchedulesResponse { schedules }))
     }
 

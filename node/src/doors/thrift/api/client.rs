@@ -336,7 +336,7 @@ impl Weft for Client {
     }
 
     async fn list_schedules(&mut self, name_space: String) -> Result<Vec<Schedule>, Error> {
-        let schedules = self.api.schedules.list(self.names.namespace(&name_space)).await?;
+        let schedules = self.api.schedules.list(&self.caller, self.names.namespace(&name_space)).await?;
         Ok(schedules.into_iter().map(|schedule| registry::of_schedule(&self.names, schedule)).collect())
     }
 
