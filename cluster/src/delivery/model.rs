@@ -437,6 +437,28 @@ impl Model {
     }
 }
 
+#[test]
+fn an_event_that_was_skipped_behind_one_of_its_key_is_forgotten() {
+    use Step::*;
+    let mut model = Model::new(crate::origin(), 7, None);
+    let steps = [
+        Append(0, vec![4, 0, 4, 0], None),
+        Append(1, vec![0], None),
+        Append(1, vec![0, 0], None),
+        Join(2, 2),
+        Ack(5),
+        Append(0, vec![2, 0, 2, 0], None),
+        Credit(2, 2),
+        Join(0, 4),
+        Ack(16),
+        Commit(2),
+        Skip(0, 2, 1),
+        Ack(0),
+    ];
+    steps.into_iter().for_each(|step| model.step(step));
+    model.finish();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]

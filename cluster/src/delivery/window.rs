@@ -381,12 +381,15 @@ impl Window {
 
     /// Makes room for `wanted` more events if it can: those at the front that take long step aside.
     pub(super) fn make_room(&mut self, wanted: usize, config: &Config) {
+        // A committed event that waited behind one of its key may be free by now. Set aside, it would stay for good.
+        self.trim_slots();
         // What is acked goes by itself in a moment.
         let takes_long = |slot: &mut Slot| slot.phase != Phase::Acked;
         while self.room(config) < wanted
             && self.aside.len() < config.aside_events
             && let Some(slot) = self.slots.pop_front_if(takes_long)
         {
+            assert!(!slot.is_over(), "only what is still needed steps aside");
             self.aside.insert(self.base, slot);
             self.base += 1;
             self.trim_slots();
