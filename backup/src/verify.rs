@@ -7,6 +7,7 @@ use object_store::path::Path;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::Error;
+use crate::manifest::Topic;
 use crate::object::Object;
 use crate::{AT_ONCE, Place, Progress, place};
 
@@ -51,7 +52,7 @@ pub async fn verify(place: &Place, backup: Option<&str>, progress: Progress) -> 
         None => place.backups().await?,
     };
     let mut verified = Verified { backups: ids.len(), ..Verified::default() };
-    let mut needed = BTreeMap::<Path, Needed>::new();
+    let mut objects = Objects::default();
     for id in ids {
         let (head, manifest) = match place.manifest(&id).await {
             Ok(read) => read,
@@ -63,33 +64,51 @@ pub async fn verify(place: &Place, backup: Option<&str>, progress: Progress) -> 
             Err(error) => return Err(error),
         };
         for topic in &manifest.topics {
-            let folder = place::topic(&head.cluster, topic.id);
-            for (partition, object) in topic.objects() {
-                let entry = needed.entry(place::object(&folder, partition, object)).or_insert_with(|| Needed {
-                    object: object.clone(),
-                    events: format!(
-                        "{}, partition {partition}, offsets {} to {}",
-                        topic.full_name(),
-                        object.first,
-                        object.end - 1
-                    ),
-                    backups: Vec::new(),
-                });
-                entry.backups.push(id.clone());
-            }
+            objects.add(topic, &place::topic(&head.cluster, topic.id), &id);
         }
     }
-    verified.objects = needed.len();
-    let check = |(path, needed): (Path, Needed)| {
-        let (place, progress) = (place.clone(), progress.clone());
-        let checking = AbortOnDropHandle::new(tokio::spawn(async move { look(&place, path, needed, &progress).await }));
-        async move { checking.await.expect("checks do not panic, and nobody else aborts them") }
-    };
-    let mut checks = futures::stream::iter(needed).map(check).buffered(AT_ONCE);
-    while let Some(checked) = checks.next().await {
-        verified.damaged.extend(checked?);
-    }
+    verified.objects = objects.0.len();
+    verified.damaged.extend(objects.damaged(place, &progress).await?);
     Ok(verified)
+}
+
+/// Objects that are to be read, each once.
+#[derive(Default)]
+pub(crate) struct Objects(BTreeMap<Path, Needed>);
+
+impl Objects {
+    /// Adds those of a topic of a backup. `folder`: where its events are in the place.
+    pub(crate) fn add(&mut self, topic: &Topic, folder: &str, backup: &str) {
+        for (partition, object) in topic.objects() {
+            let entry = self.0.entry(place::object(folder, partition, object)).or_insert_with(|| Needed {
+                object: object.clone(),
+                events: format!(
+                    "{}, partition {partition}, offsets {} to {}",
+                    topic.full_name(),
+                    object.first,
+                    object.end - 1
+                ),
+                backups: Vec::new(),
+            });
+            entry.backups.push(backup.to_owned());
+        }
+    }
+
+    /// Reads them all, and returns those with a fault, by their paths.
+    pub(crate) async fn damaged(self, place: &Place, progress: &Progress) -> Result<Vec<Damage>, Error> {
+        let check = |(path, needed): (Path, Needed)| {
+            let (place, progress) = (place.clone(), progress.clone());
+            let checking =
+                AbortOnDropHandle::new(tokio::spawn(async move { look(&place, path, needed, &progress).await }));
+            async move { checking.await.expect("checks do not panic, and nobody else aborts them") }
+        };
+        let mut checks = futures::stream::iter(self.0).map(check).buffered(AT_ONCE);
+        let mut damaged = Vec::new();
+        while let Some(checked) = checks.next().await {
+            damaged.extend(checked?);
+        }
+        Ok(damaged)
+    }
 }
 
 async fn look(place: &Place, path: Path, needed: Needed, progress: &Progress) -> Result<Option<Damage>, Error> {

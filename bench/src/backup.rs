@@ -52,7 +52,8 @@ async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
     drop((client, old));
     waits_for("a new cluster");
     let new = Cluster::start_with(3, &NODE_VARIABLES).await?;
-    let (restored, restore) = timed(&new, &["restore", "--from", place])?;
+    // The verification has a figure of its own.
+    let (restored, restore) = timed(&new, &["restore", "--from", place, "--no-verify"])?;
     ensure!(restored["events"] == count, "{count} events were published, and restored is {restored}");
     let bytes = created["bytes"].as_f64().context("the size of the backup")?;
     let figure = |(name, seconds): (&str, f64)| {

@@ -25,12 +25,12 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let work = async |told| weft_backup::verify(&place, backup.as_deref(), told).await;
             verified(&shown(output, work).await?, output)
         }
-        Command::Restore { from, backup, topics, name, prefix, into, append } => {
+        Command::Restore { from, backup, topics, name, prefix, into, append, no_verify } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as is for one topic: name one with --topic"));
             }
             let (place, client) = (Place::open(&from, false)?, target.connect().await?);
-            let what = Restore { backup, topics, name, prefix: prefix.unwrap_or_default(), into, append };
+            let what = Restore { backup, topics, name, prefix: prefix.unwrap_or_default(), into, append, no_verify };
             let work = async |told| weft_backup::restore(&client, &place, &what, told).await;
             restored(&shown(output, work).await?, output)
         }

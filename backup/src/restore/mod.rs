@@ -34,6 +34,8 @@ pub struct Restore {
     pub into: Option<String>,
     /// Events go behind those that a topic holds; its settings and groups stay as they are.
     pub append: bool,
+    /// The events are not read once before anything is changed: a damaged object ends the restore when it comes to it.
+    pub no_verify: bool,
 }
 
 impl Restore {
@@ -69,6 +71,9 @@ pub struct Restored {
 /// missing or not as it was; those of the cluster and the place.
 pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: Progress) -> Result<Restored, Error> {
     let plan = Plan::make(client, place, what).await?;
+    if !what.no_verify {
+        plan.verify(place, &progress).await?;
+    }
     let mut restored = Restored { backup: plan.backup.clone(), topics: plan.targets.len(), ..Restored::default() };
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     let copies = plan.targets.iter().map(|it| events::copy(it, place, &plan.backup, what.append, &progress, &turns));

@@ -10,7 +10,8 @@ use crate::definitions::answered;
 use crate::error::Error;
 use crate::manifest::{Cluster, Manifest, Topic};
 use crate::message::read;
-use crate::{Place, list, place};
+use crate::verify::Objects;
+use crate::{Damage, Place, Progress, list, place};
 
 /// What goes where.
 pub(super) struct Plan {
@@ -61,6 +62,23 @@ impl Plan {
             }
         }
         Ok(Plan { backup, targets, cluster })
+    }
+
+    /// Reads all events that are to be restored.
+    pub(super) async fn verify(&self, place: &Place, progress: &Progress) -> Result<(), Error> {
+        let mut objects = Objects::default();
+        for target in &self.targets {
+            objects.add(&target.source, &target.folder, &self.backup);
+        }
+        let damaged = objects.damaged(place, progress).await?;
+        let Some((Damage { path, why, events, .. }, more)) = damaged.split_first() else { return Ok(()) };
+        let message = format!(
+            "{path} is damaged, and {} more in backup {}: {why}; it has {events}. Nothing was changed: `weft backup verify` lists \
+             them; restore another backup, or other topics with --topic",
+            more.len(),
+            self.backup,
+        );
+        Err(Error::Damaged(message))
     }
 }
 

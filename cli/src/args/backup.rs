@@ -73,5 +73,9 @@ Examples:
         /// Put the events behind those that topics hold. Settings and groups stay as they are.
         #[arg(long)]
         append: bool,
+        /// Do not read all events once before anything is changed, as after `weft backup verify`. A damaged one then ends the
+        /// restore half-way.
+        #[arg(long)]
+        no_verify: bool,
     },
 }

@@ -80,11 +80,14 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
     if args.frame.how.is_none() {
         let found = weft(&["backup", "verify", "--from", place]).err().context("a flipped byte is not seen")?;
         ensure!(found.to_string().contains("1 of"), "it is not told what is damaged: {found:#}");
-        flip(&object)?;
-        weft(&["backup", "verify", "--from", place])?;
     }
     let s3 = real.unwrap_or(&store.endpoint);
     let new = async |cluster: &mut Cluster, report: &mut Report| {
+        if args.frame.how.is_none() {
+            restore_damaged(cluster, place).await?;
+            flip(&object)?;
+            weft(&["backup", "verify", "--from", place])?;
+        }
         restore(cluster, place, s3, &was, report).await?;
         restore_queue(cluster).await
     };
@@ -154,6 +157,17 @@ fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result
     run(&["backup", "verify", "--from", "s3://burnt/weft"], store).map(drop)
 }
 
+/// A backup with a flipped bit is refused before anything is changed.
+async fn restore_damaged(cluster: &Cluster, place: &str) -> Result<()> {
+    let nodes = cluster.addresses();
+    let restored = Running::start(&nodes, &["backup", "restore", "--from", place])?.json();
+    let refused = restored.err().context("a flipped bit is restored")?;
+    let topics = Client::connect(nodes).await?.topics().list().await?;
+    ensure!(topics.is_empty(), "a damaged backup has left {} topics", topics.len());
+    ensure!(refused.to_string().contains("is damaged"), "it is not told what is damaged: {refused:#}");
+    Ok(())
+}
+
 /// Brings it back, over a restore and a node that are killed, and compares.
 async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
@@ -164,7 +178,7 @@ async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was
     // If it has ended by now it is begun again all the same.
     first.kill()?;
     let (began, before) = (Instant::now(), burnt::count(&client).await);
-    let mut second = Running::start(&nodes, &arguments)?;
+    let mut second = Running::start(&nodes, &[&arguments[..], &["--no-verify"]].concat())?;
     second.until("more events are there", async || Ok(burnt::count(&client).await > before)).await?;
     cluster.kill(0)?;
     let restored = second.json()?;
