@@ -50,8 +50,17 @@ impl Target {
 
     /// The same for a command that waits at most so long, for this and for each answer.
     pub(crate) async fn connect_within(&self, timeout: Duration) -> Result<Client, Failure> {
+        self.connect_telling(timeout, !super::wants_json()).await
+    }
+
+    /// The same for a command that has the whole screen: nothing goes to stderr.
+    pub(crate) async fn connect_silently(&self) -> Result<Client, Failure> {
+        self.connect_telling(TIMEOUT, false).await
+    }
+
+    async fn connect_telling(&self, timeout: Duration, tells_waits: bool) -> Result<Client, Failure> {
         let client = self.client()?.timeout(timeout.min(TIMEOUT)).refused_at_once().start()?;
-        if !super::wants_json() {
+        if tells_waits {
             tokio::spawn(tell_waits(client.clone()));
         }
         client.connected().await?;

@@ -18,7 +18,7 @@ impl Stops {
         Stops::of(&[SignalKind::interrupt(), SignalKind::terminate()])
     }
 
-    /// Those of `weft dev`: every signal that would end it leaves time to remove its folder. A SIGHUP that its starter
+    /// Those of `weft dev` and `weft top`: every signal that would end them leaves time to tidy up. A SIGHUP that the starter
     /// had ignored, as nohup does, stays ignored.
     ///
     /// # Errors

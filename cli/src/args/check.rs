@@ -47,6 +47,8 @@ pub(crate) struct SupportBundle {
 #[command(
     after_help = "Calls are counted by the nodes that clients are connected to: those of --admin-listen are asked.
 
+On a terminal it takes the whole screen: Tab goes to the next table, the arrows scroll, q ends it.
+
 Examples:
   weft top
   weft top --once --json      one picture for a script"

@@ -1,16 +1,21 @@
-//! `weft top`: nodes, topics, groups and services with their rates, drawn again and again as plain tables.
+//! `weft top`: nodes, topics, groups and services with their rates, again and again: on the whole screen of a terminal, else as plain tables.
 
 mod counts;
+mod keys;
+mod screen;
+mod terminal;
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
+use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::Instant;
-use weft_sdk::{Client, GroupFlow, Member, Service};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use weft_sdk::{Client, ClusterStatus, GroupFlow, Member, Service};
 
 use super::admin_port::AdminPort;
 use super::args::Top;
@@ -22,19 +27,40 @@ use counts::{Counts, Stored, add_calls};
 
 /// Topics that are looked at each time; the first by name.
 const TOPICS_MAX: usize = 100;
-/// Rows of each table on a terminal.
-const ROWS_MAX: usize = 15;
+/// Nodes, topics, groups and services.
+const TABLES: usize = 4;
 /// Less would be a load of its own.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// Moves to the upper left corner of a terminal, and clears it.
-const CLEAR: &str = "\x1b[H\x1b[2J";
+/// When a look has taken so long, the screen says what it waits for.
+const TELL_AFTER: Duration = Duration::from_secs(2);
 
 /// What is shown at one moment.
 struct Picture {
+    status: ClusterStatus,
     members: Vec<Member>,
     flows: Vec<(String, GroupFlow)>,
     services: Vec<Service>,
     counts: Counts,
+}
+
+/// A part of a picture, as people read it.
+struct Table {
+    title: &'static str,
+    columns: &'static [&'static str],
+    rows: Vec<Vec<String>>,
+}
+
+/// What a screen shows: the last picture, and why there is no newer one.
+struct Seen {
+    status: ClusterStatus,
+    tables: [Table; TABLES],
+    trouble: Option<String>,
+}
+
+impl Seen {
+    fn of(picture: &Picture, before: &Counts) -> Seen {
+        Seen { status: picture.status.clone(), tables: tables(picture, before), trouble: None }
+    }
 }
 
 /// A node whose calls are counted.
@@ -58,18 +84,27 @@ impl Node {
 }
 
 pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let client = target.connect().await?;
-    let cluster_id = client.cluster().status().await?.cluster_id;
+    let is_live = !top.once && !output.json && terminal::is_there();
+    let client = if is_live { target.connect_silently().await? } else { target.connect().await? };
     let mut nodes: Vec<Node> = top.nodes.admin_listen.iter().map(|&listen| Node { listen, port: None }).collect();
-    let mut before = look(&client, target, cluster_id, &mut nodes).await?.counts;
+    let interval = top.interval.max(INTERVAL_MIN);
+    let first = look(&client, target, &mut nodes).await?;
+    if is_live {
+        let (seen, shown) = watch::channel(Seen::of(&first, &first.counts));
+        return tokio::select! {
+            ended = terminal::show(shown) => ended,
+            never = follow(&client, target, &mut nodes, (first.counts, interval), &seen) => match never {},
+        };
+    }
+    let mut before = first.counts;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(top.interval.max(INTERVAL_MIN)) => {}
+            () = sleep(interval) => {}
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::reader_gone() => return Ok(()),
         }
-        let picture = look(&client, target, cluster_id, &mut nodes).await?;
-        show(&picture, &before, &top, output)?;
+        let picture = look(&client, target, &mut nodes).await?;
+        print(&picture, &before, output)?;
         output.flush()?;
         if top.once {
             return Ok(());
@@ -78,7 +113,38 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
     }
 }
 
-async fn look(client: &Client, target: &Target, cluster_id: u64, nodes: &mut [Node]) -> Result<Picture, Failure> {
+/// Looks again and again, whatever comes of it, and tells the screen.
+async fn follow(
+    client: &Client,
+    target: &Target,
+    nodes: &mut [Node],
+    (mut before, interval): (Counts, Duration),
+    seen: &watch::Sender<Seen>,
+) -> Infallible {
+    let tell = |trouble: String| seen.send_modify(|seen| seen.trouble = Some(trouble));
+    loop {
+        sleep(interval).await;
+        let mut looking = pin!(look(client, target, nodes));
+        let looked = loop {
+            match timeout(TELL_AFTER, &mut looking).await {
+                Ok(looked) => break looked,
+                Err(_) => {
+                    tell(client.waits_for().unwrap_or_else(|| "a port for operators has not answered yet".into()))
+                }
+            }
+        };
+        match looked {
+            Ok(picture) => {
+                seen.send_replace(Seen::of(&picture, &before));
+                before = picture.counts;
+            }
+            Err(failure) => tell(failure.message),
+        }
+    }
+}
+
+async fn look(client: &Client, target: &Target, nodes: &mut [Node]) -> Result<Picture, Failure> {
+    let status = client.cluster().status().await?;
     let members = client.cluster().members().await?;
     let topics: Vec<String> =
         client.topics().list().await?.into_iter().take(TOPICS_MAX).map(|topic| topic.name).collect();
@@ -93,27 +159,30 @@ async fn look(client: &Client, target: &Target, cluster_id: u64, nodes: &mut [No
         stored.insert(topic, of_topic);
     }
     let mut calls = BTreeMap::new();
-    for page in join_all(nodes.iter_mut().map(|node| node.metrics(target, cluster_id))).await {
+    for page in join_all(nodes.iter_mut().map(|node| node.metrics(target, status.cluster_id))).await {
         add_calls(&page.unwrap_or_default(), &target.namespace, &mut calls);
     }
     let services = client.services().list().await?;
-    Ok(Picture { members, flows, services, counts: Counts { at: Instant::now(), topics: stored, calls } })
+    Ok(Picture { status, members, flows, services, counts: Counts { at: Instant::now(), topics: stored, calls } })
 }
 
-fn show(picture: &Picture, before: &Counts, top: &Top, output: &mut Output) -> Result<(), Failure> {
+fn print(picture: &Picture, before: &Counts, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(picture_json(picture, before));
     }
-    let is_live = !top.once && std::io::stdout().is_terminal();
-    if is_live {
-        output.line(CLEAR)?;
+    for table in tables(picture, before).into_iter().filter(|table| !table.rows.is_empty()) {
+        output.table(table.columns, table.rows)?;
+        output.line("")?;
     }
+    Ok(())
+}
+
+fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
     let nodes = picture.members.iter().map(|member| {
         let state = cluster::conditions(member);
         let counts = [member.shards_owned, member.replicas, member.instances].map(|count| count.to_string());
         [member.name.clone(), state].into_iter().chain(counts).collect()
     });
-    table(&["node", "state", "owns", "replicas", "instances"], nodes.collect(), is_live, output)?;
     let mut topics: Vec<_> = picture.counts.topics.iter().collect();
     let rate = |topic: &str| picture.counts.events_per_s(before, topic);
     // The busiest first.
@@ -121,13 +190,11 @@ fn show(picture: &Picture, before: &Counts, top: &Top, output: &mut Output) -> R
     let topics = topics.into_iter().map(|(name, stored)| {
         vec![name.clone(), per_s(rate(name)), stored.events.to_string(), bytesize::ByteSize(stored.bytes).to_string()]
     });
-    table(&["topic", "events", "stored", "size"], topics.collect(), is_live, output)?;
     let groups = picture.flows.iter().map(|(topic, flow)| {
         let (arrive, consumed) = (per_s(Some(flow.arrivals_per_s)), per_s(Some(flow.consumed_per_s)));
         let counts = [flow.waiting.to_string(), flow.consumers.to_string()];
         [topic.clone(), flow.group.clone(), arrive, consumed].into_iter().chain(counts).collect()
     });
-    table(&["topic", "group", "arrive", "consumed", "waiting", "consumers"], groups.collect(), is_live, output)?;
     let services = picture.services.iter().map(|service| {
         let healthy = format!("{} of {}", service.instances_healthy, service.instances);
         let called = picture.counts.calls(before, &service.name);
@@ -135,20 +202,13 @@ fn show(picture: &Picture, before: &Counts, top: &Top, output: &mut Output) -> R
         let (calls, failed) = (per_s(called.map(|it| it.0)), per_s(called.map(|it| it.1)));
         vec![service.name.clone(), healthy, calls, failed, took]
     });
-    table(&["service", "healthy", "calls", "not ok", "each"], services.collect(), is_live, output)
-}
-
-/// A table with an empty line behind it; nothing if it has no rows.
-fn table(columns: &[&str], mut rows: Vec<Vec<String>>, is_live: bool, output: &mut Output) -> Result<(), Failure> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let more = rows.len().saturating_sub(ROWS_MAX);
-    if is_live {
-        rows.truncate(ROWS_MAX);
-    }
-    output.table(columns, rows)?;
-    output.line(if is_live && more > 0 { format!("and {more} more\n") } else { String::new() })
+    let table = |title, columns, rows| Table { title, columns, rows };
+    [
+        table("nodes", &["node", "state", "owns", "replicas", "instances"][..], nodes.collect()),
+        table("topics", &["topic", "events", "stored", "size"], topics.collect()),
+        table("groups", &["topic", "group", "arrive", "consumed", "waiting", "consumers"], groups.collect()),
+        table("services", &["service", "healthy", "calls", "not ok", "each"], services.collect()),
+    ]
 }
 
 fn per_s(rate: Option<f64>) -> String {

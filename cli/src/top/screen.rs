@@ -1,0 +1,225 @@
+//! What `weft top` draws: the cluster's health, the tables one below the other, and the keys.
+
+use ratatui_core::layout::{Constraint, Layout, Rect};
+use ratatui_core::style::{Style, Stylize};
+use ratatui_core::terminal::Frame;
+use ratatui_core::text::Line;
+use ratatui_widgets::block::Block;
+use ratatui_widgets::borders::Borders;
+use ratatui_widgets::paragraph::{Paragraph, Wrap};
+use ratatui_widgets::table::{self, Row};
+
+use super::keys::Key;
+use super::{Seen, TABLES, Table};
+
+const KEYS: &str = "Tab: next table   ↑ ↓ PgUp PgDn: scroll   q: quit";
+/// Lines for what is wrong.
+const NOTICE_LINES_MAX: usize = 4;
+/// Lines of a table above its rows: its title, and the names of its columns.
+const HEAD_LINES: usize = 2;
+/// Wider columns hold names. They are cut where a screen is narrow, so that figures are not.
+const FIGURE_CHARS_MAX: u16 = 12;
+
+/// Where a person has gone with the keys.
+#[derive(Default)]
+pub(super) struct Screen {
+    /// The table that scrolls.
+    chosen: usize,
+    /// The first row that is shown of each table.
+    firsts: [usize; TABLES],
+    /// The rows that the chosen table had room for.
+    page: isize,
+}
+
+impl Screen {
+    pub(super) fn press(&mut self, key: Key) {
+        let first = &mut self.firsts[self.chosen];
+        match key {
+            Key::NextTable => self.chosen = (self.chosen + 1) % TABLES,
+            Key::PreviousTable => self.chosen = (self.chosen + TABLES - 1) % TABLES,
+            Key::Rows(rows) => *first = first.saturating_add_signed(rows),
+            Key::Pages(pages) => *first = first.saturating_add_signed(pages * self.page),
+            Key::Quit => {}
+        }
+    }
+
+    pub(super) fn draw(&mut self, frame: &mut Frame, seen: &Seen) {
+        let (notices, width) = (notices(seen), usize::from(frame.area().width.max(1)));
+        let lines = notices.iter().map(|line| line.width().div_ceil(width)).sum::<usize>().min(NOTICE_LINES_MAX);
+        let [top, below, middle, bottom] =
+            Layout::vertical([length(1), length(lines), Constraint::Fill(1), length(1)]).areas(frame.area());
+        frame.render_widget(health(seen), top);
+        frame.render_widget(Paragraph::new(notices).wrap(Wrap { trim: true }), below);
+        let areas: [Rect; TABLES] =
+            Layout::vertical(self.heights(seen, middle.height.into()).map(length)).areas(middle);
+        for (index, (table, area)) in seen.tables.iter().zip(areas).enumerate() {
+            self.draw_table(frame, index, table, area);
+        }
+        if seen.trouble.is_some() {
+            frame.buffer_mut().set_style(middle, Style::new().dim());
+        }
+        frame.render_widget(Line::from(KEYS).dim(), bottom);
+    }
+
+    /// Each table has an equal part of the lines. What one does not need goes to the chosen one first.
+    fn heights(&self, seen: &Seen, lines: usize) -> [usize; TABLES] {
+        let wanted = seen.tables.each_ref().map(|it| if it.rows.is_empty() { 1 } else { HEAD_LINES + it.rows.len() });
+        let mut heights = wanted.map(|wanted| wanted.min(lines / TABLES));
+        for index in std::iter::once(self.chosen).chain(0..TABLES) {
+            let left = lines - heights.iter().sum::<usize>();
+            heights[index] = wanted[index].min(heights[index] + left);
+        }
+        heights
+    }
+
+    fn draw_table(&mut self, frame: &mut Frame, index: usize, table: &Table, area: Rect) {
+        let (all, room) = (table.rows.len(), usize::from(area.height).saturating_sub(HEAD_LINES));
+        let first = self.firsts[index].min(all.saturating_sub(room));
+        self.firsts[index] = first;
+        let mut title = Line::from(match room {
+            1.. if room < all => format!(" {}: {} to {} of {all} ", table.title, first + 1, first + room),
+            _ => format!(" {}: {all} ", table.title),
+        });
+        if index == self.chosen {
+            self.page = room.cast_signed();
+            title = title.reversed();
+        }
+        let width = |(at, name): (usize, &&str)| {
+            let chars = table.rows.iter().map(|row| row[at].len()).fold(name.len(), usize::max);
+            let chars = u16::try_from(chars).unwrap_or(u16::MAX);
+            if chars > FIGURE_CHARS_MAX { Constraint::Max(chars) } else { Constraint::Length(chars) }
+        };
+        let rows = table.rows.iter().skip(first).take(room).map(|row| Row::new(row.iter().map(String::as_str)));
+        let drawn = table::Table::new(rows, table.columns.iter().enumerate().map(width))
+            .header(Row::new(table.columns.iter().map(|name| name.to_uppercase())).bold())
+            .column_spacing(2)
+            .block(Block::new().borders(Borders::TOP).title(title));
+        frame.render_widget(drawn, area);
+    }
+}
+
+fn length(lines: usize) -> Constraint {
+    Constraint::Length(u16::try_from(lines).unwrap_or(u16::MAX))
+}
+
+fn health(seen: &Seen) -> Line<'_> {
+    let status = &seen.status;
+    let verdict = match (&seen.trouble, status.healthy) {
+        (Some(_), _) => "no answer".red(),
+        (None, true) => "healthy".green(),
+        (None, false) => "not healthy".yellow(),
+    };
+    let figures = format!(
+        "   {} of {} nodes alive   {} of {} shards owned   asked: {}",
+        status.members_alive, status.members_total, status.shards_owned, status.shards_total, status.node
+    );
+    Line::from(vec![verdict.bold(), figures.into()])
+}
+
+/// Why there is no newer picture, or else what is wrong with the cluster.
+fn notices(seen: &Seen) -> Vec<Line<'_>> {
+    match &seen.trouble {
+        Some(trouble) => vec![Line::from(format!("asking again: {trouble}")).red()],
+        None => seen.status.problems.iter().map(|problem| Line::from(problem.as_str()).yellow()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui_core::backend::TestBackend;
+    use ratatui_core::terminal::Terminal;
+    use weft_sdk::ClusterStatus;
+
+    use super::*;
+
+    /// A healthy cluster of one node with 30 topics.
+    fn seen() -> Seen {
+        let table = |title, rows: usize| {
+            let row = |at: usize| vec![format!("{title}-{at}"), format!("{at}.0/s")];
+            Table { title, columns: &["name", "rate"], rows: (1..=rows).map(row).collect() }
+        };
+        let status = ClusterStatus {
+            healthy: true,
+            node: "n1".into(),
+            members_alive: 1,
+            members_total: 1,
+            shards_owned: 8,
+            shards_total: 8,
+            ..ClusterStatus::default()
+        };
+        let tables = [table("nodes", 1), table("topics", 30), table("groups", 0), table("services", 0)];
+        Seen { status, tables, trouble: None }
+    }
+
+    /// The lines of a screen of this size, without the rules.
+    fn drawn(screen: &mut Screen, seen: &Seen, (width, height): (u16, u16)) -> Vec<String> {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it cannot fail");
+        let buffer = terminal.draw(|frame| screen.draw(frame, seen)).expect("it cannot fail").buffer;
+        let line = |y| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>();
+        (0..height).map(|y| line(y).trim_matches([' ', '─']).to_owned()).collect()
+    }
+
+    #[test]
+    fn health_and_all_tables_share_the_screen() {
+        let lines = [
+            "healthy   1 of 1 nodes alive   8 of 8 shards owned   asked: n1",
+            "nodes: 1",
+            "NAME     RATE",
+            "nodes-1  1.0/s",
+            "topics: 1 to 5 of 30",
+            "NAME       RATE",
+            "topics-1   1.0/s",
+            "topics-2   2.0/s",
+            "topics-3   3.0/s",
+            "topics-4   4.0/s",
+            "topics-5   5.0/s",
+            "groups: 0",
+            "services: 0",
+            KEYS,
+        ];
+        assert_eq!(drawn(&mut Screen::default(), &seen(), (80, 14)), lines);
+    }
+
+    #[test]
+    fn the_chosen_table_scrolls_up_to_its_ends() {
+        let (mut screen, seen) = (Screen::default(), seen());
+        for (key, first) in [
+            (Key::Rows(1), 1),
+            (Key::NextTable, 1),
+            (Key::Rows(1), 2),
+            (Key::Pages(1), 7),
+            (Key::Rows(isize::MAX), 26),
+            (Key::Rows(-1), 25),
+            (Key::Rows(isize::MIN), 1),
+            (Key::PreviousTable, 1),
+            (Key::Rows(1), 1),
+        ] {
+            screen.press(key);
+            let lines = drawn(&mut screen, &seen, (80, 14));
+            assert_eq!(lines[4], format!("topics: {first} to {} of 30", first + 4), "{key:?}");
+            assert!(lines[6].starts_with(&format!("topics-{first} ")), "{key:?}: {lines:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_is_shown_above_the_last_figures() {
+        let mut seen = seen();
+        (seen.status.healthy, seen.status.problems) = (false, vec!["n2 is down".into()]);
+        let lines = drawn(&mut Screen::default(), &seen, (80, 24));
+        assert!(lines[0].starts_with("not healthy") && lines[1] == "n2 is down", "{lines:?}");
+        seen.trouble = Some("connection refused".into());
+        let lines = drawn(&mut Screen::default(), &seen, (80, 24));
+        assert!(lines[0].starts_with("no answer"), "{lines:?}");
+        assert_eq!([&lines[1], &lines[4]], ["asking again: connection refused", "nodes-1  1.0/s"]);
+    }
+
+    #[test]
+    fn names_are_cut_before_figures_and_no_screen_is_too_small() {
+        let mut seen = seen();
+        seen.tables[0].rows[0][0] = "n".repeat(128);
+        assert_eq!(drawn(&mut Screen::default(), &seen, (20, 14))[3], format!("{}  1.0/s", "n".repeat(13)));
+        for size in [(0, 0), (1, 1), (3, 5), (80, 2)] {
+            assert_eq!(drawn(&mut Screen::default(), &seen, size).len(), usize::from(size.1));
+        }
+    }
+}
