@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
+use weft_cluster::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
@@ -22,6 +23,8 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
     let access = target.connect().await?.access();
     match command {
         TokenCommand::Create { name, groups, roles, expires } => {
+            // Roles can be granted to names that no token may have, as `anonymous`: they would stay granted.
+            check_principal(&name).map_err(|wrong| Failure::invalid(wrong.message))?;
             for role in &roles {
                 access.grant(role, &name).await?;
             }

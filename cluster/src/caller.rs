@@ -14,6 +14,8 @@ use crate::ids::Millis;
 pub const ANONYMOUS: &str = "anonymous";
 /// What begins the principals of nodes. No client has such a name.
 pub const NODE: &str = "node:";
+/// What begins the principals in whose names handlers reply. Roles are granted to them, and no client has such a name.
+pub const HANDLER: &str = "handler:";
 /// The longest `tracestate` that is kept. W3C Trace Context §3.3.1.5 asks for at least 512 characters.
 pub const TRACESTATE_BYTES_MAX: usize = 1024;
 
@@ -79,7 +81,7 @@ impl Caller {
     /// The handlers of a topic, whose replies a node passes on. They may do what is granted to `handler:NAMESPACE/TOPIC`.
     pub fn handler(namespace: &str, topic: &str) -> Caller {
         // It has the node's word, as who shows a certificate has that of its issuer, and is in no group.
-        Caller::proven(&format!("handler:{namespace}/{topic}"), Proof::Certificate)
+        Caller::proven(&format!("{HANDLER}{namespace}/{topic}"), Proof::Certificate)
     }
 
     /// A caller that has proved its name.

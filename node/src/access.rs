@@ -300,9 +300,9 @@ mod tests {
     }
 
     #[test]
-    fn no_certificate_makes_a_client_a_node() {
+    fn no_certificate_makes_a_client_a_node_or_a_handler() {
         let access = Access::of_alice(&Token::write(1, &[7; 32]));
-        for name in ["node:n1", "group:ops", "anonymous"] {
+        for name in ["node:n1", "handler:default/orders", "group:ops", "anonymous"] {
             let caller = access.caller(None, Some(&name.into()), FROM).expect("nobody in particular");
             assert_eq!(caller, Caller::anonymous().at(FROM), "{name}");
         }

@@ -2,7 +2,7 @@
 
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, RemoveNode};
-use weft_proto::v1::Permission;
+use weft_proto::v1::{GroupSettings, Permission};
 
 use super::On;
 use crate::ids::{NodeId, TopicId};
@@ -56,27 +56,28 @@ pub fn needs<'a>(registry: &'a State, command: &'a Command) -> Option<(Permissio
     })
 }
 
-/// The topic that whoever asks for a command publishes to by a group's parked events, if that is not the group's own matter: one
-/// that the command names; or that of another group, whose parked events have the same topic by default.
-pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Option<On<'a>> {
-    let (topic, group, settings) = match command {
-        Command::CreateGroup(it) => (it.topic, &it.name, it.settings.as_ref()),
-        Command::ConfigureGroup(it) => {
-            (it.topic, &it.name, it.settings.as_ref().filter(|it| it.dead_letter_topic.is_some()).map(Some)?)
-        }
-        _ => return None,
+/// The topics that whoever asks for a command publishes to by a group's parked events, if that is not the group's own matter: one
+/// that the command names; or those with a group whose parked events have the same topic by default, or would have.
+pub fn parks_in<'a>(registry: &'a State, command: &'a Command) -> Vec<On<'a>> {
+    let named = |settings: &'a Option<GroupSettings>| settings.as_ref()?.dead_letter_topic.as_deref();
+    let (topic, group, named) = match command {
+        Command::CreateGroup(it) => (it.topic, &it.name, named(&it.settings)),
+        Command::ConfigureGroup(it) if named(&it.settings).is_some() => (it.topic, &it.name, named(&it.settings)),
+        _ => return Vec::new(),
     };
-    let topic = registry.topic_by_id(TopicId(topic))?;
-    if let Some(name) = settings.and_then(|it| it.dead_letter_topic.as_deref()).filter(|name| !name.is_empty()) {
-        return Some(On::Topic(&topic.namespace, name));
+    let Some(topic) = registry.topic_by_id(TopicId(topic)) else { return Vec::new() };
+    if let Some(name) = named.filter(|name| !name.is_empty()) {
+        return vec![On::Topic(&topic.namespace, name)];
     }
     // Names may have dots: `eu.billing` of `orders` and `billing` of `orders.eu` both park in `orders.eu.billing.parked`.
     let both = format!("{}.{group}", topic.name);
-    let other = both.match_indices('.').filter(|(at, _)| *at != topic.name.len()).find_map(|(at, _)| {
-        let other = registry.topic(&topic.namespace, &both[..at])?;
-        registry.group(TopicId(other.id), &both[at + 1..]).map(|_| other)
-    })?;
-    Some(On::Topic(&other.namespace, &other.name))
+    let shares = |(at, _): (usize, &str)| {
+        let other = registry.topic(&topic.namespace, &both[..at]).filter(|other| other.id != topic.id)?;
+        // A dot in the group's own name reaches into another topic's names, also those of groups that come later.
+        let is_shared = at > topic.name.len() || registry.group(TopicId(other.id), &both[at + 1..]).is_some();
+        is_shared.then(|| On::Topic(&other.namespace, &other.name))
+    };
+    both.match_indices('.').filter_map(shares).collect()
 }
 
 /// What a command does, in words for people who look later.

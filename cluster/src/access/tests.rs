@@ -117,11 +117,11 @@ fn whoever_names_a_dead_letter_topic_publishes_there() {
     };
     let create = |settings| Command::CreateGroup(CreateGroup { topic: 1, settings, ..CreateGroup::default() });
     for silent in [create(None), create(settings(None)), create(settings(Some("")))] {
-        assert_eq!(parks_in(&view.registry, &silent), None);
+        assert_eq!(parks_in(&view.registry, &silent), []);
     }
     let configure = ConfigureGroup { topic: 1, settings: settings(Some("audit")), ..ConfigureGroup::default() };
     for naming in [create(settings(Some("audit"))), Command::ConfigureGroup(configure)] {
-        assert_eq!(parks_in(&view.registry, &naming), Some(On::Topic("default", "audit")));
+        assert_eq!(parks_in(&view.registry, &naming), [On::Topic("default", "audit")]);
     }
 }
 
@@ -132,10 +132,18 @@ fn whoever_shares_the_parked_events_of_another_topic_publishes_there() {
     let mut state = view(vec![], &[]).registry.to_proto();
     state.topics.push(TopicRecord { id: 2, name: "orders.eu".into(), ..state.topics[0].clone() });
     state.groups.push(GroupRecord { id: 1, topic: 2, name: "billing".into(), ..GroupRecord::default() });
+    state.topics.push(TopicRecord { id: 3, name: "orders.eu.west".into(), ..state.topics[0].clone() });
+    state.groups.push(GroupRecord { id: 2, topic: 1, name: "eu.old".into(), ..GroupRecord::default() });
     let registry = State::from_proto(state).expect("a good state");
-    for (topic, name, parks) in
-        [(1, "eu.billing", Some(On::Topic("default", "orders.eu"))), (1, "eu.audit", None), (2, "billing", None)]
-    {
+    for (topic, name, others) in [
+        (1, "eu.billing", &["orders.eu"][..]),
+        (1, "eu.later", &["orders.eu"]),
+        (1, "eu.west.billing", &["orders.eu", "orders.eu.west"]),
+        (1, "shop.billing", &[]),
+        (2, "billing", &[]),
+        (2, "old", &["orders"]),
+    ] {
+        let parks: Vec<On> = others.iter().map(|other| On::Topic("default", other)).collect();
         let create = Command::CreateGroup(CreateGroup { topic, name: name.into(), ..CreateGroup::default() });
         assert_eq!(parks_in(&registry, &create), parks, "{name}");
     }
@@ -148,6 +156,11 @@ fn handlers_reply_where_they_are_allowed_to() {
     let may =
         |of, to| check(&view, &Caller::handler("default", of), Permission::Publish, On::Topic("default", to)).is_ok();
     assert!(may("orders", "answers") && !may("orders", "payments") && !may("clicks", "answers"));
+    // An identity provider may call its groups what it likes.
+    let claims = Claims { groups: vec!["handler:default/orders".into()], until: Millis(i64::MAX) };
+    let claimant = Caller::proven("mallory", Proof::Claims(claims.into()));
+    let refusal = check(&view, &claimant, Permission::Publish, On::Topic("default", "answers")).expect_err("no role");
+    assert_eq!(refusal.code(), ErrorCode::PermissionDenied);
 }
 
 #[test]

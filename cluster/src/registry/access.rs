@@ -12,7 +12,7 @@ use super::limits::{
 };
 use super::{State, names};
 use crate::access::{self, GROUP, On};
-use crate::caller::{ANONYMOUS, NODE};
+use crate::caller::{ANONYMOUS, HANDLER, NODE};
 use crate::errors::error;
 use crate::ids::Millis;
 
@@ -106,9 +106,7 @@ impl State {
             return self.unless_locked_out(|state| state.take_grant(&to, &role));
         }
         self.known_role(&role)?;
-        if to != ANONYMOUS {
-            check_principal(to.strip_prefix(GROUP).unwrap_or(&to))?;
-        }
+        check_grantee(&to)?;
         if self.grants.values().map(OrdSet::len).sum::<usize>() >= GRANTS_MAX {
             return Err(full("grants", GRANTS_MAX));
         }
@@ -189,7 +187,9 @@ impl State {
     /// Changes who may do what, unless that leaves nobody who could change it again.
     fn unless_locked_out(&mut self, change: impl FnOnce(&mut State)) -> Answer {
         let is_administered = |state: &State| {
-            let mut granted = state.grants.values().flat_map(OrdSet::iter);
+            // Nobody can ask for anything in a handler's name.
+            let of_clients = state.grants.iter().filter(|(to, _)| !to.starts_with(HANDLER));
+            let mut granted = of_clients.flat_map(|(_, roles)| roles.iter());
             granted.any(|role| state.role(role).is_some_and(access::administers))
         };
         let mut changed = self.clone();
@@ -226,20 +226,32 @@ fn check_role(role: &Role) -> Result<(), Error> {
     }
 }
 
+/// Checks whom a role is granted to: everybody, the handlers of a topic, a group or a principal.
+fn check_grantee(to: &str) -> Result<(), Error> {
+    if to == ANONYMOUS {
+        return Ok(());
+    }
+    let Some(handled) = to.strip_prefix(HANDLER) else { return check_principal(to.strip_prefix(GROUP).unwrap_or(to)) };
+    let Some((namespace, topic)) = handled.split_once('/') else {
+        return Err(invalid(format!("the name {} is not allowed: use {HANDLER}NAMESPACE/TOPIC", names::shown(to))));
+    };
+    names::check("namespace", namespace).and_then(|()| names::check("topic", topic)).map_err(invalid)
+}
+
 /// Checks the name of a principal, or of a group of them: those in certificates are also URIs and mail addresses.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT`, with what would be right. Nodes and groups have names that no client may have.
+/// `INVALID_ARGUMENT`, with what would be right. Nodes, handlers and groups have names that no client may have.
 pub fn check_principal(name: &str) -> Result<(), Error> {
     let is_plain =
         !name.is_empty() && name.len() <= PRINCIPAL_CHARS_MAX && name.bytes().all(|at| at.is_ascii_graphic());
-    let is_taken = name == ANONYMOUS || [NODE, GROUP].iter().any(|taken| name.starts_with(taken));
+    let is_taken = name == ANONYMOUS || [NODE, HANDLER, GROUP].iter().any(|taken| name.starts_with(taken));
     if is_plain && !is_taken {
         return Ok(());
     }
     Err(invalid(format!(
         "the name {} is not allowed: use 1 to {PRINCIPAL_CHARS_MAX} characters of ASCII without spaces, not {ANONYMOUS}, and nothing \
-         that begins with {NODE} or {GROUP}",
+         that begins with {NODE}, {HANDLER} or {GROUP}",
         names::shown(name)
     )))
 }

@@ -133,10 +133,8 @@ impl Catalogue {
         let missing = || error(ErrorCode::NotFound, "what this is about is not there any more");
         let (wants, on) = rules::needs(&registry, command).ok_or_else(missing)?;
         rules::check(&view, caller, wants, on)?;
-        match rules::parks_in(&registry, command) {
-            Some(on) => rules::check(&view, caller, Permission::Publish, on),
-            None => Ok(()),
-        }
+        let parks_in = rules::parks_in(&registry, command);
+        parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
     }
 
     /// Runs a command and waits until this node's own copy has it, so that the next request here sees it.

@@ -253,6 +253,22 @@ mod tests {
         assert_eq!(said, Err("its reply: not for handler:default/orders".to_owned()));
     }
 
+    #[tokio::test]
+    async fn an_event_whose_reply_is_over_a_quota_comes_again() {
+        let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/default/answers".to_owned())].into();
+        let event = Event { headers, ..Event::default() }.encode_to_vec().into();
+        let invoke: Invoke = Arc::new(|_| {
+            let (verdict, result) = (Verdict::Handled.into(), Some(Event::default()));
+            let handled = HandleResponse { verdict, result, ..HandleResponse::default() };
+            Box::pin(std::future::ready(Ok(handled.encode_to_vec().into())))
+        });
+        let refuse: Reply =
+            Arc::new(|_, _| Box::pin(std::future::ready(Err(crate::wire::error(ErrorCode::Overloaded, "no room")))));
+        let events = [Delivery { event, ..Delivery::default() }];
+        let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse).await.expect("it has answered");
+        assert_eq!((said[0].verdict(), &*said[0].reason), (Verdict::Retry, "its reply: no room"));
+    }
+
     /// The messages that nodes write are those that handlers read.
     #[test]
     fn events_are_pushed_as_they_are_stored() {

@@ -157,7 +157,7 @@ mod tests {
     use weft_proto::v1::publish_stream_request::Frame;
     use weft_proto::v1::{
         ErrorCode, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen, PublishRequest,
-        PublishStreamRequest, Quota, Retention, publish_answer,
+        PublishStreamRequest, Quota, ReplyEvent, Retention, publish_answer,
     };
 
     use super::*;
@@ -259,6 +259,16 @@ mod tests {
         assert_eq!(refused, [0, 1, 7, 8]);
         // The last one does not ask: without the one before it no shard would take it.
         assert_eq!((sessions.metrics().over_quota.get(), sessions.metrics().overloaded.get()), (3, 3));
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_reply_of_a_handler_counts() {
+        let (node, sessions) = bounded(1).await;
+        assert_eq!(sessions.quota(&Caller::anonymous(), "", 1_000, || false), Ok(Duration::ZERO), "it lasts for long");
+        let reply = ReplyEvent { reply_to: "topic/default/t".into(), event: Some(Event::default()) };
+        let refusal = sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("there is no room");
+        assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.publish_bytes_per_second"));
         node.stop().await;
     }
 

@@ -67,6 +67,28 @@ fn roles_are_granted_and_go_with_their_grants() {
 }
 
 #[test]
+fn a_handler_is_granted_roles_and_no_token_has_its_name() {
+    const NAME: &str = "handler:default/orders";
+    let mut log = upgraded();
+    log.ok(grant(ADMIN, NAME, false));
+    for (wrong, why) in [
+        ("handler:orders", "use handler:NAMESPACE/TOPIC"),
+        ("handler:/orders", "namespace name is empty"),
+        ("handler:default/*", "topic name"),
+        ("group:handler:default/orders", "is not allowed"),
+    ] {
+        log.refused_with(grant(ADMIN, wrong, false), ErrorCode::InvalidArgument, why);
+    }
+    log.refused_with(token("1", NAME, 1), ErrorCode::InvalidArgument, "is not allowed");
+    let Command::PutToken(mut of_group) = token("1", "alice", 1) else { panic!("it is a token") };
+    of_group.token.as_mut().expect("it has one").groups.push(NAME.into());
+    log.refused_with(Command::PutToken(of_group), ErrorCode::InvalidArgument, "is not allowed");
+    log.ok(grant(ADMIN, "alice", false));
+    log.refused_with(grant(ADMIN, "alice", true), ErrorCode::FailedPrecondition, "nobody would be left");
+    log.ok(grant(ADMIN, NAME, true));
+}
+
+#[test]
 fn the_last_administrator_cannot_be_locked_out() {
     let mut log = upgraded();
     let operator = Role { namespaces: vec!["*".into()], topics: vec![], ..role("operator", &[Permission::Admin]) };

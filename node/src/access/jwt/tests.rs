@@ -93,6 +93,7 @@ fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
         (json!({"iss": "https://id/other"}), Fault::Issuer),
         (json!({"sub": null}), Fault::Subject),
         (json!({"sub": "node:n1"}), Fault::Subject),
+        (json!({"sub": "handler:default/orders"}), Fault::Subject),
         (json!({"sub": "anonymous"}), Fault::Subject),
     ] {
         assert_eq!(fault(&issuer.token(&claims(changes.clone()))), wanted, "{changes}");
