@@ -1,6 +1,5 @@
-//! One replica of one group: proposals, leadership, membership, purging.
+//! One replica of one group: proposals, leadership, purging.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
-use openraft::{ChangeMembers, ReadPolicy, ServerState};
+use openraft::{ReadPolicy, ServerState};
 use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +23,7 @@ use super::log::Log;
 use super::machine::Machine;
 use super::metrics::Fenced;
 use super::network::{Acked, Network};
-use super::types::{Command, LogId, Place, Raft, TypeConfig};
+use super::types::{Command, LogId, Raft, TypeConfig};
 use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError};
 use weft_host::Tasks;
 use weft_storage::GroupLog;
@@ -37,8 +36,6 @@ const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a replica that stops waits for the requests that it is serving.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
-/// A learner this many entries behind counts as caught up.
-const CAUGHT_UP_ENTRIES: u64 = 64;
 
 /// One replica of a group on this node. Cheap to clone.
 #[derive(Clone)]
@@ -68,7 +65,7 @@ pub(super) struct Inner {
     fenced: Fenced,
     /// The term whose leader is known to be dead: its lease binds this voter no longer. 0: none.
     waived: AtomicU64,
-    stopped: CancellationToken,
+    pub(super) stopped: CancellationToken,
     /// Requests of peers that are being answered.
     serving: TaskTracker,
     /// Bumped on every change of a leadership on this node.
@@ -248,91 +245,9 @@ impl RaftReplica {
         self.inner.raft.data_metrics().borrow_watched().last_applied.as_ref().map(position)
     }
 
-    /// Whether this replica votes.
-    pub fn votes(&self) -> bool {
-        !self.inner.stopped.is_cancelled() && self.voters().contains_key(&self.inner.replica.0)
-    }
-
-    /// Whether nothing has come to this replica yet, not even the membership: the first leader of its group is to send it.
-    pub fn is_blank(&self) -> bool {
-        !self.inner.stopped.is_cancelled() && self.voters().is_empty()
-    }
-
-    /// Voters of the present membership (of both halves of a joint one) and their nodes.
-    pub fn voters(&self) -> BTreeMap<u64, NodeId> {
-        let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
-        let place = |id: u64| membership.get_node(&id).map(|place| (id, place.node));
-        membership.voter_ids().filter_map(place).collect()
-    }
-
-    /// All replicas of the present membership and their nodes.
-    pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
-        let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
-        membership.nodes().map(|(id, place)| (*id, place.node)).collect()
-    }
-
-    /// Whether the present membership is committed and not joint: the next change may begin.
-    pub fn settled(&self) -> bool {
-        let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
-        metrics.membership_config == metrics.committed_membership_config
-            && metrics.membership_config.get_joint_config().len() == 1
-    }
-
-    /// At the leader: whether a replica has nearly all of the log.
-    pub fn caught_up(&self, replica: u64) -> bool {
-        let data = self.inner.raft.data_metrics().borrow_watched().clone();
-        let last = data.last_log.as_ref().map_or(0, |id| id.index);
-        let matched = data.replication.as_ref().and_then(|map| map.get(&replica).cloned()).flatten();
-        matched.is_some_and(|id| id.index + CAUGHT_UP_ENTRIES >= last)
-    }
-
     /// Whether what is committed waits for room on this node's disk.
     pub fn paused(&self) -> bool {
         *self.inner.machine.paused().borrow()
-    }
-
-    /// Whether the group has a membership here.
-    pub async fn initialized(&self) -> bool {
-        self.inner.raft.is_initialized().await.unwrap_or(true)
-    }
-
-    /// Gives a new group its first membership. Safe on several replicas, if it is the same.
-    pub async fn initialize(&self, voters: &BTreeMap<u64, NodeId>) -> io::Result<()> {
-        let voters: BTreeMap<u64, Place> = voters.iter().map(|(id, node)| (*id, Place { node: *node })).collect();
-        match self.inner.raft.initialize(voters).await {
-            Ok(()) => Ok(()),
-            Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(io::Error::other(error)),
-        }
-    }
-
-    /// At the leader: adds a replica that receives the log and does not vote.
-    pub async fn add_learner(&self, replica: u64, node: NodeId) -> io::Result<()> {
-        let adding = self.inner.raft.add_learner(replica, Place { node }, false);
-        self.through_gate(pin!(adding)).await.map(drop).map_err(io::Error::other)
-    }
-
-    /// At the leader: makes these replicas, all known and caught up, the voters, through a joint membership.
-    pub async fn change_voters(&self, voters: BTreeSet<u64>) -> io::Result<()> {
-        let changing = self.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false);
-        self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
-    }
-
-    /// At the leader: ends a change of the voters whose leader was lost, or has handed over, while both sets of voters counted.
-    /// Nobody else would.
-    pub async fn finish_change(&self) -> io::Result<()> {
-        let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
-        let is_committed = metrics.membership_config == metrics.committed_membership_config;
-        match &metrics.membership_config.get_joint_config()[..] {
-            [_, .., last] if is_committed => self.change_voters(last.clone()).await,
-            _ => Ok(()),
-        }
-    }
-
-    /// At the leader: forgets learners.
-    pub async fn drop_learners(&self, replicas: BTreeSet<u64>) -> io::Result<()> {
-        let changing = self.inner.raft.change_membership(ChangeMembers::RemoveNodes(replicas), true);
-        self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
     }
 
     /// Stands for election at once, without a pre-vote.

@@ -15,6 +15,7 @@ mod group;
 mod groups;
 mod log;
 mod machine;
+mod membership;
 mod metrics;
 mod network;
 pub mod offline;

@@ -1,0 +1,100 @@
+//! Who the replicas of a group are, and how that is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::pin::pin;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::RaftError;
+use weft_cluster::ids::NodeId;
+
+use super::RaftReplica;
+use super::types::Place;
+
+/// A learner this many entries behind counts as caught up.
+const CAUGHT_UP_ENTRIES: u64 = 64;
+
+impl RaftReplica {
+    /// Whether this replica votes.
+    pub fn votes(&self) -> bool {
+        !self.inner.stopped.is_cancelled() && self.voters().contains_key(&self.inner.replica.0)
+    }
+
+    /// Whether nothing has come to this replica yet, not even the membership: the first leader of its group is to send it.
+    pub fn is_blank(&self) -> bool {
+        !self.inner.stopped.is_cancelled() && self.voters().is_empty()
+    }
+
+    /// Voters of the present membership (of both halves of a joint one) and their nodes.
+    pub fn voters(&self) -> BTreeMap<u64, NodeId> {
+        let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+        let place = |id: u64| membership.get_node(&id).map(|place| (id, place.node));
+        membership.voter_ids().filter_map(place).collect()
+    }
+
+    /// All replicas of the present membership and their nodes.
+    pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
+        let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+        membership.nodes().map(|(id, place)| (*id, place.node)).collect()
+    }
+
+    /// Whether the present membership is committed and not joint: the next change may begin.
+    pub fn settled(&self) -> bool {
+        let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
+        metrics.membership_config == metrics.committed_membership_config
+            && metrics.membership_config.get_joint_config().len() == 1
+    }
+
+    /// At the leader: whether a replica has nearly all of the log.
+    pub fn caught_up(&self, replica: u64) -> bool {
+        let data = self.inner.raft.data_metrics().borrow_watched().clone();
+        let last = data.last_log.as_ref().map_or(0, |id| id.index);
+        let matched = data.replication.as_ref().and_then(|map| map.get(&replica).cloned()).flatten();
+        matched.is_some_and(|id| id.index + CAUGHT_UP_ENTRIES >= last)
+    }
+
+    /// Whether the group has a membership here.
+    pub async fn initialized(&self) -> bool {
+        self.inner.raft.is_initialized().await.unwrap_or(true)
+    }
+
+    /// Gives a new group its first membership. Safe on several replicas, if it is the same.
+    pub async fn initialize(&self, voters: &BTreeMap<u64, NodeId>) -> io::Result<()> {
+        let voters: BTreeMap<u64, Place> = voters.iter().map(|(id, node)| (*id, Place { node: *node })).collect();
+        match self.inner.raft.initialize(voters).await {
+            Ok(()) => Ok(()),
+            Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    /// At the leader: adds a replica that receives the log and does not vote.
+    pub async fn add_learner(&self, replica: u64, node: NodeId) -> io::Result<()> {
+        let adding = self.inner.raft.add_learner(replica, Place { node }, false);
+        self.through_gate(pin!(adding)).await.map(drop).map_err(io::Error::other)
+    }
+
+    /// At the leader: makes these replicas, all known and caught up, the voters, through a joint membership.
+    pub async fn change_voters(&self, voters: BTreeSet<u64>) -> io::Result<()> {
+        let changing = self.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false);
+        self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
+    }
+
+    /// At the leader: ends a change of the voters whose leader was lost, or has handed over, while both sets of voters counted.
+    /// Nobody else would.
+    pub async fn finish_change(&self) -> io::Result<()> {
+        let metrics = self.inner.raft.server_metrics().borrow_watched().clone();
+        let is_committed = metrics.membership_config == metrics.committed_membership_config;
+        match &metrics.membership_config.get_joint_config()[..] {
+            [_, .., last] if is_committed => self.change_voters(last.clone()).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// At the leader: forgets learners.
+    pub async fn drop_learners(&self, replicas: BTreeSet<u64>) -> io::Result<()> {
+        let changing = self.inner.raft.change_membership(ChangeMembers::RemoveNodes(replicas), true);
+        self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
+    }
+}
