@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::descriptors::{is_out_of_descriptors, out_of_descriptors};
-use super::{Disk, DiskFile, Open};
+use super::{BLOCK_BYTES, Disk, DiskFile, Open};
 
 /// Parts shorter than this in total are joined and written by one call.
 const JOIN_BYTES_MAX: usize = 64 * 1024;
@@ -27,18 +27,29 @@ fn context(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Err
     }
 }
 
+fn open(path: &Path, how: Open) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    // The data folder holds the secret of the reset keys, and `weft ca` writes private keys.
+    options.read(true).write(how != Open::Read).mode(0o600);
+    match how {
+        Open::Read | Open::Write => {}
+        Open::Create => drop(options.create_new(true)),
+        Open::Replace => drop(options.create(true).truncate(true)),
+    }
+    options.open(path).map_err(context("open", path))
+}
+
 impl Disk for OsDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        // The data folder holds the secret of the reset keys, and `weft ca` writes private keys.
-        options.read(true).write(how != Open::Read).mode(0o600);
-        match how {
-            Open::Read | Open::Write => {}
-            Open::Create => drop(options.create_new(true)),
-            Open::Replace => drop(options.create(true).truncate(true)),
-        }
-        let file = options.open(path).map_err(context("open", path))?;
-        Ok(Arc::new(OsFile { file }))
+        Ok(Arc::new(OsFile { file: open(path, how)?, direct: None }))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+        let file = open(path, how)?;
+        // Not every file system can, and a descriptor may be lacking.
+        let direct = OpenOptions::new().write(true).custom_flags(rustix::fs::OFlags::DIRECT.bits() as i32).open(path);
+        Ok(Arc::new(OsFile { file, direct: direct.ok() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -96,6 +107,21 @@ impl Disk for OsDisk {
 /// An open file of the operating system.
 struct OsFile {
     file: File,
+    /// The same file, for writes past the page cache. Reads stay with the cache, which reads ahead; the system drops from it what
+    /// is written here.
+    direct: Option<File>,
+}
+
+/// Writes whole blocks to a file that takes them only from memory that begins with a block.
+fn write_blocks(file: &File, blocks: &[u8], at: u64) -> io::Result<()> {
+    if blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES) {
+        return file.write_all_at(blocks, at);
+    }
+    let mut copy = Vec::<u8>::with_capacity(blocks.len() + BLOCK_BYTES);
+    let start = copy.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    copy.resize(start, 0);
+    copy.extend_from_slice(blocks);
+    file.write_all_at(&copy[start..], at)
 }
 
 impl DiskFile for OsFile {
@@ -109,7 +135,14 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()> {
-        self.file.write_all_at(data, at)
+        let is_blocks = at.is_multiple_of(BLOCK_BYTES as u64) && data.len().is_multiple_of(BLOCK_BYTES);
+        match self.direct.as_ref().filter(|_| is_blocks).map(|direct| write_blocks(direct, data, at)) {
+            // A device with larger blocks refuses it as invalid.
+            Some(written) if !written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput) => {
+                written
+            }
+            _ => self.file.write_all_at(data, at),
+        }
     }
 
     fn write_parts_at(&self, parts: &[IoSlice<'_>], mut at: u64) -> io::Result<()> {
@@ -194,6 +227,24 @@ mod tests {
         assert_eq!(&file.read_exact_at(5, 0).expect("read")[..], b"xyzab", "what was there stays");
         assert_eq!(OsDisk.list(folder.path()).expect("list"), vec![PathBuf::from("file")]);
         assert!(OsDisk.free_bytes(folder.path()).expect("free") > 0);
+    }
+
+    #[test]
+    fn what_is_written_past_the_page_cache_is_read_in_place_of_what_the_cache_had() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = OsDisk.open_direct(&folder.path().join("file"), Open::Replace).expect("create");
+        let mut expected = vec![0; 4 * BLOCK_BYTES];
+        file.write_at(&expected, 0).expect("write");
+        let memory: Vec<u8> = (0..4 * BLOCK_BYTES).map(|place| (place % 251) as u8).collect();
+        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        for (from, bytes, at) in
+            [(aligned, BLOCK_BYTES, 0), (aligned + 1, 2 * BLOCK_BYTES, BLOCK_BYTES), (7, 100, 5), (9, BLOCK_BYTES, 0)]
+        {
+            assert_eq!(file.read_exact_at(expected.len(), 0).expect("read"), expected);
+            file.write_at(&memory[from..from + bytes], at as u64).expect("write");
+            expected[at..at + bytes].copy_from_slice(&memory[from..from + bytes]);
+        }
+        assert_eq!(file.read_exact_at(expected.len(), 0).expect("read"), expected);
     }
 
     #[test]

@@ -159,6 +159,9 @@ impl dyn Host {
     }
 }
 
+/// A write goes past the page cache only if it begins and ends at multiples of this; see [`Disk::open_direct`].
+pub const BLOCK_BYTES: usize = 4096;
+
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Open {
@@ -181,6 +184,11 @@ pub trait Disk: Send + Sync + 'static {
     /// One of which `descriptors::is_out_of_descriptors` is true says nothing of the disk: nothing was done, and the same
     /// may be tried again. So for all calls here that open something: `list`, `sync_dir`, `lock`, `remove_dir_all`.
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens a file that is seldom read. What is written in whole blocks goes past the page cache, where the file system can
+    /// (`O_DIRECT`): without a copy, if it begins with a block in memory, too. It still needs a sync.
+    fn open_direct(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path, how)
+    }
     /// Makes a folder and those above it.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Renames, replacing `to`.

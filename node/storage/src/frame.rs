@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::envelope::{u32_at, u64_at};
 
 /// Frames start at multiples of this.
-pub(super) const ALIGN_BYTES: usize = 4096;
+pub(super) const ALIGN_BYTES: usize = weft_host::BLOCK_BYTES;
 /// A sector: written whole or not at all.
 const SECTOR_BYTES: usize = 512;
 const STAMP_BYTES: usize = 8;
@@ -147,26 +147,30 @@ impl Encoder {
         let crc = crc32c::crc32c(&header[..44]);
         header[44..48].copy_from_slice(&crc.to_le_bytes());
 
+        let bytes = frame_bytes(count, body_bytes as usize) as usize;
         self.out.clear();
-        self.out.reserve(frame_bytes(count, body_bytes as usize) as usize);
-        stripe(&mut self.out, lsn, &header);
-        stripe(&mut self.out, lsn, &self.directory);
+        self.out.reserve(bytes + ALIGN_BYTES);
+        // In memory it begins with a block, too: so the disk can fetch it from there.
+        let start = self.out.as_ptr().addr().wrapping_neg() % ALIGN_BYTES;
+        self.out.resize(start, 0);
+        stripe(&mut self.out, start, lsn, &header);
+        stripe(&mut self.out, start, lsn, &self.directory);
         for (_, payload) in records() {
-            stripe(&mut self.out, lsn, payload);
+            stripe(&mut self.out, start, lsn, payload);
         }
-        self.out.resize(self.out.len().next_multiple_of(ALIGN_BYTES), 0);
-        (&self.out, crc)
+        self.out.resize(start + (self.out.len() - start).next_multiple_of(ALIGN_BYTES), 0);
+        (&self.out[start..], crc)
     }
 }
 
-/// Appends `data`, with a stamp at the start of each sector.
-fn stripe(out: &mut Vec<u8>, lsn: u64, mut data: &[u8]) {
+/// Appends `data` to the frame that begins at `start`, with a stamp at the start of each sector.
+fn stripe(out: &mut Vec<u8>, start: usize, lsn: u64, mut data: &[u8]) {
     while !data.is_empty() {
-        if out.len().is_multiple_of(SECTOR_BYTES) {
-            let stamp = if out.is_empty() { lsn | FIRST } else { lsn };
+        if (out.len() - start).is_multiple_of(SECTOR_BYTES) {
+            let stamp = if out.len() == start { lsn | FIRST } else { lsn };
             out.extend_from_slice(&stamp.to_le_bytes());
         }
-        let room = SECTOR_BYTES - out.len() % SECTOR_BYTES;
+        let room = SECTOR_BYTES - (out.len() - start) % SECTOR_BYTES;
         let (now, later) = data.split_at(room.min(data.len()));
         out.extend_from_slice(now);
         data = later;

@@ -97,7 +97,7 @@ impl Slots {
         };
         let bytes = bytes.max(self.slot_bytes);
         let path = self.dir.join(file_name(id));
-        let file = self.disk.open(&path, Open::Replace)?;
+        let file = self.disk.open_direct(&path, Open::Replace)?;
         if let Err(error) = fill(&*file, bytes, zeros).and_then(|()| self.disk.sync_dir(&self.dir)) {
             // What a full disk has left of it is given back.
             drop(self.disk.remove(&path));
