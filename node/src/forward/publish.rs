@@ -37,6 +37,10 @@ pub(crate) struct Publisher<T> {
     /// Those that have come since it was made.
     views: WatchStream<Arc<ClusterView>>,
     windows: BTreeMap<PartitionId, Window<T>>,
+    /// Windows in which something has happened since their last tick. A topic may have thousands in which nothing has.
+    touched: Vec<PartitionId>,
+    /// No window has a deadline before this.
+    due: Option<Instant>,
     attempts: FuturesUnordered<BoxFuture<'static, Ended>>,
     effects: Vec<Effect<T>>,
     answers: Vec<Answer<T>>,
@@ -53,6 +57,8 @@ impl Forward {
             forward: self.clone(),
             views: WatchStream::from_changes(view),
             windows: BTreeMap::new(),
+            touched: Vec::new(),
+            due: None,
             attempts: FuturesUnordered::new(),
             effects: Vec::new(),
             answers: Vec::new(),
@@ -81,6 +87,7 @@ impl<T> Publisher<T> {
         let batch = Batch { packed, ack, deadline: deadline.into_std(), tag };
         let window = self.windows.entry(partition).or_default();
         window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);
+        self.touched.push(partition);
     }
 
     /// Batches of a partition that have no answer yet.
@@ -101,9 +108,9 @@ impl<T> Publisher<T> {
             if !self.answers.is_empty() {
                 return std::mem::take(&mut self.answers);
             }
-            let deadline = self.windows.values().filter_map(Window::next_deadline).min().map(Instant::from_std);
+            let due = self.due;
             let sleep = async {
-                match deadline {
+                match due {
                     Some(at) => tokio::time::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -120,41 +127,54 @@ impl<T> Publisher<T> {
 
     /// Takes what has ended and sends what may be sent, without waiting.
     fn pump(&mut self) {
+        if self.due.take_if(|due| *due <= Instant::now()).is_some() {
+            self.touch_all();
+        }
         loop {
             while let Some(Some(ended)) = self.attempts.next().now_or_never() {
                 self.ended(ended);
             }
-            let now = Instant::now();
-            let mut sent = false;
-            for (partition, window) in &mut self.windows {
-                window.handle(now.into_std(), Input::Tick, &mut self.effects);
-                for effect in self.effects.drain(..) {
-                    let (attempt, packed, ack, deadline, redirect) = match effect {
-                        Effect::Send { attempt, packed, ack, deadline, redirect } => {
-                            (attempt, packed, ack, Instant::from_std(deadline), redirect)
-                        }
-                        Effect::Answer(tag, outcome) => {
-                            self.answers.push((tag, outcome));
-                            continue;
-                        }
-                    };
-                    let timeout = self.forward.inner.config.attempt_timeout;
-                    let timeout = timeout.min(deadline.saturating_duration_since(now));
-                    let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag(attempt)?)).map(|trace| {
-                        Origin { caller: self.origin.caller.traced(trace.clone()), groups: self.origin.groups.clone() }
-                    });
-                    let origin = traced.as_ref().unwrap_or(&self.origin);
-                    let made = self.forward.attempt(origin, *partition, packed, ack, timeout, redirect);
-                    window.sent(attempt, made.node, made.owner);
-                    let partition = *partition;
-                    self.attempts.push(made.answer.map(move |outcome| (partition, attempt, outcome)).boxed());
-                    sent = true;
-                }
-            }
-            if !sent {
+            if self.touched.is_empty() {
                 return;
             }
+            let (now, mut touched) = (Instant::now(), std::mem::take(&mut self.touched));
+            touched.sort_unstable();
+            touched.dedup();
+            touched.drain(..).for_each(|partition| self.tick(now, partition));
+            self.touched = touched;
         }
+    }
+
+    fn tick(&mut self, now: Instant, partition: PartitionId) {
+        let window = self.windows.get_mut(&partition).expect("windows stay");
+        window.handle(now.into_std(), Input::Tick, &mut self.effects);
+        for effect in self.effects.drain(..) {
+            let (attempt, packed, ack, deadline, redirect) = match effect {
+                Effect::Send { attempt, packed, ack, deadline, redirect } => {
+                    (attempt, packed, ack, Instant::from_std(deadline), redirect)
+                }
+                Effect::Answer(tag, outcome) => {
+                    self.answers.push((tag, outcome));
+                    continue;
+                }
+            };
+            let timeout = self.forward.inner.config.attempt_timeout;
+            let timeout = timeout.min(deadline.saturating_duration_since(now));
+            let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag(attempt)?)).map(|trace| Origin {
+                caller: self.origin.caller.traced(trace.clone()),
+                groups: self.origin.groups.clone(),
+            });
+            let origin = traced.as_ref().unwrap_or(&self.origin);
+            let made = self.forward.attempt(origin, partition, packed, ack, timeout, redirect);
+            window.sent(attempt, made.node, made.owner);
+            self.attempts.push(made.answer.map(move |outcome| (partition, attempt, outcome)).boxed());
+        }
+        self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
+    }
+
+    fn touch_all(&mut self) {
+        self.touched
+            .extend(self.windows.iter().filter(|(_, window)| !window.is_empty()).map(|(partition, _)| *partition));
     }
 
     fn ended(&mut self, (partition, attempt, outcome): Ended) {
@@ -165,6 +185,7 @@ impl<T> Publisher<T> {
         }
         // An answer that comes of it is taken out with what the next `Tick` has to say.
         window.handle(Instant::now().into_std(), Input::Ended { attempt, outcome, roll }, &mut self.effects);
+        self.touched.push(partition);
     }
 
     fn moved(&mut self, view: &ClusterView) {
@@ -174,5 +195,6 @@ impl<T> Publisher<T> {
                 window.handle(now, Input::View(owner), &mut self.effects);
             }
         }
+        self.touch_all();
     }
 }
