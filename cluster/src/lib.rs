@@ -25,6 +25,7 @@ pub mod membership;
 pub mod operate;
 pub mod outbox;
 pub mod placement;
+pub mod quiescence;
 pub mod quota;
 pub mod reconcile;
 pub mod recovery;

@@ -99,6 +99,7 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.raft.bootstrap_expect = plan.founders() as u32;
     config.raft.shards = plan.shards;
     config.raft.replication = 3;
+    config.raft.in_flight_max = plan.in_flight_max;
     config.raft.forget_after = plan.forget_after;
     config.shards.retention_interval = Duration::from_millis(500);
     config.storage.journal_slot_bytes = ByteSize::kib(256);

@@ -63,6 +63,8 @@ pub struct Plan {
     pub forget_after: Duration,
     /// Nodes enforce access: clients show the token of an administrator.
     pub guarded: bool,
+    /// Proposals of a shard that are under way at a time.
+    pub in_flight_max: usize,
 }
 
 /// How consumers of the group behave while the storm lasts.
@@ -212,6 +214,7 @@ impl Plan {
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,
             guarded: false,
+            in_flight_max: if seed % 3 == 1 { 4 } else { 1 },
         };
         plan.draw_faults(&mut rng);
         // Random numbers of their own, so that the other seeds stay what they were.
@@ -261,6 +264,7 @@ impl Plan {
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,
             guarded: false,
+            in_flight_max: 1,
         }
     }
 

@@ -10,12 +10,9 @@ use std::time::Duration;
 
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
-use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Sleep, sleep};
 
-use super::types::TypeConfig;
-
-type Append = AppendEntriesRequest<TypeConfig>;
+use super::types::Append;
 
 /// The appends of `S`, in order. One without entries waits for the next one for up to `linger`, and is left out if that comes: it
 /// says all that this one does.
@@ -70,27 +67,11 @@ impl<S: Stream<Item = Append> + Unpin> Stream for Commits<S> {
 mod tests {
     use futures::channel::mpsc::unbounded;
     use futures::{FutureExt, stream};
-    use openraft::EntryPayload;
-    use openraft::impls::leader_id_std::LeaderId;
-    use weft_cluster::ids::LogPosition;
 
     use super::*;
-    use crate::convert::log_id;
-    use crate::types::{Entry, Vote};
+    use crate::pipeline::tests::append;
 
     const LONG: Duration = Duration::from_secs(3_600);
-
-    /// An append after index `prev` that says that all up to `commit` is committed.
-    fn append(prev: u64, entries: u64, commit: u64) -> Append {
-        let at = |index| log_id(LogPosition { term: 1, index });
-        let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
-        Append {
-            vote: Vote { leader_id: LeaderId { term: 1, voted_for: 1 }, committed: true },
-            prev_log_id: Some(at(prev)),
-            entries: (prev + 1..=prev + entries).map(entry).collect(),
-            leader_commit: Some(at(commit)),
-        }
-    }
 
     fn seen(append: Option<Append>) -> Option<(usize, Option<u64>)> {
         append.map(|append| (append.entries.len(), append.leader_commit.map(|id| id.index)))

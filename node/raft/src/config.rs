@@ -23,6 +23,10 @@ pub struct RaftGroupConfig {
     pub append_bytes: usize,
     /// How long a commit may wait for entries that its followers are told of it with. Only then do they apply it.
     pub commit_linger: Duration,
+    /// Appends that are on their way to one follower at a time, at least 1.
+    pub in_flight_max: usize,
+    /// Whether the group sleeps while nothing happens in it.
+    pub quiesces: bool,
 }
 
 impl RaftGroupConfig {

@@ -10,12 +10,14 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::{ReadPolicy, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
+use weft_cluster::quiescence::Quiescence;
 
 use super::convert::position;
 use super::groups;
@@ -24,7 +26,7 @@ use super::machine::Machine;
 use super::metrics::Fenced;
 use super::network::{Acked, Network};
 use super::types::{Command, LogId, Raft, TypeConfig};
-use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError};
+use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::Tasks;
 use weft_storage::GroupLog;
 
@@ -50,10 +52,11 @@ pub(super) struct Inner {
     pub(super) raft: Raft,
     pub(super) machine: Machine,
     pub(super) log: GroupLog,
-    leadership: watch::Sender<Leadership>,
+    pub(super) config: RaftGroupConfig,
+    pub(super) leadership: watch::Sender<Leadership>,
+    pub(super) quiescence: Mutex<Quiescence>,
     /// Index of the newest durable checkpoint.
     checkpointed: watch::Sender<Option<u64>>,
-    entries_kept: u64,
     /// A snapshot is on its way: another one is refused.
     pub(super) receiving: AtomicBool,
     /// Passed by whoever proposes, and held until the outcome is known. Closed while leadership is handed over.
@@ -61,7 +64,7 @@ pub(super) struct Inner {
     pub(super) network: Network,
     /// The newest term whose leader this process has heard of. What the disk remembers of a leader may be over.
     heard: watch::Sender<u64>,
-    metrics: Metrics,
+    pub(super) metrics: Metrics,
     fenced: Fenced,
     /// The term whose leader is known to be dead: its lease binds this voter no longer. 0: none.
     waived: AtomicU64,
@@ -103,6 +106,7 @@ impl RaftReplica {
             from: replica.0,
             acked: Acked::default(),
             commit_linger: config.commit_linger,
+            in_flight_max: config.in_flight_max,
         };
         let entries = Log::new(log.clone(), config.append_bytes);
         let built = Raft::build(replica.0, of_openraft, network.clone(), entries, machine.clone()).await;
@@ -118,7 +122,9 @@ impl RaftReplica {
                 log,
                 leadership: watch::Sender::default(),
                 checkpointed: watch::Sender::default(),
-                entries_kept: config.entries_kept,
+                // As long as openraft's lease after a heartbeat.
+                quiescence: Mutex::new(Quiescence::new(2 * config.election)),
+                config,
                 receiving: AtomicBool::new(false),
                 gate: RwLock::default(),
                 network,
@@ -152,8 +158,13 @@ impl RaftReplica {
         self.inner.leadership.subscribe()
     }
 
+    /// Proposals that may be under way at a time: so many appends are on their way to a follower.
+    pub fn in_flight_max(&self) -> usize {
+        self.inner.config.in_flight_max
+    }
+
     /// Proposes a command and waits until it is applied here. While leadership is handed over it waits, to be proposed if
-    /// this replica leads on. `A`: what the group's state machine returns.
+    /// this replica leads on. Where a group may sleep, [`RaftReplica::wake`] comes first. `A`: what the group's state machine returns.
     ///
     /// # Errors
     /// `NotLeader`: it was not proposed. `Unknown`: it was, and may or may not be committed.
@@ -324,11 +335,12 @@ impl RaftReplica {
             tracing::warn!(group = %self.inner.id, %error, "the replica did not stop in order");
         }
         self.withdraw();
+        self.stir();
     }
 
     async fn not_leader(&self, forward: ForwardToLeader<TypeConfig>) -> ProposeError {
         if forward.reason == ForwardReason::LeaseExpired {
-            // Wakes a leader that has heard of no majority for a while; the caller tries again.
+            // For a leader that has heard of no majority for a while; the caller tries again.
             let _ = self.inner.raft.trigger().heartbeat().await;
         }
         ProposeError::NotLeader(forward.leader_node.map(|place| place.node))
@@ -441,6 +453,7 @@ impl RaftReplica {
             changed
         });
         if changed {
+            self.stir();
             self.inner.leaderships.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
@@ -471,7 +484,7 @@ impl RaftReplica {
             }
             let Some(covered) = *checkpointed.borrow_and_update() else { continue };
             let purged = raft.data_metrics().borrow_watched().purged.as_ref().map_or(0, |id| id.index);
-            let upto = covered.min(self.slowest(covered)).saturating_sub(self.inner.entries_kept);
+            let upto = covered.min(self.slowest(covered)).saturating_sub(self.inner.config.entries_kept);
             if upto <= purged {
                 continue;
             }
@@ -499,7 +512,7 @@ impl RaftReplica {
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let matched = data.replication.iter().flat_map(|map| map.values()).flatten().map(|id| id.index);
-        let near = covered.saturating_sub(self.inner.entries_kept.saturating_mul(16));
+        let near = covered.saturating_sub(self.inner.config.entries_kept.saturating_mul(16));
         matched.filter(|index| *index >= near).min().unwrap_or(covered)
     }
 }

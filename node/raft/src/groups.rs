@@ -15,7 +15,7 @@ use weft_link::{Links, Parts as Frame};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
 use super::metrics::Fenced;
-use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, serve, types};
+use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve, types};
 
 /// How long all replicas together may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,6 +96,12 @@ impl RaftGroups {
             fenced: Fenced::new(metrics.fenced_groups.clone()),
             metrics,
         }))
+    }
+
+    /// Lets groups sleep whose configuration allows it; `heartbeat` is theirs. It runs for as long as the node does.
+    pub fn quiesce(&self, heartbeat: Duration) -> BoxFuture<'static, ()> {
+        // Boxed as in `start`.
+        Box::pin(Stage::Raft.of(quiescence::run(self.clone(), heartbeat)))
     }
 
     /// A replica that runs here.

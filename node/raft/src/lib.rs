@@ -19,6 +19,8 @@ mod membership;
 mod metrics;
 mod network;
 pub mod offline;
+mod pipeline;
+mod quiescence;
 mod serve;
 pub mod testing;
 mod ticks;

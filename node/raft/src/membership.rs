@@ -1,6 +1,7 @@
 //! Who the replicas of a group are, and how that is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::io;
 use std::pin::pin;
 
@@ -72,13 +73,13 @@ impl RaftReplica {
     /// At the leader: adds a replica that receives the log and does not vote.
     pub async fn add_learner(&self, replica: u64, node: NodeId) -> io::Result<()> {
         let adding = self.inner.raft.add_learner(replica, Place { node }, false);
-        self.through_gate(pin!(adding)).await.map(drop).map_err(io::Error::other)
+        self.change(adding).await
     }
 
     /// At the leader: makes these replicas, all known and caught up, the voters, through a joint membership.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> io::Result<()> {
         let changing = self.inner.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false);
-        self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
+        self.change(changing).await
     }
 
     /// At the leader: ends a change of the voters whose leader was lost, or has handed over, while both sets of voters counted.
@@ -95,6 +96,14 @@ impl RaftReplica {
     /// At the leader: forgets learners.
     pub async fn drop_learners(&self, replicas: BTreeSet<u64>) -> io::Result<()> {
         let changing = self.inner.raft.change_membership(ChangeMembers::RemoveNodes(replicas), true);
+        self.change(changing).await
+    }
+
+    async fn change<T, E: Error + Send + Sync + 'static>(
+        &self,
+        changing: impl Future<Output = Result<T, E>>,
+    ) -> io::Result<()> {
+        self.wake().await;
         self.through_gate(pin!(changing)).await.map(drop).map_err(io::Error::other)
     }
 }

@@ -31,6 +31,8 @@ pub struct Metrics {
     pub paused_groups: Gauge,
     /// Groups that this node leads.
     pub groups_led: Gauge,
+    /// Groups whose replica here sleeps.
+    pub quiescent_groups: Gauge,
 }
 
 impl Default for Metrics {
@@ -45,6 +47,7 @@ impl Default for Metrics {
             fenced_groups: Gauge::default(),
             paused_groups: Gauge::default(),
             groups_led: Gauge::default(),
+            quiescent_groups: Gauge::default(),
         }
     }
 }
@@ -69,6 +72,12 @@ impl Metrics {
         let paused = self.paused_groups.clone();
         registry.register("weft_raft_paused_groups", "Groups whose replica here waits for room on the disk.", paused);
         registry.register("weft_raft_groups_led", "Groups that this node leads.", self.groups_led.clone());
+        let quiescent = self.quiescent_groups.clone();
+        registry.register(
+            "weft_raft_quiescent_groups",
+            "Groups whose replica here sleeps: nothing happens in them.",
+            quiescent,
+        );
     }
 }
 

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message;
 use weft_cluster::ids::NodeId;
@@ -27,7 +26,8 @@ use super::Metrics;
 use super::commits::Commits;
 use super::convert;
 use super::machine::Snapshot;
-use super::types::{Committed, LogId, Place, TypeConfig, Vote};
+use super::pipeline::pipeline;
+use super::types::{Append, Committed, LogId, Place, TypeConfig, Vote};
 use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
 
 /// The last index that each replica has acknowledged to this one as the leader of a term. Only within the term: a leader
@@ -58,6 +58,7 @@ pub(super) struct Network {
     pub(super) from: u64,
     pub(super) acked: Acked,
     pub(super) commit_linger: Duration,
+    pub(super) in_flight_max: usize,
 }
 
 /// Sends one group's messages to one replica.
@@ -70,13 +71,14 @@ pub(super) struct Client {
     node: NodeId,
     acked: Acked,
     commit_linger: Duration,
+    in_flight_max: usize,
 }
 
 impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
         let (links, metrics, acked) = (self.links.clone(), self.metrics.clone(), self.acked.clone());
-        let commit_linger = self.commit_linger;
-        Client { links, metrics, group: self.group, from: self.from, to, node, acked, commit_linger }
+        let Network { group, from, commit_linger, in_flight_max, .. } = *self;
+        Client { links, metrics, group, from, to, node, acked, commit_linger, in_flight_max }
     }
 }
 
@@ -90,7 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 pub(super) type Failure = RPCError<TypeConfig>;
 
-fn unexpected(what: &str) -> Failure {
+pub(super) fn unexpected(what: &str) -> Failure {
     RPCError::Network(NetworkError::from_string(what))
 }
 
@@ -110,6 +112,32 @@ impl Client {
         let request =
             wire::RaftRequest { group: self.group, from: self.from, to: self.to, request: Some(request), acked: None };
         self.call(vec![request.encode_to_vec().into()], timeout).await
+    }
+
+    async fn append(&self, request: Append, timeout: Duration) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+        let term = request.vote.leader_id.term;
+        let envelope = wire::RaftRequest {
+            group: self.group,
+            from: self.from,
+            to: self.to,
+            request: None,
+            acked: self.acked.of(self.to, term),
+        };
+        let parts = convert::append_to_parts(&envelope, &request);
+        let response = match self.call(parts, timeout).await? {
+            Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
+            _ => return Err(unexpected("the answer is not one to an append")),
+        };
+        let sent = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
+        let matched = match &response {
+            AppendEntriesResponse::Success => sent,
+            AppendEntriesResponse::PartialSuccess(matched) => matched.as_ref(),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
+        };
+        if let Some(matched) = matched {
+            self.acked.note(self.to, term, matched.index);
+        }
+        Ok(response)
     }
 
     /// Asks the replica to stand for election with the leave of the leader that asks.
@@ -156,32 +184,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        request: Append,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
-        let term = request.vote.leader_id.term;
-        let envelope = wire::RaftRequest {
-            group: self.group,
-            from: self.from,
-            to: self.to,
-            request: None,
-            acked: self.acked.of(self.to, term),
-        };
-        let parts = convert::append_to_parts(&envelope, &request);
-        let response = match self.call(parts, option.soft_ttl()).await? {
-            Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
-            _ => return Err(unexpected("the answer is not one to an append")),
-        };
-        let sent = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
-        let matched = match &response {
-            AppendEntriesResponse::Success => sent,
-            AppendEntriesResponse::PartialSuccess(matched) => matched.as_ref(),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
-        };
-        if let Some(matched) = matched {
-            self.acked.note(self.to, term, matched.index);
-        }
-        Ok(response)
+        self.append(request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -190,10 +196,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>, Failure>>
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
         let appends = Commits::new(input, self.commit_linger);
-        stream_append_sequential(self, appends, option)
+        let (client, timeout) = (&*self, option.soft_ttl());
+        let results = pipeline(appends, self.in_flight_max, move |append| client.append(append, timeout));
+        Box::pin(std::future::ready(Ok(results.boxed())))
     }
 
     async fn vote(

@@ -12,9 +12,8 @@ use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
-use super::convert;
 use super::types::TypeConfig;
-use super::{Manifest, RaftGroups, RaftReplica};
+use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::Parts;
 use weft_storage::LogState;
 
@@ -29,6 +28,9 @@ pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> R
 }
 
 async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) -> Result<Response, String> {
+    if let Some(Request::Quiesce(quiet)) = &request.request {
+        return Ok(Response::Quiesced(quiescence::serve(groups, from, quiet)));
+    }
     let id = RaftGroup(request.group);
     let group = groups.get(id).ok_or_else(|| format!("{id} is not here"))?;
     if group.replica().0 != request.to {
@@ -61,23 +63,30 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             let response = raft.append_entries(append).await.map_err(|e| text(&e))?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 group.hear(term);
+                group.stir();
             }
             Ok(Response::Append(convert::appended_to_wire(&response)))
         }
         Request::Vote(vote) => {
             let mut vote = convert::vote_request_from_wire(vote).map_err(|e| text(&e))?;
             vote.leadership_transfer |= group.waived();
-            let response = raft.vote(vote).await.map_err(|e| text(&e))?;
+            let response = match group.withheld_vote().filter(|_| !vote.leadership_transfer) {
+                Some(refusal) => refusal,
+                None => raft.vote(vote).await.map_err(|e| text(&e))?,
+            };
             Ok(Response::Vote(convert::voted_to_wire(&response)))
         }
         Request::PreVote(vote) => {
             let vote = convert::vote_request_from_wire(vote).map_err(|e| text(&e))?;
-            let response = raft.pre_vote(vote).await.map_err(|e| text(&e))?;
+            let response = match group.withheld_vote() {
+                Some(refusal) => refusal,
+                None => raft.pre_vote(vote).await.map_err(|e| text(&e))?,
+            };
             Ok(Response::Vote(convert::voted_to_wire(&response)))
         }
         Request::Transfer(transfer) => {
             let transfer = convert::transfer_from_wire(transfer).map_err(|e| text(&e))?;
-            let outcome = inherit(&group, transfer).await.map_err(|e| text(&e))?;
+            let outcome = Box::pin(inherit(&group, transfer)).await.map_err(|e| text(&e))?;
             let reason = outcome.as_ref().err().map(|e| text(e)).unwrap_or_default();
             Ok(Response::Transfer(wire::TransferResponse { accepted: outcome.is_ok(), reason }))
         }
@@ -90,9 +99,11 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
                 return Err("a snapshot is being received already".into());
             }
             let _receiving = Receiving(&group);
-            let response = install(&group, from, snapshot).await.map_err(|e| text(&e))?;
+            // Boxed: each append would have room for it otherwise.
+            let response = Box::pin(install(&group, from, snapshot)).await.map_err(|e| text(&e))?;
             Ok(Response::Snapshot(response))
         }
+        Request::Quiesce(_) => unreachable!("it is of no single group, and was answered above"),
     }
 }
 

@@ -32,6 +32,7 @@ openraft::declare_raft_types!(
 pub(super) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(super) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(super) type Entry = openraft::alias::EntryOf<TypeConfig>;
+pub(super) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(super) type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub(super) type Membership = openraft::Membership<u64, Place>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;

@@ -38,6 +38,10 @@ pub struct RaftConfig {
     pub entries_kept: u64,
     /// Largest append message, in bytes.
     pub append_bytes: bytesize::ByteSize,
+    /// Proposals of a shard that are under way at a time, 1 to 8.
+    pub in_flight_max: usize,
+    /// Whether shards in which nothing happens go without heartbeats and timers of their own.
+    pub quiesce: bool,
 }
 
 impl Default for RaftConfig {
@@ -54,6 +58,8 @@ impl Default for RaftConfig {
             registry_voters_max: 5,
             entries_kept: 64,
             append_bytes: bytesize::ByteSize::mib(4),
+            in_flight_max: 1,
+            quiesce: true,
         }
     }
 }
@@ -76,6 +82,9 @@ impl RaftConfig {
         if self.append_bytes.as_u64() < 64 << 10 || self.append_bytes.as_u64() > APPEND_BYTES_MAX {
             return Err("raft.append_bytes must be 64 KiB to 12 MiB".into());
         }
+        if !(1..=IN_FLIGHT_MAX).contains(&self.in_flight_max) {
+            return Err(format!("raft.in_flight_max is {}: use 1 to {IN_FLIGHT_MAX}", self.in_flight_max));
+        }
         for (group, key) in [(RaftGroup::REGISTRY, "registry"), (RaftGroup(1), "shard")] {
             let fits = self.of_group(group).check();
             fits.map_err(|error| format!("raft.{key}_heartbeat and raft.{key}_election do not fit: {error}"))?;
@@ -91,11 +100,15 @@ impl RaftConfig {
             _ => (self.shard_heartbeat, self.shard_election, COMMIT_LINGER),
         };
         let append_bytes = usize::try_from(self.append_bytes.as_u64()).unwrap_or(usize::MAX);
-        RaftGroupConfig { heartbeat, election, entries_kept: self.entries_kept, append_bytes, commit_linger }
+        let RaftConfig { entries_kept, in_flight_max, .. } = *self;
+        let quiesces = self.quiesce && group != RaftGroup::REGISTRY;
+        RaftGroupConfig { heartbeat, election, entries_kept, append_bytes, commit_linger, in_flight_max, quiesces }
     }
 }
 
 /// Of shards nobody reads a follower's state, and a new owner applies what it lacks before it acts.
 const COMMIT_LINGER: Duration = Duration::from_millis(50);
+/// More would not shorten the wait for a proposal much.
+const IN_FLIGHT_MAX: usize = 8;
 /// The raft lane carries frames of 16 MiB.
 const APPEND_BYTES_MAX: u64 = 12 << 20;

@@ -199,6 +199,7 @@ impl Replicas {
         if !context.links.me().edge {
             // An edge node has no groups, and nobody follows it.
             tasks.spawn("failover", failover::run(context.clone()));
+            tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
             tasks.spawn("edge nodes", edges::watch_over(context.clone()));
         }
         tasks.spawn("registry follow", registry::follow(context.registry.clone(), context.owners.clone()));

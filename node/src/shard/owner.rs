@@ -1,11 +1,19 @@
-//! The owner: one task per shard. While its node acts, it gathers what is waiting into one proposal at a time.
+//! The owner: one task per shard. While its node acts, it gathers what is waiting into proposals, of which up to
+//! `raft.in_flight_max` are under way.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{MaybeDone, maybe_done};
 use prost::Message;
 use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 use weft_cluster::errors;
 use weft_cluster::ids::{Epoch, NodeId};
 use weft_cluster::registry;
@@ -20,7 +28,7 @@ use super::queue::{Ack, Append, OutboxProgress, Timed, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::{bytes_of, refusal};
-use weft_host::Stage;
+use weft_host::{BoxFuture, Stage};
 use weft_raft::{Committed, Leadership, ProposeError, RaftReplica};
 
 /// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
@@ -36,8 +44,8 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
     let (Some(group), Some(leadership)) = (replica.group().cloned(), replica.leaderships()) else { return };
     let view = replica.shared.view.clone();
     let held = Held::new(replica.shared.metrics.held.clone());
-    let (settled, topics, gathers) = (None, Topics::default(), false);
-    let mut owner = Owner { replica, group, leadership, view, settled, held, topics, gathers };
+    let (settled, topics, under_way) = (None, Topics::default(), UnderWay::default());
+    let mut owner = Owner { replica, group, leadership, view, settled, held, topics, under_way };
     while owner.turn().await {}
 }
 
@@ -56,17 +64,16 @@ struct Owner {
     held: Held,
     /// Looked up anew when the registry has changed: a topic's place among the metrics may be given up.
     topics: Topics,
-    /// The last proposal carried much.
-    gathers: bool,
+    under_way: UnderWay,
 }
 
 impl Owner {
-    /// One proposal, or a wait for something to do. False when the group has stopped.
+    /// Proposes what may be proposed, and waits for an outcome or for more to do. False when the group has stopped.
     async fn turn(&mut self) -> bool {
-        if std::mem::take(&mut self.gathers) {
-            tokio::task::yield_now().await;
-        }
         let leadership = self.leadership.borrow_and_update().clone();
+        if self.under_way.epoch().is_some_and(|epoch| !leadership.acting || epoch != leadership.epoch) {
+            return self.wait(false).await;
+        }
         if !leadership.acting {
             self.settled = None;
             self.held.clear();
@@ -79,8 +86,39 @@ impl Owner {
             };
         }
         self.replica.acts(leadership.epoch);
-        let (entry, round) = self.gather(leadership.epoch);
-        if round.is_empty() {
+        while self.has_room() {
+            let (entry, round) = self.gather(leadership.epoch);
+            if round.is_empty() {
+                break;
+            }
+            self.propose(entry, round).await;
+        }
+        self.wait(self.has_room()).await
+    }
+
+    /// Whether another proposal may leave. None follows settings before they are applied: it would hold them again.
+    fn has_room(&self) -> bool {
+        let proposals = &self.under_way.0;
+        proposals.len() < self.group.in_flight_max() && proposals.back().is_none_or(|last| last.round.settings == 0)
+    }
+
+    async fn propose(&mut self, entry: Bytes, round: Round) {
+        let metrics = &self.replica.shared.metrics;
+        metrics.proposals.inc();
+        metrics.queued_bytes.set(self.replica.shared.queued_bytes());
+        metrics.proposal_bytes.observe(entry.len() as f64);
+        // With a proposal under way the group is awake, or has no majority.
+        if self.under_way.0.is_empty() {
+            self.group.wake().await;
+        }
+        let group = self.group.clone();
+        let outcome = maybe_done(Box::pin(async move { group.propose(entry).await }) as BoxFuture<'static, Proposed>);
+        self.under_way.0.push_back(Proposal { round, outcome });
+    }
+
+    /// Waits for the outcome of the oldest proposal, and for more work if there is room for it.
+    async fn wait(&mut self, has_room: bool) -> bool {
+        let Some(epoch) = self.under_way.epoch() else {
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
@@ -88,38 +126,36 @@ impl Owner {
                 // When the last view is gone the node is stopping, and this task is about to be cancelled.
                 changed = self.view.changed() => changed.is_ok(),
             };
-        }
-        self.gathers = round.works.len() >= GATHERED_MIN;
-        let metrics = &self.replica.shared.metrics;
-        metrics.proposals.inc();
-        metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        metrics.proposal_bytes.observe(entry.len() as f64);
-        let group = self.group.clone();
-        let mut proposing = Box::pin(async move { group.propose(entry).await });
-        let proposed = tokio::select! {
-            biased;
-            proposed = &mut proposing => proposed,
-            () = self.group.deposed(leadership.epoch) => {
-                self.leave_open(round, proposing);
-                return true;
-            }
         };
-        let refused = proposed.is_err();
+        tokio::select! {
+            biased;
+            Some((round, proposed)) = self.under_way.next() => return self.ended(round, proposed).await,
+            () = self.group.deposed(epoch) => self.leave_open(),
+            () = self.replica.queue.rung(), if has_room => {}
+        }
+        true
+    }
+
+    async fn ended(&mut self, round: Round, proposed: Proposed) -> bool {
+        let (refused, works) = (proposed.is_err(), round.works.len());
         if !refused && round.settings < SETTINGS_MAX {
-            self.settled = Some((leadership.epoch, round.registry.clone()));
+            self.settled = Some((round.epoch, round.registry.clone()));
         }
         Stage::Receipt.run(|| round.answer(&self.replica, &self.view.borrow(), proposed));
         self.replica.shared.metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        if !refused {
-            return true;
+        if refused && self.under_way.0.is_empty() {
+            // A leader whose lease has expired acts still and refuses at once. What is proposed anew at each turn, as settings
+            // are, would keep this task busy until it is over.
+            return tokio::select! {
+                biased;
+                changed = self.leadership.changed() => changed.is_ok(),
+                () = tokio::time::sleep(REFUSED_PAUSE) => true,
+            };
         }
-        // A leader whose lease has expired acts still and refuses at once. What is proposed anew at each turn, as settings
-        // are, would keep this task busy until it is over.
-        tokio::select! {
-            biased;
-            changed = self.leadership.changed() => changed.is_ok(),
-            () = tokio::time::sleep(REFUSED_PAUSE) => true,
+        if works >= GATHERED_MIN {
+            tokio::task::yield_now().await;
         }
+        true
     }
 
     /// All that waits and fits, as an entry.
@@ -169,7 +205,8 @@ impl Owner {
                 Work::Trim(trim) => entry.trims.extend(&trim.trims),
             }
         }
-        let round = Round { works, settings, registry: view.registry.clone(), topics: self.topics.clone() };
+        let (registry, topics) = (view.registry.clone(), self.topics.clone());
+        let round = Round { epoch, works, settings, registry, topics };
         if round.is_empty() {
             return (Bytes::new(), round);
         }
@@ -177,27 +214,62 @@ impl Owner {
         (entry.encode_to_vec().into(), round)
     }
 
-    /// Leadership is lost while a round is under way: the next leader commits it, or it never is. Whoever waits is told
-    /// what becomes of it, if this replica hears of that in time. Nothing else waits for it.
-    fn leave_open(&self, round: Round, proposing: impl Future<Output = Proposed> + Send + 'static) {
+    /// Leadership is lost while rounds are under way: the next leader commits them, or they never are. Whoever waits is told
+    /// what becomes of them, if this replica hears of that in time. Nothing else waits for it.
+    fn leave_open(&mut self) {
         let (replica, view) = (self.replica.clone(), self.view.clone());
-        self.replica.shared.tasks.spawn("open proposal", async move {
-            let proposed = match tokio::time::timeout(OUTCOME_TIMEOUT, proposing).await {
-                // A receipt says who has it.
-                Ok(Ok(committed)) if committed.fsynced.is_empty() => Err(ProposeError::Unknown),
-                Ok(proposed) => proposed,
-                Err(_) => Err(ProposeError::Unknown),
-            };
-            let view = view.borrow().clone();
-            round.answer(&replica, &view, proposed);
+        let mut open = std::mem::take(&mut self.under_way);
+        self.replica.shared.tasks.spawn("open proposals", async move {
+            let deadline = Instant::now() + OUTCOME_TIMEOUT;
+            let answer = |round: Round, proposed| round.answer(&replica, &view.borrow().clone(), proposed);
+            while let Ok(Some((round, proposed))) = tokio::time::timeout_at(deadline, open.next()).await {
+                match proposed {
+                    // A receipt says who has it.
+                    Ok(committed) if committed.fsynced.is_empty() => answer(round, Err(ProposeError::Unknown)),
+                    proposed => answer(round, proposed),
+                }
+            }
+            open.0.into_iter().for_each(|proposal| answer(proposal.round, Err(ProposeError::Unknown)));
         });
     }
 }
 
 type Proposed = Result<Committed<Outcome>, ProposeError>;
 
+/// Proposals without an answer, the oldest first. All are of one epoch.
+#[derive(Default)]
+struct UnderWay(VecDeque<Proposal>);
+
+struct Proposal {
+    round: Round,
+    outcome: MaybeDone<BoxFuture<'static, Proposed>>,
+}
+
+impl UnderWay {
+    fn epoch(&self) -> Option<Epoch> {
+        self.0.front().map(|first| first.round.epoch)
+    }
+
+    /// The oldest, once it has an outcome; `None` if there is none. Cancel-safe.
+    async fn next(&mut self) -> Option<(Round, Proposed)> {
+        // They come to the log in the order in which they are polled: so all are, in their order, and none is put off.
+        let next = poll_fn(|cx| {
+            for proposal in &mut self.0 {
+                let _ = Pin::new(&mut proposal.outcome).poll(cx);
+            }
+            let Some(first) = self.0.front_mut() else { return Poll::Ready(None) };
+            match Pin::new(&mut first.outcome).take_output() {
+                Some(proposed) => Poll::Ready(self.0.pop_front().map(|first| (first.round, proposed))),
+                None => Poll::Pending,
+            }
+        });
+        unconstrained(next).await
+    }
+}
+
 /// What one proposal carries.
 struct Round {
+    epoch: Epoch,
     works: Vec<Work>,
     settings: usize,
     /// Whose settings these are.

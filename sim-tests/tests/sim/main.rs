@@ -20,6 +20,7 @@ mod old_disks;
 mod quotas;
 mod requests;
 mod retention;
+mod rounds;
 mod scenarios;
 mod schemas;
 mod services;

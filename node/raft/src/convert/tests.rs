@@ -152,7 +152,7 @@ fn fuzz_raft_messages() {
                 drop(vote_from_wire(snapshot.vote));
                 drop(snapshot.meta.map(meta_from_wire));
             }
-            Some(Request::Fsynced(_)) | None => {}
+            Some(Request::Fsynced(_) | Request::Quiesce(_)) | None => {}
         }
     });
 }

@@ -1,0 +1,113 @@
+//! Several appends on their way to one follower: the next leaves before the last is answered.
+
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt, stream};
+use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
+
+use super::network::{Failure, unexpected};
+use super::types::{Append, TypeConfig};
+
+/// Sends `appends` in order, up to `in_flight_max` at a time, and tells what came of each in that order. It ends behind the first that
+/// the follower has not taken.
+pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
+    appends: impl Stream<Item = Append> + Unpin,
+    in_flight_max: usize,
+    send: impl Fn(Append) -> F,
+) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Failure>> {
+    // Each append that has no answer yet holds one.
+    let unanswered = Arc::new(());
+    let sent = appends.map(move |append| {
+        let (prev, last) = (append.prev_log_id, append.entries.last().map(|entry| entry.log_id));
+        let (follows, held) = (Arc::strong_count(&unanswered) > 1, unanswered.clone());
+        let answer = send(append);
+        async move {
+            let response = answer.await?;
+            drop(held);
+            match response {
+                // It may have overtaken the one before, on a new link. openraft would take that for a follower that has lost entries.
+                AppendEntriesResponse::Conflict if follows => Err(unexpected("an append came before its turn")),
+                AppendEntriesResponse::PartialSuccess(_) => Err(unexpected("a part of an append was taken")),
+                response => Ok(response.into_stream_result(prev, last.or(prev))),
+            }
+        }
+    });
+    stream::unfold(Some(sent.buffered(in_flight_max)), |results| async {
+        let mut results = results?;
+        let result = results.next().await?;
+        let goes_on = matches!(result, Ok(Ok(_)));
+        Some((result, goes_on.then_some(results)))
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use futures::FutureExt;
+    use futures::channel::{mpsc, oneshot};
+    use openraft::EntryPayload;
+    use openraft::impls::leader_id_std::LeaderId;
+    use weft_cluster::ids::LogPosition;
+
+    use super::*;
+    use crate::convert::log_id;
+    use crate::types::{Entry, Vote};
+
+    /// An append after index `prev` that says that all up to `commit` is committed.
+    pub(crate) fn append(prev: u64, entries: u64, commit: u64) -> Append {
+        let at = |index| log_id(LogPosition { term: 1, index });
+        let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
+        Append {
+            vote: Vote { leader_id: LeaderId { term: 1, voted_for: 1 }, committed: true },
+            prev_log_id: Some(at(prev)),
+            entries: (prev + 1..=prev + entries).map(entry).collect(),
+            leader_commit: Some(at(commit)),
+        }
+    }
+
+    type Reply = oneshot::Sender<AppendEntriesResponse<TypeConfig>>;
+
+    /// What comes of four appends of an entry each: the index that is matched, `None` for a conflict, or an error. And where they arrive.
+    fn four(in_flight_max: usize) -> (impl Stream<Item = Result<Option<u64>, ()>>, impl FnMut() -> Vec<Reply>) {
+        let (sent, mut arrived) = mpsc::unbounded();
+        let send = move |_| {
+            let (reply, answer) = oneshot::channel();
+            sent.unbounded_send(reply).expect("it is open");
+            answer.map(|answer| Ok(answer.expect("it is answered")))
+        };
+        let results = pipeline(stream::iter((1..5).map(|prev| append(prev, 1, 1))), in_flight_max, send);
+        let results = results.map(|result| result.map(|it| it.ok().flatten().map(|id| id.index)).map_err(drop));
+        (results, move || std::iter::from_fn(|| arrived.next().now_or_never().flatten()).collect())
+    }
+
+    #[test]
+    fn appends_leave_before_the_last_is_answered_and_are_told_in_order() {
+        let (results, mut arrived) = four(2);
+        let mut results = Box::pin(results);
+        assert_eq!(results.next().now_or_never(), None);
+        let [first, second] = <[Reply; 2]>::try_from(arrived()).expect("two are under way");
+        second.send(AppendEntriesResponse::Success).expect("it waits");
+        assert_eq!(results.next().now_or_never(), None);
+        first.send(AppendEntriesResponse::Success).expect("it waits");
+        for index in [2, 3] {
+            assert_eq!(results.next().now_or_never(), Some(Some(Ok(Some(index)))));
+        }
+        assert_eq!((results.next().now_or_never(), arrived().len()), (None, 2));
+    }
+
+    #[test]
+    fn only_an_append_that_was_alone_can_conflict() {
+        for (in_flight_max, told) in [(1, Ok(None)), (2, Err(()))] {
+            let (results, mut arrived) = four(in_flight_max);
+            let mut results = Box::pin(results);
+            let mut answers = [AppendEntriesResponse::Success, AppendEntriesResponse::Conflict].into_iter();
+            for expected in [Ok(Some(2)), told] {
+                if answers.len() > 0 {
+                    assert_eq!(results.next().now_or_never(), None);
+                    arrived().into_iter().zip(&mut answers).for_each(|(reply, it)| reply.send(it).expect("it waits"));
+                }
+                assert_eq!(results.next().now_or_never(), Some(Some(expected)));
+            }
+            assert_eq!(results.next().now_or_never(), Some(None), "nothing is told behind it");
+        }
+    }
+}

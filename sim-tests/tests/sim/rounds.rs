@@ -1,0 +1,140 @@
+//! Rounds of shards: none while nothing happens, and several at a time where the network is slow.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::transport::Channel;
+use weft_proto::v1::events_client::EventsClient;
+use weft_proto::v1::publish_result::Result as Published;
+use weft_proto::v1::{PublishRequest, Receipt};
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::{Phase, Shared};
+
+use crate::instances::{Answer, channel};
+use crate::scenarios::{conduct, ms, plan};
+
+const TOPIC: &str = "rare";
+const SHARDS: i64 = 4;
+/// Longer than Raft's lease, 12 s: only a leader's word to those that sleep is left then.
+const LONG: Duration = ms(13_000);
+/// Many times what anything takes.
+const TIMEOUT: Duration = ms(15_000);
+const CUT: Duration = ms(32_000);
+const KILL: Duration = ms(66_000);
+
+async fn create(shared: &Shared, partitions: u32) {
+    let client = shared.connect_surely(0).await;
+    while client.topics().create(TOPIC, partitions).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
+        sleep(ms(100)).await;
+    }
+}
+
+/// Publishes so many events with different keys through a node.
+async fn publish(node: Channel, count: usize) -> Answer<Vec<Receipt>> {
+    let events = (0..count).map(|key| weft_sdk::event(key.to_string(), "x")).collect();
+    let request = PublishRequest { topic: TOPIC.into(), events, ..Default::default() };
+    let mut events = EventsClient::new(node);
+    let results = timeout(TIMEOUT, events.publish(request)).await??.into_inner().results;
+    let receipt = |result| match result {
+        Some(Published::Receipt(receipt)) => Ok(receipt),
+        other => Err(format!("{other:?}").into()),
+    };
+    results.into_iter().map(|it| receipt(it.result)).collect()
+}
+
+/// The epochs of all partitions, as receipts through the last node have them, and how long these took.
+async fn epochs(shared: &Shared) -> Answer<(Vec<u64>, Duration)> {
+    let began = Instant::now();
+    let receipts = publish(channel(&shared.servers[2]).await?, 64).await?;
+    Ok((receipts.iter().map(|receipt| receipt.epoch).collect(), began.elapsed()))
+}
+
+async fn asleep(shared: &Shared) -> Vec<i64> {
+    let counts = join_all((0..3).map(|node| shared.gauge(node, "weft_raft_quiescent_groups"))).await;
+    counts.into_iter().map(|count| count.unwrap_or(0)).collect()
+}
+
+async fn until_asleep(shared: &Shared) {
+    let began = Instant::now();
+    while asleep(shared).await != [SHARDS; 3] {
+        assert!(began.elapsed() < TIMEOUT, "asleep: {:?}", asleep(shared).await);
+        sleep(ms(500)).await;
+    }
+}
+
+async fn rarely(shared: Shared) -> turmoil::Result {
+    create(&shared, 16).await;
+    epochs(&shared).await?;
+    until_asleep(&shared).await;
+    let (before, _) = epochs(&shared).await?;
+    shared.phase.send_replace(Phase::Storm);
+    let storm = Instant::now();
+    assert_eq!(asleep(&shared).await, [0; 3], "what is written to is awake");
+    until_asleep(&shared).await;
+    sleep(LONG).await;
+    assert_eq!(asleep(&shared).await, [SHARDS; 3]);
+
+    let failed = shared.gauge(2, "weft_forward_failed_attempts_total").await?;
+    let (after, took) = epochs(&shared).await?;
+    assert!(took < ms(100), "shards that slept took {took:?}");
+    assert_eq!(shared.gauge(2, "weft_forward_failed_attempts_total").await?, failed, "nothing is refused");
+    assert_eq!(after, before, "nobody was elected");
+
+    until_asleep(&shared).await;
+    assert!(storm.elapsed() < CUT, "{:?} is later than the cut", storm.elapsed());
+    sleep_until(storm + CUT + LONG + ms(3_000)).await;
+    until_asleep(&shared).await;
+
+    assert!(storm.elapsed() + LONG < KILL, "{:?} is too close to the kill", storm.elapsed());
+    sleep_until(storm + KILL + ms(10)).await;
+    let (last, took) = epochs(&shared).await?;
+    assert!(took < ms(1_500), "shards whose owner died in their sleep took {took:?}");
+    assert!(last.iter().zip(&before).any(|(last, before)| last == before), "those of the living stay: {last:?}");
+    assert_ne!(last, before, "the node has owned something");
+    sleep(ms(2_000)).await;
+    until_asleep(&shared).await;
+    Ok(())
+}
+
+/// Two nodes do not hear each other for longer than a lease, and later one dies.
+#[test]
+fn shards_sleep_while_nothing_happens_and_wake_for_events_and_faults() {
+    let faults = vec![
+        (CUT, Fault::Cut { nodes: [0, 1], lasts: LONG + ms(2_000) }),
+        (KILL, Fault::Kill { node: 0, away: ms(2_000) }),
+    ];
+    conduct(Plan { gauges: true, ..plan(171, KILL, faults) }, rarely);
+}
+
+/// The mean time of a publish in each run of `crowd`.
+static MEANS: Mutex<Vec<Duration>> = Mutex::new(Vec::new());
+
+/// Publishers that do not know of each other, 5 ms apart, to one partition.
+async fn crowd(shared: Shared) -> turmoil::Result {
+    create(&shared, 1).await;
+    let node = channel(&shared.servers[0]).await?;
+    publish(node.clone(), 1).await?;
+    shared.phase.send_replace(Phase::Storm);
+    sleep(ms(1_000)).await;
+    let one = async |number: u32| {
+        sleep(ms(5) * number).await;
+        let began = Instant::now();
+        publish(node.clone(), 1).await.map(|_| began.elapsed())
+    };
+    let all = join_all((0..300).map(one)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    MEANS.lock().expect("nobody has panicked").push(all.iter().sum::<Duration>() / 300);
+    Ok(())
+}
+
+#[test]
+fn with_several_proposals_under_way_an_event_does_not_wait_for_the_round_before_it() {
+    for in_flight_max in [1, 4] {
+        let slow = (0..3).map(|node| (ms(0), Fault::SlowLinks { node, up_to: ms(20), lasts: TIMEOUT })).collect();
+        conduct(Plan { in_flight_max, ..plan(172, TIMEOUT, slow) }, crowd);
+    }
+    let means = MEANS.lock().expect("nobody has panicked");
+    println!("a publish takes {means:?} with 1 and 4 proposals under way");
+    assert!(means[1] < means[0].mul_f64(0.95), "{means:?}");
+}
