@@ -61,6 +61,8 @@ pub(super) struct Inner {
     pub(super) receiving: AtomicBool,
     /// Passed by whoever proposes, and held until the outcome is known. Closed while leadership is handed over.
     pub(super) gate: RwLock<()>,
+    /// Held by the first who waits at the gate: when it opens, those behind go on in their order.
+    line: tokio::sync::Mutex<()>,
     pub(super) network: Network,
     /// The newest term whose leader this process has heard of. What the disk remembers of a leader may be over.
     heard: watch::Sender<u64>,
@@ -127,6 +129,7 @@ impl RaftReplica {
                 config,
                 receiving: AtomicBool::new(false),
                 gate: RwLock::default(),
+                line: tokio::sync::Mutex::default(),
                 network,
                 heard: watch::Sender::default(),
                 metrics,
@@ -197,7 +200,9 @@ impl RaftReplica {
     /// Does what must not come between a leader and its successor: a hand-over waits for its end. Not so where the disk is full:
     /// what was proposed is answered when there is room again, and the successor is to lead until then.
     pub(super) async fn through_gate<T>(&self, mut work: Pin<&mut impl Future<Output = T>>) -> T {
+        let first = self.inner.line.lock().await;
         let open = self.inner.gate.read().await;
+        drop(first);
         let mut paused = self.inner.machine.paused().subscribe();
         tokio::select! {
             biased;

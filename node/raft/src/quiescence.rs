@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup};
 use weft_cluster::quiescence::{Quiescence, Role};
 use weft_host::instants::interval;
-use weft_link::Lane;
+use weft_link::{Lane, Verdict};
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
@@ -36,20 +36,24 @@ pub(super) async fn run(groups: RaftGroups, heartbeat: Duration) {
 
 async fn look(groups: &RaftGroups, timeout: Duration) {
     let now = Instant::now().into_std();
-    let mut asks = BTreeMap::<NodeId, Vec<wire::QuietGroup>>::new();
-    let mut quiet = Vec::new();
-    for group in groups.all().into_iter().filter(|group| group.inner.config.quiesces) {
+    let level = |group: RaftReplica| {
         let role = group.role();
-        let Some(end) = group.quiescence(|it| it.look(now, role)) else { continue };
+        group.quiescence(|it| it.look(now, role)).map(|end| (group, end))
+    };
+    let mut quiet: Vec<_> =
+        groups.all().into_iter().filter(|group| group.inner.config.quiesces).filter_map(level).collect();
+    let mut fit = join_all(quiet.iter().map(|(group, _)| may_sleep(groups, group, timeout))).await.into_iter();
+    quiet.extract_if(.., |_| fit.next() != Some(true)).for_each(|(group, _)| group.stir());
+    let mut asks = BTreeMap::<NodeId, Vec<wire::QuietGroup>>::new();
+    for (group, LogPosition { term, index }) in &quiet {
         for (to, node) in group.replicas().into_iter().filter(|(to, _)| *to != group.replica().0) {
             asks.entry(node).or_default().push(wire::QuietGroup {
                 group: group.id().0,
                 to,
-                term: end.term,
-                index: end.index,
+                term: *term,
+                index: *index,
             });
         }
-        quiet.push((group, end));
     }
     let answers = join_all(asks.into_iter().map(|(node, quiet)| ask(groups, node, quiet, timeout))).await;
     let awake: BTreeSet<u64> = answers.into_iter().flatten().collect();
@@ -59,6 +63,14 @@ async fn look(groups: &RaftGroups, timeout: Duration) {
             false => group.quiescence(|it| it.agreed(now, end)),
         }
     }
+}
+
+/// Whether all followers can be asked, and the leader could send heartbeats: one whose lane is stuck is not vouched for.
+async fn may_sleep(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
+    let verdicts = groups.0.links.verdicts();
+    let is_up = |node: NodeId| node == groups.0.me || matches!(verdicts.borrow().get(&node), Some((_, Verdict::Up)));
+    group.replicas().into_values().all(is_up)
+        && matches!(timeout(within, group.inner.raft.with_raft_state(|_| ())).await, Ok(Ok(())))
 }
 
 /// Asks the followers on a node to sleep; returns the groups that do not. A node of a version without sleep refuses, and so all do.
@@ -100,7 +112,8 @@ impl RaftReplica {
         // openraft takes proposals for twice as long after a majority has answered.
         let lately = self.inner.config.election;
         let answered = |figures: &openraft::metrics::RaftDataMetrics<TypeConfig>| {
-            figures.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < lately)
+            let is_deposed = figures.replication.is_none();
+            is_deposed || figures.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() < lately)
         };
         if answered(&figures.borrow_watched()) || self.voters().len() == 1 {
             return;
@@ -158,6 +171,10 @@ impl RaftReplica {
         let mut quiescence = self.inner.quiescence.lock();
         let slept = quiescence.is_asleep();
         let result = change(&mut quiescence);
+        if quiescence.is_asleep() && self.inner.stopped.is_cancelled() {
+            // Nobody would look at it again.
+            quiescence.stir();
+        }
         if quiescence.is_asleep() != slept {
             self.inner.raft.runtime_config().tick(slept);
             self.inner.metrics.quiescent_groups.inc_by(if slept { -1 } else { 1 });
