@@ -55,6 +55,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
             output.table(&["id", "name", "groups", "ends"], rows.collect())
         }
         TokenCommand::Revoke { id, last } => {
+            let id = weft_cluster::access::without_secrets(&id);
             access.revoke_token(&id, last).await?;
             output.say(&json!({"revoked": id}), format_args!("the token {id} is revoked"))
         }

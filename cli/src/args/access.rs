@@ -106,7 +106,7 @@ pub(crate) enum Token {
     List,
     /// Revoke a token. What was opened with it ends within a second.
     Revoke {
-        /// Its id, which stands in the list and, behind weft_, in the token.
+        /// Its id, which stands in the list and, behind weft_, in the token. Or the whole token.
         id: String,
         /// Also if no administrator has a token then: those that are left have certificates.
         #[arg(long)]

@@ -12,7 +12,7 @@ use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 pub use command::{deed, needs, object, parks_in};
-pub use token::{Token, is_token};
+pub use token::{Token, is_token, without_secrets};
 
 use crate::caller::{ANONYMOUS, Caller, Proof};
 use crate::errors::error;

@@ -26,6 +26,20 @@ pub fn is_token(text: &str) -> bool {
     text.starts_with(PREFIX)
 }
 
+/// A text in which each token, whole or cut short, is replaced by its id. People give tokens where a name is asked for.
+pub fn without_secrets(text: &str) -> String {
+    let digits = |text: &str| text.bytes().take_while(u8::is_ascii_hexdigit).count();
+    let mut pieces = text.split(PREFIX);
+    let mut shown = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.split_once('_').filter(|(id, _)| id.len() == ID_DIGITS && digits(id) == ID_DIGITS) {
+            Some((id, rest)) => shown.extend([id, &rest[digits(rest)..]]),
+            None => shown.extend([PREFIX, piece]),
+        }
+    }
+    shown
+}
+
 /// The text of a token, which is read well.
 #[derive(Clone, Copy)]
 pub struct Token<'a> {

@@ -111,9 +111,9 @@ impl Audit {
             who: caller.principal.to_string(),
             from: caller.remote.map_or_else(String::new, |remote| remote.to_string()),
             what: what.to_owned(),
-            on: on(),
+            on: access::without_secrets(&on()),
             outcome: failure.map_or("done", |failure| reason(failure.code())),
-            why: failure.map_or_else(String::new, |failure| failure.message.clone()),
+            why: failure.map_or_else(String::new, |failure| access::without_secrets(&failure.message)),
         };
         if inner.notes.try_send(note).is_err() {
             inner.left_out.inc();
@@ -165,5 +165,15 @@ mod tests {
         assert_eq!(noted(Some(&refusal), 1).len(), 1);
         audit.note(&Caller::node("n1"), "publish", String::new, None);
         assert!(notes.try_recv().is_err(), "nodes are in their logs");
+    }
+
+    #[test]
+    fn a_token_that_is_given_for_a_name_is_noted_by_its_id() {
+        let (audit, mut notes) = Audit::new(TestHost::new(MemoryDisk::default(), 1));
+        let token = access::Token::write(0xab, &[0xcd; 32]);
+        let refusal = error(ErrorCode::NotFound, format!("there is no role \"{}\" nor weft_up", &token[..64]));
+        audit.note(&Caller::anonymous(), "grant role", || format!("role r of {token}"), Some(&refusal));
+        let Note { on, why, .. } = notes.try_recv().expect("it is noted");
+        assert_eq!([on, why], ["role r of 00000000000000ab", "there is no role \"00000000000000ab\" nor weft_up"]);
     }
 }
