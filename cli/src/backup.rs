@@ -25,12 +25,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let work = async |told| weft_backup::verify(&place, backup.as_deref(), told).await;
             verified(&shown(output, work).await?, output)
         }
-        Command::Restore { from, backup, topics, name, prefix, into, append, no_verify } => {
+        Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as is for one topic: name one with --topic"));
             }
             let (place, client) = (Place::open(&from, false)?, target.connect().await?);
-            let what = Restore { backup, topics, name, prefix: prefix.unwrap_or_default(), into, append, no_verify };
+            let what =
+                Restore { backup, topics, exclude, name, prefix: prefix.unwrap_or_default(), into, append, no_verify };
             let work = async |told| weft_backup::restore(&client, &place, &what, told).await;
             restored(&shown(output, work).await?, output)
         }
@@ -101,7 +102,7 @@ fn verified(verified: &Verified, output: &mut Output) -> Result<(), Failure> {
     if !damaged.is_empty() {
         output.flush()?;
         let message = format!(
-            "{} of {objects} objects and {backups} manifests are damaged or missing. What the cluster still holds of them is \
+            "damaged or missing files: {} (looked at: {objects} objects, {backups} manifests). What the cluster still holds of them is \
              written anew by `weft backup create` once the damaged files are deleted",
             damaged.len()
         );

@@ -184,7 +184,7 @@ pub(super) async fn stored(
         let foreign = || {
             let message = format!(
                 "topic {} holds events that are not of this backup (partition {partition}): restore under another name with --as \
-                 or --prefix, or behind them with --append",
+                 or --prefix, or behind them with --append, or leave it out with --exclude",
                 target.full_name()
             );
             Error::Refused(message)

@@ -26,6 +26,8 @@ pub struct Restore {
     pub backup: Option<String>,
     /// Names of topics in the client's namespace; none: everything.
     pub topics: Vec<String>,
+    /// Names of topics in the client's namespace that are left out.
+    pub exclude: Vec<String>,
     /// Another name for the one topic that is restored.
     pub name: Option<String>,
     /// What the names of topics begin with then.

@@ -47,20 +47,25 @@ impl Plan {
         let (head, manifest) = place.manifest(&backup).await?;
         let Manifest { topics, cluster } = manifest;
         let cluster = cluster.filter(|_| what.topics.is_empty() && !what.append && !what.is_beside());
+        let topics = without(topics, client.namespace(), &what.exclude, &backup)?;
         let topics = placed(wanted(topics, client.namespace(), &what.topics, &backup)?, what)?;
         let target = |((namespace, name), source): ((String, String), Topic)| {
             let folder = place::topic(&head.cluster, source.id);
             Target { client: client.in_namespace(&namespace), name, source, folder }
         };
         let targets: Vec<Target> = topics.into_iter().map(target).collect();
+        let mut new = BTreeMap::<&str, usize>::new();
         for target in &targets {
             is_there(target, place, &backup).await?;
             match answered(&target.client, &target.name).await {
                 Ok(described) => fits(target, &described, &backup, what.append).await?,
-                Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {}
+                Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {
+                    *new.entry(target.client.namespace()).or_default() += 1
+                }
                 Err(error) => return Err(error),
             }
         }
+        within_quotas(client, &new).await?;
         Ok(Plan { backup, targets, cluster })
     }
 
@@ -84,14 +89,44 @@ impl Plan {
 
 /// The topics of these names, or all.
 fn wanted(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
+    if names.is_empty() { Ok(topics) } else { named(topics, namespace, names, backup).map(|(named, _)| named) }
+}
+
+/// All topics but those of these names.
+fn without(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
+    named(topics, namespace, names, backup).map(|(_, others)| others)
+}
+
+/// The topics of these names, and the others.
+fn named(
+    topics: Vec<Topic>,
+    namespace: &str,
+    names: &[String],
+    backup: &str,
+) -> Result<(Vec<Topic>, Vec<Topic>), Error> {
     let is_it = |topic: &Topic, name: &String| topic.namespace == namespace && topic.name == *name;
     if let Some(missing) = names.iter().find(|name| !topics.iter().any(|topic| is_it(topic, name))) {
         let has: Vec<String> = topics.iter().map(Topic::full_name).collect();
         let message = format!("backup {backup} has no topic {namespace}/{missing}; it has {}", has.join(", "));
         return Err(Error::Missing(message));
     }
-    let is_wanted = |topic: &Topic| names.is_empty() || names.iter().any(|name| is_it(topic, name));
-    Ok(topics.into_iter().filter(is_wanted).collect())
+    Ok(topics.into_iter().partition(|topic| names.iter().any(|name| is_it(topic, name))))
+}
+
+/// Whether namespaces may have so many topics more. Whoever may not see quotas learns of them when a topic is refused.
+async fn within_quotas(client: &Client, new: &BTreeMap<&str, usize>) -> Result<(), Error> {
+    for quota in client.access().quotas().await.unwrap_or_default() {
+        let (namespace, max) = (&*quota.namespace, quota.topics_max as usize);
+        let Some(new) = new.get(namespace).filter(|_| max > 0) else { continue };
+        let has = client.in_namespace(namespace).topics().list().await?.len();
+        if has + new > max {
+            return Err(Error::Refused(format!(
+                "the namespace {namespace} has {has} topics and may have {max}, and {new} would be made: have its quota raised \
+                 (`weft namespace quota set`), or restore fewer with --topic"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The topics by the namespace and the name that each gets.
@@ -210,6 +245,8 @@ mod tests {
         assert_eq!(names(&[]).expect("all").len(), 3);
         assert_eq!(names(&["a"]).expect("it is there"), ["shop/a"]);
         let missing = names(&["a", "c"]).expect_err("there is no c").to_string();
+        let left = without(topics(), "shop", &["a".to_owned()], "b1").expect("it is there");
+        assert_eq!(left.iter().map(Topic::full_name).collect::<Vec<_>>(), ["default/a", "shop/b"]);
         assert!(missing.contains("no topic shop/c") && missing.contains("shop/b"), "{missing}");
     }
 }

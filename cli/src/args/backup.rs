@@ -60,6 +60,9 @@ Examples:
         /// This topic alone. Repeat it for several.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
+        /// Leave this topic out, for example that of the audit. May be given several times.
+        #[arg(long, value_name = "TOPIC", conflicts_with = "topics")]
+        exclude: Vec<String>,
         /// Another name for that topic. It gets no handlers and no schedules.
         #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with = "prefix")]
         name: Option<String>,
