@@ -57,7 +57,10 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             authorities(&folders)?;
             Ok(Guide {
                 done: match made.is_empty() {
-                    true => format!("all certificates in {} are of the new authority {authority}", out.display()),
+                    true => format!(
+                        "no certificate was made: {} has none of the old authority. For other nodes, name them",
+                        out.display()
+                    ),
                     false => format!("made certificates of the new authority {authority} for {}", made.join(", ")),
                 },
                 copy: format!("{0}/NAME.pem and {0}/NAME.key to each node, as its tls.cert and tls.key", out.display()),
@@ -129,5 +132,18 @@ mod tests {
         let finished = step(&host, Rotate::Finish { folders }).unwrap_or_else(|why| panic!("{}", why.message));
         assert_eq!((finished.authority, finished.next), (begun.authority, None));
         assert_eq!(add("n3"), Vec::<String>::new());
+    }
+
+    #[test]
+    fn certificates_that_lie_beside_the_authority_are_renewed_into_another_folder() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (dir, out) = (folder.path().join("ca"), folder.path().join("out"));
+        let host = Production::new(Arc::new(OsDisk));
+        ensure(&host, &["n1".to_owned()], &dir, &dir).expect("an authority");
+        let folders = CaFolders { dir, out: Some(out.clone()) };
+        step(&host, Rotate::Begin { folders: folders.clone() }).expect("a new authority");
+        let renewed = step(&host, Rotate::Renew { names: Vec::new(), folders, days: 30 });
+        assert!(renewed.unwrap_or_else(|why| panic!("{}", why.message)).done.ends_with("for n1"));
+        assert!(host.disk().exists(&out.join("n1.key")));
     }
 }

@@ -53,7 +53,8 @@ impl<'a> Rollover<'a> {
     }
 
     /// Second step: the new authority signs, and makes certificates in place of those that the old one has made, for the same names
-    /// and addresses, good for so long. `names`: whose, also such as have none there yet; empty: all that are in the folder `out`.
+    /// and addresses, good for so long. `names`: whose, also such as have none there yet; empty: all that are in the folder `out`, or
+    /// beside the authority.
     ///
     /// Returns the new authority's id, and for whom certificates were made; those who have one of the new authority keep it.
     ///
@@ -63,8 +64,13 @@ impl<'a> Rollover<'a> {
         self.switch()?;
         let disk = self.host.disk();
         let authority = Authority::load(&*disk, &self.at("ca.pem"), &self.at("ca.key"))?;
-        let names = if names.is_empty() { self.certified(out)? } else { names.to_vec() };
         disk.create_dir_all(out).map_err(|error| wrong(out, format!("cannot be made: {error}")))?;
+        let mut names = names.to_vec();
+        if names.is_empty() {
+            names = [self.certified(out)?, self.certified(self.dir)?].concat();
+            names.sort();
+            names.dedup();
+        }
         let (signs, mut made) = (self.signs()?, Vec::new());
         for name in names {
             let (cert, key) = (out.join(format!("{name}.pem")), out.join(format!("{name}.key")));
@@ -72,6 +78,7 @@ impl<'a> Rollover<'a> {
             if old.as_ref().is_some_and(|old| self.is_of(&signs, old)) && disk.exists(&key) {
                 continue;
             }
+            let old = old.or_else(|| chain(&*disk, &self.at(&format!("{name}.pem"))).ok());
             let (dns, ips) = old.map_or_else(Default::default, |old| reached_by(&old[0], &name));
             authority.issue_for(self.host, &name, &dns, &ips, valid)?.replace(&*disk, &cert, &key)?;
             made.push(name);
