@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_cluster::access::{On, Token};
+use tokio_util::sync::CancellationToken;
+use weft_cluster::access::{On, Token, without_secrets};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::ADMIN;
 use weft_host::Host;
@@ -109,12 +110,13 @@ impl Access {
         Ok(self.catalogue.newest().await.tokens().map(shown).collect())
     }
 
-    /// Revokes a token. `last`: also if no administrator has one then.
+    /// Revokes a token, by its id or by all of its text. `last`: also if no administrator has one then.
     ///
     /// # Errors
     /// `NOT_FOUND`; `FAILED_PRECONDITION`: it is the last of an administrator.
     pub(crate) async fn revoke_token(&self, caller: &Caller, id: String, last: bool) -> Result<(), v1::Error> {
         self.catalogue.settled()?;
+        let id = without_secrets(&id);
         self.catalogue.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
     }
 
@@ -137,7 +139,9 @@ impl Access {
     }
 
     /// Sees to it that the holder of a token is an administrator: tells the registry until it has heard. `node`: this one.
-    pub(crate) async fn keep_admin(self, node: Caller, token: TokenRecord) {
+    /// `settled` is cancelled when it has, or has refused for good.
+    pub(crate) async fn keep_admin(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
+        let _ends = settled.clone().drop_guard();
         let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
         loop {
             let told = async {
@@ -149,7 +153,12 @@ impl Access {
                 Err(refusal) if refusal.code() == ErrorCode::FeatureLevel => {
                     return tracing::warn!(reason = refusal.message, "access.admin_token_file has no effect");
                 }
-                Err(refusal) => tracing::debug!(reason = refusal.message, "the administrator's token is told again"),
+                Err(refusal) => {
+                    tracing::debug!(reason = refusal.message, "the administrator's token is told again");
+                    if refusal.retry() == v1::Retry::Never {
+                        settled.cancel();
+                    }
+                }
             }
             sleep(AGAIN_AFTER).await;
         }

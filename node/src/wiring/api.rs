@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc::Receiver;
+use tokio_util::sync::CancellationToken;
 use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::TokenRecord;
 
@@ -28,6 +29,8 @@ pub(super) struct Api {
     pub(super) access: Access,
     /// Roles and tokens.
     pub(super) rights: catalogue::access::Access,
+    /// With `access.admin_token_file`: cancelled once the registry has been told of it.
+    pub(super) admin_told: Option<CancellationToken>,
     pub(super) topics: Topics,
     pub(super) schemas: Schemas,
     pub(super) schedules: Schedules,
@@ -53,9 +56,11 @@ impl Api {
             publish(given, notes, &audit, sessions.clone(), catalogue.clone());
         }
         let rights = catalogue::access::Access::new(catalogue.clone(), host.clone());
-        if let Some(token) = admin_token {
-            tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token));
-        }
+        let admin_told = admin_token.map(|token| {
+            let told = CancellationToken::new();
+            tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token, told.clone()));
+            told
+        });
         let topics = Topics::new(catalogue.clone(), Arc::new(forward.clone()));
         let schedules = Schedules::new(
             catalogue.clone(),
@@ -67,6 +72,7 @@ impl Api {
         Api {
             access,
             rights,
+            admin_told,
             schemas: Schemas::new(catalogue.clone(), host.clone()),
             schedules,
             bindings: Bindings::new(catalogue.clone(), handlers.clone()),

@@ -52,7 +52,7 @@ pub(super) fn open(
     let state = http_state(given, peers, planes, &api, routes.clone())?;
     let console = config.admin.console.then(|| open_console(given, peers, planes, &api, &state));
 
-    let json = http::calling(state.clone());
+    let (json, admin_told) = (http::calling(state.clone()), api.admin_told.clone());
     let door = client_door(given, planes, &api, routes, state, tls.api);
     door.serve(addresses.client, stopping.doors.clone());
     let thrift = thrift_door(given, planes, api, json, tls.thrift);
@@ -61,7 +61,7 @@ pub(super) fn open(
     }
     let (view, replicas, draining) = (peers.view.clone(), Arc::new(peers.replicas.clone()), stopping.draining.clone());
     let admin = Admin::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
-    let admin = admin.behind(tls.admin, reload.clone(), tasks.for_clients());
+    let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
     admin.serve(addresses.admin, tasks, stopping.doors.clone());
     Ok((door, thrift))
 }

@@ -67,6 +67,8 @@ pub(crate) struct Admin {
     view: watch::Receiver<Arc<ClusterView>>,
     replicas: Arc<dyn LocalReplicas>,
     draining: CancellationToken,
+    /// Cancelled once the administrator's token works.
+    admin_told: Option<CancellationToken>,
     console: Option<Console>,
     config: AdminConfig,
     accept_metrics: AcceptMetrics,
@@ -93,7 +95,26 @@ impl Admin {
             accept_metrics.register(registry, "admin");
             secure.register(registry);
         });
-        Admin { host, metrics, process, cluster, view, replicas, draining, console, config, accept_metrics, secure }
+        let admin_told = None;
+        Admin {
+            host,
+            metrics,
+            process,
+            cluster,
+            view,
+            replicas,
+            draining,
+            admin_told,
+            console,
+            config,
+            accept_metrics,
+            secure,
+        }
+    }
+
+    /// The node is not ready before this is cancelled: whoever waits for that goes on with the administrator's token.
+    pub(crate) fn ready_after(self, admin_told: Option<CancellationToken>) -> Admin {
+        Admin { admin_told, ..self }
     }
 
     /// Serves until `stop`. Returns at once; connections are tasks of their own.
@@ -203,6 +224,9 @@ impl Admin {
             false => ready::check(&view, &*self.replicas),
         };
         match ready {
+            Ok(_) if self.admin_told.as_ref().is_some_and(|told| !told.is_cancelled()) => {
+                text(StatusCode::SERVICE_UNAVAILABLE, "the registry does not have access.admin_token_file yet\n")
+            }
             Ok(links) => text(StatusCode::OK, format!("ready\n{links}")),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         }
