@@ -9,6 +9,9 @@ use crate::failure::Failure;
 use weft_node::config::{AccessMode, Config};
 use weft_node::new_token;
 
+/// As the docs name it.
+const AUDIT_TOPIC: &str = "weft.audit";
+
 /// The token, and where it is.
 pub(super) struct Admin {
     pub(super) file: PathBuf,
@@ -27,10 +30,11 @@ impl Admin {
         Ok(Admin { token: Token::read(&file)?, file })
     }
 
-    /// Has a node enforce access, and know the administrator.
+    /// Has a node enforce access, know the administrator, and keep an audit.
     pub(super) fn guard(&self, config: &mut Config) {
         config.access.mode = AccessMode::Enforce;
         config.access.admin_token_file.clone_from(&self.file);
+        config.access.audit_topic = AUDIT_TOPIC.into();
     }
 }
 

@@ -120,7 +120,6 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
         flags: &["--access"],
         stands_for: &[("weft_...", "$(cat weft-dev-*/admin.token)")],
         refused: &["topic delete"],
-        left_out: &[("weft.audit", "`weft dev` keeps no audit")],
         ..PLAIN
     },
     Page {
