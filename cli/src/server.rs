@@ -72,6 +72,18 @@ impl Target {
         Ok(self.client()?.timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT)).start()?)
     }
 
+    /// A client of one node that shows no token and no certificate. It speaks TLS as the command does.
+    pub(crate) fn stranger(&self, address: &str, timeout: Duration) -> Result<Client, Failure> {
+        let scheme = if self.servers.iter().any(|server| server.starts_with("https://")) { "https://" } else { "" };
+        let tls = self.tls.clone().anonymous().tls().map_err(Failure::invalid)?;
+        Ok(Client::builder()
+            .servers([format!("{scheme}{address}")])
+            .tls(tls)
+            .timeout(timeout)
+            .refused_at_once()
+            .start()?)
+    }
+
     fn client(&self) -> Result<Builder, Failure> {
         let builder =
             Client::builder().servers(self.servers.iter().cloned()).namespace(&self.namespace).tls(self.tls()?);

@@ -34,6 +34,11 @@ impl TlsFlags {
         TlsFlags { node_ca: self.node_ca.or(other.node_ca), node_cert, node_key }
     }
 
+    /// Without a certificate to show.
+    pub(crate) fn anonymous(self) -> TlsFlags {
+        TlsFlags { node_cert: None, node_key: None, ..self }
+    }
+
     /// With files that are found from every folder.
     pub(crate) fn absolute(self) -> io::Result<TlsFlags> {
         Ok(TlsFlags {

@@ -3,16 +3,23 @@
 pub(super) mod machine;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use futures::StreamExt;
 use serde_json::{Value, json};
 use weft_cluster::operate::check::{self, Finding, Verdict};
-use weft_sdk::{ClusterStatus, Member};
+use weft_proto::v1::MemberState;
+use weft_sdk::{ClusterStatus, ErrorCode, Member};
 
 use super::admin_port::AdminPort;
 use super::args::Check;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
+
+/// How long a node may take to answer a stranger, and how many are asked at a time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBES_AT_ONCE: usize = 64;
 
 /// A finding, and the node that it is of; none: it is of the cluster.
 pub(super) struct Found {
@@ -43,7 +50,7 @@ pub(super) async fn look(
     nodes: &[SocketAddr],
     target: &Target,
 ) -> (Vec<Found>, Vec<String>) {
-    let of_cluster = check::cluster(status, members).into_iter();
+    let of_cluster = check::cluster(status, members).into_iter().chain(access(members, target).await);
     let mut found: Vec<Found> = of_cluster.map(|finding| Found { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
@@ -58,6 +65,24 @@ pub(super) async fn look(
         }
     }
     (found, unseen)
+}
+
+/// Asks each node for the roles, as a stranger. One that cannot be reached from here, or not without a certificate, says nothing.
+async fn access(members: &[Member], target: &Target) -> Option<Finding> {
+    let ask = async |member: &Member| {
+        let stranger = target.stranger(&member.client_address, PROBE_TIMEOUT).ok()?;
+        match stranger.access().roles().await.map_err(|error| error.code()) {
+            Ok(_) => Some((member.name.clone(), true)),
+            Err(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) => Some((member.name.clone(), false)),
+            Err(_) => None,
+        }
+    };
+    let asks: Vec<_> = members.iter().filter(|member| member.state() == MemberState::Alive).map(ask).collect();
+    let answers: Vec<_> = futures::stream::iter(asks).buffered(PROBES_AT_ONCE).collect().await;
+    let those = |is_open: bool| {
+        answers.iter().flatten().filter(|it| it.1 == is_open).map(|it| it.0.clone()).collect::<Vec<_>>()
+    };
+    check::access(&those(true), &those(false))
 }
 
 /// The same for machines.

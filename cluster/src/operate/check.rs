@@ -140,7 +140,11 @@ fn disks(members: &[Member]) -> Finding {
 /// A zone without which no majority of the voters is left takes the cluster with it.
 fn zones(members: &[Member]) -> Finding {
     let mut voters = BTreeMap::<&str, usize>::new();
-    members.iter().for_each(|member| *voters.entry(&member.zone).or_default() += usize::from(member.voter));
+    // Edge nodes hold nothing.
+    members
+        .iter()
+        .filter(|member| !member.edge)
+        .for_each(|member| *voters.entry(&member.zone).or_default() += usize::from(member.voter));
     let (zones, all) = (voters.len(), voters.values().sum::<usize>());
     let stops = |count: usize| all > 0 && all - count <= all / 2;
     let most = voters.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| zones > 1 && stops(**count));
@@ -170,6 +174,21 @@ fn versions(status: &ClusterStatus, members: &[Member]) -> Finding {
             finding("versions", worst(false, known > level), said, "weft cluster upgrade finalize")
         }
     }
+}
+
+/// Whether all nodes agree on access. `open`: those that let a stranger see the roles; `guarded`: those that refuse. Nodes believe each
+/// other, so one that is open opens the cluster.
+pub fn access(open: &[String], guarded: &[String]) -> Option<Finding> {
+    let said = match (open.is_empty(), guarded.is_empty()) {
+        (true, true) => return None,
+        (true, false) => format!("it is enforced by all {} nodes that answer here", guarded.len()),
+        (false, true) => "it is not enforced: whoever reaches a node may do anything".to_owned(),
+        (false, false) => {
+            format!("not enforced by {}, through which anybody may do anything; the others do", open.join(", "))
+        }
+    };
+    let verdict = worst(!open.is_empty() && !guarded.is_empty(), false);
+    Some(finding("access", verdict, said, "start them with access.mode = \"enforce\", edge nodes too"))
 }
 
 /// What a node measures of itself and of its machine. `None`: it is not known.
@@ -362,5 +381,17 @@ mod tests {
         ] {
             assert_eq!(wrong(&node(&measures)), [wanted], "{measures:?}");
         }
+    }
+
+    #[test]
+    fn one_node_that_does_not_enforce_access_is_bad_where_others_do() {
+        let (none, core, edge) = (&[][..], &["n1".to_owned()][..], &["e1".to_owned()][..]);
+        let verdict = |open, guarded| access(open, guarded).map(|it| it.verdict);
+        assert_eq!(
+            [verdict(none, none), verdict(core, none), verdict(none, core)],
+            [None, Some(Verdict::Ok), Some(Verdict::Ok)]
+        );
+        let mixed = access(edge, core).expect("they have answered");
+        assert_eq!((mixed.verdict, mixed.said.contains("by e1,")), (Verdict::Bad, true), "{mixed:?}");
     }
 }
