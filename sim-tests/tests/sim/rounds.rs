@@ -71,6 +71,8 @@ async fn rarely(shared: Shared) -> turmoil::Result {
     let (before, _) = epochs(&shared).await?;
     shared.phase.send_replace(Phase::Storm);
     let storm = Instant::now();
+    // A receipt does not wait for the last follower.
+    sleep(ms(100)).await;
     assert_eq!(asleep(&shared).await, [0; 3], "what is written to is awake");
     until_asleep(&shared).await;
     sleep(LONG).await;
