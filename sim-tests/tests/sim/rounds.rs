@@ -91,7 +91,12 @@ async fn rarely(shared: Shared) -> turmoil::Result {
 
     assert!(storm.elapsed() + LONG < KILL, "{:?} is too close to the kill", storm.elapsed());
     sleep_until(storm + KILL + ms(10)).await;
-    let (last, took) = epochs(&shared).await?;
+    // What is sent before the death is known has no known outcome.
+    let last = match epochs(&shared).await.ok() {
+        Some((last, _)) => last,
+        None => epochs(&shared).await?.0,
+    };
+    let took = storm.elapsed() - KILL;
     assert!(took < ms(1_500), "shards whose owner died in their sleep took {took:?}");
     assert!(last.iter().zip(&before).any(|(last, before)| last == before), "those of the living stay: {last:?}");
     assert_ne!(last, before, "the node has owned something");
