@@ -116,6 +116,14 @@ async fn nodes_find_each_other_lose_one_and_get_it_back() {
     one.sees("one sees it down", |members| states(members) == [Alive, Alive, Down]).await;
     two.sees("two sees it down", |members| states(members) == [Alive, Alive, Down]).await;
 
+    // QUIC gives its socket up a little later, and another test may have got the port meanwhile.
+    let is_free = || std::net::UdpSocket::bind(at).is_ok() && std::net::TcpListener::bind(at).is_ok();
+    let freed = async {
+        while !is_free() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, freed).await.expect("its port is free in the end");
     let three = Node::start(&ca, 3, 2, at, seeds).await;
     for node in [&one, &two, &three] {
         let good = |members: &Members| states(members) == [Alive; 3] && members[&NodeId(3)].generation == Generation(2);
