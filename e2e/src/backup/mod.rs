@@ -79,7 +79,7 @@ async fn burn_down(args: &Args, report: &mut Report) -> Result<()> {
     flip(&object)?;
     if args.frame.how.is_none() {
         let found = weft(&["backup", "verify", "--from", place]).err().context("a flipped byte is not seen")?;
-        ensure!(found.to_string().contains("1 of"), "it is not told what is damaged: {found:#}");
+        ensure!(found.to_string().contains("files: 1 ("), "it is not told what is damaged: {found:#}");
     }
     let s3 = real.unwrap_or(&store.endpoint);
     let new = async |cluster: &mut Cluster, report: &mut Report| {
