@@ -1,13 +1,13 @@
 //! All groups of this node: their replicas are found, made, taken out of use and deleted here.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
 use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
@@ -71,6 +71,8 @@ pub(super) struct Inner {
     pub(super) machines: Arc<dyn Machines>,
     /// Bumped on every change of a leadership on this node.
     pub(super) leaderships: watch::Sender<u64>,
+    /// Set by `take_part`.
+    pub(super) takes_part: Arc<SetOnce<()>>,
     running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
     /// Replicas that lack what they have acknowledged: they are to be fenced, and serve nothing until then.
     forgetful: Mutex<BTreeMap<RaftGroup, String>>,
@@ -91,11 +93,29 @@ impl RaftGroups {
             me: parts.me,
             machines: parts.machines,
             leaderships: watch::Sender::default(),
+            takes_part: Arc::default(),
             running: Mutex::default(),
             forgetful: Mutex::default(),
             fenced: Fenced::new(metrics.fenced_groups.clone()),
             metrics,
         }))
+    }
+
+    /// Lets the replicas speak with others. Until then what they have to say waits, and so does what is asked of them.
+    pub fn take_part(&self) {
+        let _ = self.0.takes_part.set(());
+    }
+
+    /// The other nodes that have replicas of the groups that run here.
+    pub async fn peers(&self) -> BTreeSet<NodeId> {
+        let mut peers = BTreeSet::new();
+        for group in self.all() {
+            // One that has just started tells its membership by the time that it answers this.
+            if group.initialized().await {
+                peers.extend(group.replicas().into_values().filter(|node| *node != self.0.me));
+            }
+        }
+        peers
     }
 
     /// Lets groups sleep whose configuration allows it; `heartbeat` is theirs. It runs for as long as the node does.

@@ -17,6 +17,7 @@ use openraft::raft::{
     AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message;
+use tokio::sync::SetOnce;
 use weft_cluster::ids::NodeId;
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
@@ -53,6 +54,7 @@ impl Acked {
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) links: Links,
+    pub(super) takes_part: Arc<SetOnce<()>>,
     pub(super) metrics: Metrics,
     pub(super) group: u64,
     pub(super) from: u64,
@@ -64,6 +66,7 @@ pub(super) struct Network {
 /// Sends one group's messages to one replica.
 pub(super) struct Client {
     links: Links,
+    takes_part: Arc<SetOnce<()>>,
     metrics: Metrics,
     group: u64,
     from: u64,
@@ -78,7 +81,8 @@ impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
         let (links, metrics, acked) = (self.links.clone(), self.metrics.clone(), self.acked.clone());
         let Network { group, from, commit_linger, in_flight_max, .. } = *self;
-        Client { links, metrics, group, from, to, node, acked, commit_linger, in_flight_max }
+        let takes_part = self.takes_part.clone();
+        Client { links, takes_part, metrics, group, from, to, node, acked, commit_linger, in_flight_max }
     }
 }
 
@@ -98,6 +102,9 @@ pub(super) fn unexpected(what: &str) -> Failure {
 
 impl Client {
     async fn call(&self, body: Parts, timeout: Duration) -> Result<Response, Failure> {
+        if !self.takes_part.initialized() && tokio::time::timeout(timeout, self.takes_part.wait()).await.is_err() {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this node does not take part yet")));
+        }
         let answer = self.links.request(self.node, Lane::Raft, body, timeout).await.map_err(|error| match error {
             LinkError::NotSent(_) | LinkError::Refused(..) => RPCError::Unreachable(Unreachable::new(&error)),
             error => RPCError::Network(NetworkError::new(&error)),

@@ -5,6 +5,7 @@
 //! or goes on with what it began; `Found` is sent until the registry is there, and hearing it twice does nothing.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,10 +25,12 @@ use weft_proto::v1::ErrorCode;
 use super::registry::outgrown;
 use super::{Context, edges};
 use crate::gossip::seeds::ADDRESSES_MAX;
-use weft_link::LinkError;
+use weft_link::{LinkError, Verdict, Verdicts};
 
 /// How long a node that is part of a cluster looks for another one of it before it goes on alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
+/// How long the replicas of a node that has started wait for all their peers to accept that start, once one node has a link with it.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two rounds of questions.
 const ROUND_AFTER: Duration = Duration::from_millis(250);
 /// How long a node may take to answer one.
@@ -44,6 +47,7 @@ pub(super) async fn run(context: Arc<Context>) {
     let why = tokio::select! {
         biased;
         refused = become_member(&context) => refused.message,
+        never = take_part(&context) => match never {},
         reason = left_behind(&context) => reason,
         reason = astray(&context) => reason,
         reason = context.links.doubled() => format!(
@@ -58,6 +62,35 @@ pub(super) async fn run(context: Arc<Context>) {
         ),
     };
     context.tasks.give_up(why);
+}
+
+/// Has the replicas take part once each of their peers has accepted this start, or has had its time to refuse it. One that was away
+/// cannot tell an old copy of this node's folder: with that one alone it would elect leaders that lack what was committed.
+async fn take_part(context: &Context) -> Infallible {
+    let accepts = |peer: NodeId| async move {
+        let mut verdicts = context.links.verdicts();
+        let is_up = |verdicts: &Arc<Verdicts>| matches!(verdicts.get(&peer), Some((_, Verdict::Up)));
+        // A link may be up here before the peer has decided. It answers only over one that it has accepted.
+        loop {
+            let _ = verdicts.wait_for(is_up).await;
+            if context.ask(peer, Request::Probe(Probe {}), ANSWER_TIMEOUT).await.is_ok() {
+                return;
+            }
+            sleep(ROUND_AFTER).await;
+        }
+    };
+    let time_is_over = async {
+        let _ = context.links.verdicts().wait_for(|verdicts| !verdicts.is_empty()).await;
+        sleep(ACCEPT_TIMEOUT).await;
+    };
+    let all_accept = async { futures::future::join_all(context.groups.peers().await.into_iter().map(accepts)).await };
+    tokio::select! {
+        biased;
+        _ = all_accept => {}
+        () = time_is_over => tracing::info!("not all peers have answered since this start; the replicas go on without them"),
+    }
+    context.groups.take_part();
+    std::future::pending().await
 }
 
 /// Resolves if this node's folder is of one cluster, and its seeds are of another: with a registry of one voter on that folder it

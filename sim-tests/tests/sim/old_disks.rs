@@ -38,6 +38,27 @@ fn p1_breaks_when_an_old_copy_cannot_be_told() {
     assert!(verdict.broken.iter().any(confirmed), "{:#?}", verdict.broken);
 }
 
+/// n2 is cut off while n3 starts anew and takes part. Then n3 comes back as it was before, and meets n2, who cannot tell. n1 can, but
+/// it is `late`.
+fn an_old_copy_meets_one_that_was_away(seed: u64, late: u64) -> Plan {
+    let faults = vec![
+        (ms(1_000), Fault::OldDisk { node: 2, later: ms(7_000), away: ms(500), forged: false }),
+        (ms(2_000), Fault::Cut { nodes: [0, 1], lasts: ms(12_000) }),
+        (ms(2_000), Fault::Cut { nodes: [1, 2], lasts: ms(6_200) }),
+        (ms(3_500), Fault::Kill { node: 2, away: ms(300) }),
+        (ms(8_400), Fault::Cut { nodes: [0, 2], lasts: ms(100 + late) }),
+    ];
+    plan(seed, ms(18_000), faults)
+}
+
+#[test]
+fn an_old_copy_takes_no_part_while_a_peer_may_still_refuse_it() {
+    for seed in seeds([75, 76, 77]) {
+        let verdict = sound(an_old_copy_meets_one_that_was_away(seed, 400));
+        assert!(noted(&verdict, "n3 is given an empty folder").is_some(), "n3 says that its folder is an old copy");
+    }
+}
+
 /// The node has not started in between, so its number of starts is new. The leaders know what it has acknowledged.
 #[test]
 fn a_replica_that_lacks_what_it_acknowledged_is_filled_anew() {
