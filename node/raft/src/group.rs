@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::{ReadPolicy, ServerState};
@@ -172,16 +171,16 @@ impl RaftReplica {
     ///
     /// # Errors
     /// `NotLeader`: it was not proposed. `Unknown`: it was, and may or may not be committed.
-    pub async fn propose<A: 'static>(&self, command: Bytes) -> Result<Committed<A>, ProposeError> {
+    pub async fn propose<A: 'static>(&self, command: Command) -> Result<Committed<A>, ProposeError> {
         if self.inner.stopped.is_cancelled() {
             return Err(ProposeError::Stopped("the replica has stopped".into()));
         }
         self.through_gate(pin!(self.write(command))).await
     }
 
-    async fn write<A: 'static>(&self, command: Bytes) -> Result<Committed<A>, ProposeError> {
+    async fn write<A: 'static>(&self, command: Command) -> Result<Committed<A>, ProposeError> {
         let begun = Instant::now();
-        let written = self.inner.raft.client_write(Command::wrap(&command)).await;
+        let written = self.inner.raft.client_write(command).await;
         self.inner.metrics.proposals.inc();
         self.inner.metrics.propose_seconds.observe(begun.elapsed().as_secs_f64());
         match written {

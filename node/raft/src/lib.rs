@@ -32,6 +32,7 @@ pub use config::{LOG_FILTER, RaftGroupConfig};
 pub use group::{End, RaftReplica};
 pub use groups::{Machines, Parts, RaftGroups, Started};
 pub use metrics::Metrics;
+pub use types::Command;
 
 /// A snapshot as it travels: small. Files that it names are fetched over bulk streams.
 #[derive(Clone, Debug)]

@@ -7,9 +7,10 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
+use prost::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use weft_cluster::ids::NodeId;
@@ -50,19 +51,37 @@ pub(super) struct Place {
 /// A proposed command as the log and the wire hold it: an encoded `EntryPayload { command }`. So its bytes are
 /// copied once, when it is proposed, and never again.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Command(Bytes);
+pub struct Command(Bytes);
 
 /// The key of `EntryPayload.command`: field 1, length-delimited.
 const COMMAND_KEY: u8 = 0x0a;
 
 impl Command {
-    /// Wraps a state machine's command.
+    /// A state machine's command, encoded in its place.
+    pub fn of(command: &impl Message) -> Command {
+        let mut encoded = Command::head(command.encoded_len());
+        command.encode_raw(&mut encoded);
+        Command(encoded.into())
+    }
+
+    /// Wraps one that is encoded already.
     pub(super) fn wrap(body: &[u8]) -> Command {
-        let mut encoded = BytesMut::with_capacity(body.len() + 11);
-        encoded.put_u8(COMMAND_KEY);
-        prost::encoding::encode_varint(body.len() as u64, &mut encoded);
-        encoded.put_slice(body);
-        Command(encoded.freeze())
+        let mut encoded = Command::head(body.len());
+        encoded.extend_from_slice(body);
+        Command(encoded.into())
+    }
+
+    /// What goes before a command of so many bytes, with room for that.
+    fn head(bytes: usize) -> Vec<u8> {
+        let mut encoded = Vec::with_capacity(1 + prost::length_delimiter_len(bytes) + bytes);
+        encoded.push(COMMAND_KEY);
+        prost::encoding::encode_varint(bytes as u64, &mut encoded);
+        encoded
+    }
+
+    /// Bytes that it takes in the log.
+    pub fn bytes(&self) -> usize {
+        self.0.len()
     }
 
     /// Takes an encoded payload if it is a command, whole and nothing more.

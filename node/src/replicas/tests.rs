@@ -393,10 +393,10 @@ fn one_node_founds_itself_and_comes_back_after_a_power_cut() {
     let before = cluster.node(0).all_owned();
     assert_eq!(before.registry.replication(), 1);
     cluster.node(0).create_topic("kept");
-    let entry = weft_proto::internal::v1::RegistryEntry::default().encode_to_vec();
+    let entry = weft_proto::internal::v1::RegistryEntry::default();
     let group = cluster.node(0).registry.group().unwrap();
     let start = Instant::now();
-    let committed = block(group.propose::<RegistryOutcome>(entry.into())).unwrap();
+    let committed = block(group.propose::<RegistryOutcome>(weft_raft::Command::of(&entry))).unwrap();
     assert_eq!(committed.fsynced, [cluster.node(0).id], "after {:?}", start.elapsed());
     drop(group);
     cluster.kill(0);
@@ -563,5 +563,8 @@ fn a_replica_that_fails_while_it_runs_is_fenced() {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(node.replicas.metrics().fenced_groups.get(), 1);
-    assert!(matches!(block(group.propose::<RegistryOutcome>(Bytes::new())), Err(ProposeError::Stopped(_))));
+    assert!(matches!(
+        block(group.propose::<RegistryOutcome>(weft_raft::Command::of(&()))),
+        Err(ProposeError::Stopped(_))
+    ));
 }

@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{MaybeDone, maybe_done};
-use prost::Message;
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -29,7 +27,7 @@ use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::{bytes_of, refusal};
 use weft_host::{BoxFuture, Stage};
-use weft_raft::{Committed, Leadership, ProposeError, RaftReplica};
+use weft_raft::{Command, Committed, Leadership, ProposeError, RaftReplica};
 
 /// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -91,7 +89,7 @@ impl Owner {
             if round.is_empty() {
                 break;
             }
-            self.propose(entry, round).await;
+            self.propose(Command::of(&entry), round).await;
         }
         self.wait(self.has_room()).await
     }
@@ -102,11 +100,11 @@ impl Owner {
         proposals.len() < self.group.in_flight_max() && proposals.back().is_none_or(|last| last.round.settings == 0)
     }
 
-    async fn propose(&mut self, entry: Bytes, round: Round) {
+    async fn propose(&mut self, entry: Command, round: Round) {
         let metrics = &self.replica.shared.metrics;
         metrics.proposals.inc();
         metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        metrics.proposal_bytes.observe(entry.len() as f64);
+        metrics.proposal_bytes.observe(entry.bytes() as f64);
         // With a proposal under way the group is awake, or has no majority.
         if self.under_way.0.is_empty() {
             self.group.wake().await;
@@ -159,7 +157,7 @@ impl Owner {
     }
 
     /// All that waits and fits, as an entry.
-    fn gather(&mut self, epoch: Epoch) -> (Bytes, Round) {
+    fn gather(&mut self, epoch: Epoch) -> (ShardEntry, Round) {
         let view = self.view.borrow_and_update().clone();
         let bytes_max = bytes_of(self.replica.shared.config.proposal_bytes_max);
         let works = self.replica.queue.take(bytes_max);
@@ -207,11 +205,10 @@ impl Owner {
         }
         let (registry, topics) = (view.registry.clone(), self.topics.clone());
         let round = Round { epoch, works, settings, registry, topics };
-        if round.is_empty() {
-            return (Bytes::new(), round);
+        if !round.is_empty() {
+            entry.handled_told = std::mem::take(&mut *self.replica.told.lock());
         }
-        entry.handled_told = std::mem::take(&mut *self.replica.told.lock());
-        (entry.encode_to_vec().into(), round)
+        (entry, round)
     }
 
     /// Leadership is lost while rounds are under way: the next leader commits them, or they never are. Whoever waits is told

@@ -86,6 +86,8 @@ fn journal_entries_come_back() {
         let stored = entry_to_log(&entry);
         assert_eq!(entry_from_log(&stored).unwrap(), entry);
     }
+    let message = wire::Fsynced { nodes: (0..100).collect() };
+    assert_eq!(Command::of(&message), Command::wrap(&message.encode_to_vec()));
     let command = Command::wrap(b"body");
     assert_eq!(command.body(), Bytes::from_static(b"body"));
     assert!(Command::parse(&Bytes::from_static(&[0x0a, 5, 1])).is_none(), "a torn command is not one");

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use prost::Message;
 use tokio::time::{Instant, sleep};
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::{error, not_owner};
@@ -161,7 +160,7 @@ async fn here(registry: &Registry, caller: &Caller, command: &RegistryCommand) -
     let voters = || group.voters().into_values().collect();
     let log_time = registry.inner.links.log_time(registry.state().log_time(), voters);
     let entry = RegistryEntry { log_time_ms: log_time.0, command: Some(command.clone()) };
-    match tokio::time::timeout(TRY_TIMEOUT, group.propose::<RegistryOutcome>(entry.encode_to_vec().into())).await {
+    match tokio::time::timeout(TRY_TIMEOUT, group.propose::<RegistryOutcome>(weft_raft::Command::of(&entry))).await {
         Ok(Ok(committed)) => match committed.applied {
             Some(outcome) => {
                 if let Some(Outcome::Error(refusal)) = &outcome.outcome {

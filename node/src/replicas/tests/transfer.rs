@@ -34,7 +34,7 @@ fn proposals_wait_for_the_end_of_a_hand_over() {
     let cluster = founded(3);
     let (group, successor) = led(&cluster);
     let epoch = group.leadership().borrow().epoch;
-    let entry = Bytes::from(weft_proto::internal::v1::RegistryEntry::default().encode_to_vec());
+    let entry = weft_raft::Command::of(&weft_proto::internal::v1::RegistryEntry::default());
     block(async {
         let under_way = testing::propose_slowly(&group).await;
         let mut handed = std::pin::pin!(group.transfer(successor));
