@@ -173,6 +173,15 @@ impl DiskFile for OsFile {
         self.file.sync_data()
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict(&self, bytes: u64) {
+        // The block that is written next stays, or it would have to be read first. And no length would mean all.
+        if let Some(bytes) = std::num::NonZero::new(bytes - bytes % BLOCK_BYTES as u64) {
+            // It is advice: where it is not taken, the pages stay for longer.
+            let _ = rustix::fs::fadvise(&self.file, 0, Some(bytes), rustix::fs::Advice::DontNeed);
+        }
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

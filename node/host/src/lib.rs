@@ -19,6 +19,7 @@ pub mod instants;
 pub mod production;
 mod race;
 pub mod stage;
+mod subtask;
 pub mod tasks;
 pub mod testing;
 pub mod threads;
@@ -29,6 +30,7 @@ pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, Place};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
 pub use stage::Stage;
+pub use subtask::{Subtask, Unordered};
 pub use tasks::Tasks;
 pub use turn::YieldOnce;
 pub use volatile::VolatileDisk;
@@ -226,6 +228,8 @@ pub trait DiskFile: Send + Sync + 'static {
     }
     /// Makes data and length durable.
     fn sync_data(&self) -> io::Result<()>;
+    /// Says that its first `bytes`, which are synced, will not be read soon: the system may use their pages for something else.
+    fn evict(&self, _bytes: u64) {}
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Cuts or extends with zeros.

@@ -128,6 +128,7 @@ struct State {
     broken: Option<String>,
     hang: bool,
     syncs: u64,
+    evicted: Vec<u64>,
     no_descriptors: bool,
     /// How often each file is open.
     open: BTreeMap<u64, usize>,
@@ -286,6 +287,11 @@ impl MemoryDisk {
     /// How often a file was synced.
     pub fn syncs(&self) -> u64 {
         self.state.lock().syncs
+    }
+
+    /// The bytes of each call of [`DiskFile::evict`].
+    pub fn evicted(&self) -> Vec<u64> {
+        self.state.lock().evicted.clone()
     }
 }
 
@@ -517,6 +523,10 @@ impl DiskFile for MemoryFile {
             change.apply(&mut inode.durable);
         }
         Ok(())
+    }
+    fn evict(&self, bytes: u64) {
+        refuse_outside("evict");
+        self.disk.state.lock().evicted.push(bytes);
     }
     fn len(&self) -> io::Result<u64> {
         refuse_outside("len");

@@ -282,6 +282,10 @@ impl Checkpointed for Checkpoints {
         }
         self.0.checkpointed(at);
     }
+
+    fn is_read(&self) -> bool {
+        self.0.leadership().acting
+    }
 }
 
 /// Ranges above a cursor that are told to who asks.

@@ -148,17 +148,21 @@ async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) ->
 /// Syncs the segments of all captured groups, a bounded number at a time: the file system makes one commit of those that
 /// wait together. What becomes dirty meanwhile is synced with its group.
 async fn sync_segments(inner: &Arc<Inner>, captures: &[Capture]) -> io::Result<()> {
-    let frozen = captures.iter().filter(|capture| capture.frozen.is_some());
-    let dirty: Vec<_> = frozen.flat_map(|capture| capture.group.files.take_dirty()).collect();
+    let mut dirty = Vec::new();
+    for Capture { group, frozen, .. } in captures {
+        let Some(is_read) = frozen.as_ref().map(|(_, replica)| replica.is_read()) else { continue };
+        dirty.extend(group.files.take_dirty().into_iter().map(|segment| (segment, is_read)));
+    }
     let taken = dirty.clone();
-    let sync = |segment: Arc<Segment>| {
+    let sync = |(segment, is_read): (Arc<Segment>, bool)| {
         let (host, files) = (Arc::clone(&inner.host), Arc::clone(&inner.files));
-        async move { host.run_blocking(move || segment.sync(&files)).await }
+        let sync = if is_read { Segment::sync } else { Segment::sync_and_evict };
+        async move { host.run_blocking(move || sync(&segment, &files)).await }
     };
     let synced = futures::stream::iter(dirty).map(sync).buffer_unordered(SYNCS_MAX).try_collect().await;
     if synced.is_err() {
         // One that could not be opened is no failed sync: the next checkpoint syncs it, and those not come to.
-        taken.iter().for_each(|segment| segment.set_dirty());
+        taken.iter().for_each(|(segment, _)| segment.set_dirty());
     }
     synced
 }

@@ -120,6 +120,11 @@ pub trait Checkpointed: Send + Sync + 'static {
     fn freeze(&self, anew: bool) -> Option<Frozen>;
     /// A checkpoint that covers `at` is durable: the log up to it may be purged.
     fn checkpointed(&self, at: LogPosition);
+    /// Whether its events are read on this node. If not, they leave the page cache with the checkpoint that syncs them: there is more
+    /// room for those that are, and the next ones are written to pages that the system has at hand.
+    fn is_read(&self) -> bool {
+        true
+    }
 }
 
 /// The storage of this node. Cheap to clone.

@@ -130,7 +130,7 @@ fn note_loss(disk: &dyn Disk, dir: &Path, loaded: &Loaded) -> io::Result<bool> {
 fn open_slots(disk: &Arc<dyn Disk>, journal: &Path, loaded: &Loaded) -> io::Result<BTreeMap<u32, Slot>> {
     let open = |(id, scan): (&u32, &super::scan::SlotScan)| {
         let file = disk.open_direct(&journal.join(file_name(*id)), Open::Write)?;
-        Ok((*id, Slot { file, bytes: scan.bytes, used: scan.used }))
+        Ok((*id, Slot { file, bytes: scan.bytes, is_blank: false, used: scan.used }))
     };
     loaded.scan.slots.iter().map(open).collect()
 }

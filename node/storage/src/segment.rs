@@ -23,6 +23,8 @@ const INDEX_EVERY_BYTES: u64 = 32 << 10;
 const COMBINE_BYTES_MIN: usize = 256 << 10;
 /// Files whose headers are scanned are read in pieces of this size.
 const SCAN_BYTES: usize = 256 << 10;
+/// Fewer bytes than this are not worth a system call to get them out of the page cache.
+const EVICT_BYTES_MIN: u64 = 256 << 10;
 
 /// One file.
 pub(super) struct Segment {
@@ -58,6 +60,8 @@ struct SegmentState {
     pending: Vec<(Bytes, Bytes)>,
     /// Unsynced bytes.
     dirty: bool,
+    /// So many of its first bytes were taken out of the page cache.
+    evicted: u64,
     /// It was rewritten: only those who have it already read it.
     replaced: bool,
     /// (offset, place) of some batches, ascending. `None`: not built yet.
@@ -101,6 +105,17 @@ impl Segment {
     /// Makes durable what is written of it.
     pub(super) fn sync(&self, files: &Files) -> io::Result<()> {
         files.open(&self.path)?.sync_data().map_err(unsynced(&self.path))
+    }
+
+    /// The same, and takes that out of the page cache.
+    pub(super) fn sync_and_evict(&self, files: &Files) -> io::Result<()> {
+        let bytes = self.written().bytes;
+        self.sync(files)?;
+        if bytes >= self.state.lock().evicted + EVICT_BYTES_MIN {
+            files.open(&self.path)?.evict(bytes);
+            self.state.lock().evicted = bytes;
+        }
+        Ok(())
     }
 
     /// It is to be synced (again).

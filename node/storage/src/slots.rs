@@ -14,6 +14,8 @@ use weft_host::{Disk, DiskFile, Open};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
+/// For a frame up to this size, what a sync writes about a file's new blocks takes about as long as the frame itself.
+const SMALL_FRAME_BYTES: u64 = 64 << 10;
 
 /// The frames that a slot holds.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,8 @@ pub(super) struct Used {
 pub(super) struct Slot {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) bytes: u64,
+    /// It was needed before it could be pre-written, and has not been filled since.
+    pub(super) is_blank: bool,
     /// `None`: free.
     pub(super) used: Option<Used>,
 }
@@ -73,7 +77,7 @@ impl Slots {
     }
 
     /// A place for a frame of `bytes` bytes: in the active slot, else in a free one that is large enough, else in a
-    /// new one, as large as the frame if need be.
+    /// new one, as large as the frame if need be. Small frames leave a blank slot as soon as a pre-written one is free.
     pub(super) fn place(&self, bytes: u64, lsn: u64, prev_crc: u32) -> io::Result<Target> {
         if let Some(target) = self.ring.lock().place(bytes, lsn, prev_crc) {
             return Ok(target);
@@ -103,7 +107,7 @@ impl Slots {
             drop(self.disk.remove(&path));
             return Err(error);
         }
-        self.ring.lock().slots.insert(id, Slot { file, bytes, used: None });
+        self.ring.lock().slots.insert(id, Slot { file, bytes, is_blank: !zeros, used: None });
         Ok(())
     }
 
@@ -143,19 +147,24 @@ impl Slots {
         old.map(|(_, slot)| slot.used = None).count()
     }
 
-    /// Gives back free slots when there are more than `keep`, the largest first, and always leaves one free: half of those
-    /// too many, so that a load that comes in bursts does not make all of them again and again.
+    /// Gives back free slots when there are more than `keep`, blank ones and then the largest first, and always leaves one free:
+    /// half of those too many, so that a load that comes in bursts does not make all of them again and again.
     pub(super) fn shrink(&self, keep: usize) -> io::Result<()> {
-        let mut free: Vec<(u64, u32)> = Vec::new();
+        let mut free: Vec<(bool, u64, u32)> = Vec::new();
         {
             let mut ring = self.ring.lock();
-            free.extend(ring.slots.iter().filter(|(_, slot)| slot.used.is_none()).map(|(id, slot)| (slot.bytes, *id)));
+            free.extend(
+                ring.slots
+                    .iter()
+                    .filter(|(_, slot)| slot.used.is_none())
+                    .map(|(id, slot)| (slot.is_blank, slot.bytes, *id)),
+            );
             free.sort_unstable_by(|one, other| other.cmp(one));
             let too_many = ring.slots.len().saturating_sub(keep);
             free.truncate(too_many.div_ceil(2).min(free.len().saturating_sub(1)));
-            free.iter().for_each(|(_, id)| drop(ring.slots.remove(id)));
+            free.iter().for_each(|(.., id)| drop(ring.slots.remove(id)));
         }
-        free.iter().try_for_each(|(_, id)| self.disk.remove(&self.dir.join(file_name(*id))))
+        free.iter().try_for_each(|(.., id)| self.disk.remove(&self.dir.join(file_name(*id))))
     }
 
     /// Bytes of used slots, and (first LSN, bytes) of each, oldest first.
@@ -215,12 +224,17 @@ fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
 
 impl Ring {
     fn place(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
-        let fits = |ring: &Ring, id: u32, at: u64| ring.slots.get(&id).is_some_and(|slot| at + bytes <= slot.bytes);
-        if !self.active.is_some_and(|id| fits(self, id, self.at)) {
-            let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
-            // The smallest that fits: large ones wait for large frames.
-            let (id, _) = free.min_by_key(|(id, slot)| (slot.bytes, **id))?;
-            let id = *id;
+        let active = self.active.and_then(|id| self.slots.get(&id));
+        let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
+        let is_slow = bytes <= SMALL_FRAME_BYTES && active.is_some_and(|slot| slot.is_blank);
+        let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
+        // The smallest that fits: large ones wait for large frames.
+        let next = free.map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
+        if is_full || is_slow && next.is_some_and(|(is_blank, ..)| !is_blank) {
+            let (.., id) = next?;
+            if let Some(left) = self.active.and_then(|id| self.slots.get_mut(&id)) {
+                left.is_blank &= !is_full;
+            }
             let slot = self.slots.get_mut(&id).expect("just found");
             slot.used = Some(Used { first_lsn: lsn, first_prev_crc, last_lsn: lsn });
             (self.active, self.at) = (Some(id), 0);
@@ -262,6 +276,22 @@ mod tests {
         fn set_len(&self, _: u64) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn small_frames_leave_a_blank_file_for_one_that_is_pre_written() {
+        let slot = |is_blank| Slot { file: Arc::new(Dirty::default()), bytes: 1 << 20, is_blank, used: None };
+        let mut ring = Ring { slots: [(0, slot(true)), (1, slot(true))].into(), ..Ring::default() };
+        let place = |ring: &mut Ring, bytes| {
+            let target = ring.place(bytes, 1, 0).expect("there is room");
+            ring.at += bytes;
+            target.slot
+        };
+        let (small, large) = (SMALL_FRAME_BYTES, 600 << 10);
+        assert_eq!([small, small, large, large].map(|bytes| place(&mut ring, bytes)), [0, 0, 0, 1]);
+        ring.slots.extend([(2, slot(true)), (3, slot(false)), (4, slot(false))]);
+        assert_eq!([2 * small, small, small].map(|bytes| place(&mut ring, bytes)), [1, 3, 3]);
+        assert_eq!([0, 1].map(|id| ring.slots[&id].is_blank), [false, true], "only the first was filled");
     }
 
     #[test]

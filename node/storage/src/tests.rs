@@ -145,6 +145,7 @@ fn joined((header, body): (Bytes, Bytes)) -> Bytes {
 struct Replica {
     now: Mutex<Option<Frozen>>,
     told: Mutex<Option<LogPosition>>,
+    follows: Mutex<bool>,
 }
 
 impl Checkpointed for Replica {
@@ -153,6 +154,9 @@ impl Checkpointed for Replica {
     }
     fn checkpointed(&self, at: LogPosition) {
         *self.told.lock() = Some(at);
+    }
+    fn is_read(&self) -> bool {
+        !*self.follows.lock()
     }
 }
 
@@ -454,6 +458,27 @@ fn groups_come_and_go() {
             storage.checkpoint().await.unwrap();
         });
     }
+}
+
+#[test]
+fn events_that_nobody_reads_here_leave_the_page_cache_once_they_are_synced() {
+    let disk = MemoryDisk::default();
+    live(&disk, &StorageConfig { segment_bytes: ByteSize::mib(8), ..small() }, async |storage, _, _| {
+        storage.create_group(GROUP, 1).await.unwrap();
+        let (replica, segments) = (Arc::new(Replica::default()), storage.segments(GROUP));
+        storage.register(GROUP, replica.clone());
+        let mut evicted = Vec::new();
+        let rounds = [(false, 300_000, false), (true, 100, true), (true, 100, false), (true, 300_000, true)];
+        for (base, (follows, bytes, leave)) in (0..).zip(rounds) {
+            *replica.follows.lock() = follows;
+            let (header, body) = batch(partition(0), base, bytes);
+            segments.append(partition(0), Offset(base), header, body).unwrap();
+            replica.set(at(1, base), b"state", &segments);
+            storage.checkpoint().await.unwrap();
+            evicted.extend(leave.then(|| segments.bytes(partition(0))));
+            assert_eq!(disk.evicted(), evicted, "{base}");
+        }
+    });
 }
 
 #[test]

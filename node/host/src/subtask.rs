@@ -1,0 +1,189 @@
+//! Parts of a task that wake each other without the runtime.
+//!
+//! To tokio a task that is woken while it runs is one that gives way: it goes to the end of the queue, and another worker is woken to
+//! take it. That is a system call and a switch of threads for work that could go on at once.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures::stream::FuturesUnordered;
+use futures::task::AtomicWaker;
+use futures::{Stream, StreamExt};
+
+/// So often in a row is a subtask polled that wakes itself. Then other tasks have their turn.
+const ROUNDS_MAX: usize = 8;
+
+/// It has something to do.
+const DUE: u8 = 1;
+/// It is being polled: whoever does that will see that it is due.
+const POLLED: u8 = 2;
+
+/// A part of a task with a waker of its own. It is polled only when it was woken, and again at once if that happens while it runs. What
+/// gives way by `yield_now` still waits for the other tasks.
+pub struct Subtask {
+    state: Arc<State>,
+    waker: Waker,
+}
+
+struct State {
+    flags: AtomicU8,
+    task: AtomicWaker,
+}
+
+impl Wake for State {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if self.flags.fetch_or(DUE, Ordering::AcqRel) == 0 {
+            self.task.wake();
+        }
+    }
+}
+
+impl Default for Subtask {
+    /// One that is due.
+    fn default() -> Subtask {
+        let state = Arc::new(State { flags: AtomicU8::new(DUE), task: AtomicWaker::new() });
+        Subtask { waker: Waker::from(state.clone()), state }
+    }
+}
+
+impl Subtask {
+    /// Polls `work` if it is due: at first, after it was woken, and after it was ready.
+    pub fn poll<T>(&mut self, cx: &mut Context<'_>, mut work: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        self.state.task.register(cx.waker());
+        let (flags, mut own) = (&self.state.flags, Context::from_waker(&self.waker));
+        let mut rounds = 0;
+        while flags.fetch_and(DUE, Ordering::AcqRel) & DUE != 0 {
+            if rounds == ROUNDS_MAX {
+                cx.waker().wake_by_ref();
+                break;
+            }
+            rounds += 1;
+            flags.swap(POLLED, Ordering::AcqRel);
+            if let Poll::Ready(done) = work(&mut own) {
+                flags.swap(DUE, Ordering::AcqRel);
+                return Poll::Ready(done);
+            }
+        }
+        Poll::Pending
+    }
+}
+
+/// A `FuturesUnordered` that wakes its task only for a reason. That one does so whenever it has polled all its futures, so each time
+/// if it has one.
+pub struct Unordered<F> {
+    futures: FuturesUnordered<F>,
+    subtask: Subtask,
+}
+
+impl<F> Default for Unordered<F> {
+    fn default() -> Unordered<F> {
+        Unordered { futures: FuturesUnordered::new(), subtask: Subtask::default() }
+    }
+}
+
+impl<F> Unordered<F> {
+    /// Adds a future. They are first polled in this order, when this is polled next; nobody is woken for that.
+    pub fn push(&mut self, future: F) {
+        self.futures.push(future);
+        self.subtask.state.flags.fetch_or(DUE, Ordering::AcqRel);
+    }
+
+    /// Futures that have not ended.
+    pub fn len(&self) -> usize {
+        self.futures.len()
+    }
+
+    /// Whether all have ended.
+    pub fn is_empty(&self) -> bool {
+        self.futures.is_empty()
+    }
+}
+
+impl<F: Future> Stream for Unordered<F> {
+    type Item = F::Output;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<F::Output>> {
+        let Unordered { futures, subtask } = self.get_mut();
+        subtask.poll(cx, |cx| futures.poll_next_unpin(cx))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// A task that counts how often it is woken.
+    #[derive(Default)]
+    pub(crate) struct Task(AtomicUsize);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    impl Task {
+        pub(crate) fn poll<T>(self: &Arc<Self>, work: impl FnOnce(&mut Context<'_>) -> T) -> T {
+            work(&mut Context::from_waker(&Waker::from(self.clone())))
+        }
+
+        /// Since it was asked last.
+        pub(crate) fn woken(&self) -> usize {
+            self.0.swap(0, Ordering::Relaxed)
+        }
+    }
+
+    #[test]
+    fn a_subtask_is_polled_when_it_is_woken_and_again_at_once_if_by_itself() {
+        let (task, mut subtask, mut waker) = (Arc::new(Task::default()), Subtask::default(), None);
+        let mut polls = |wakes_itself: usize| {
+            let mut polls = 0;
+            let work = |cx: &mut Context<'_>| {
+                polls += 1;
+                waker = Some(cx.waker().clone());
+                if polls <= wakes_itself {
+                    cx.waker().wake_by_ref();
+                }
+                Poll::<()>::Pending
+            };
+            assert!(task.poll(|cx| subtask.poll(cx, work)).is_pending());
+            (polls, waker.clone().expect("it is due at first"))
+        };
+        let (first, waker) = polls(2);
+        assert_eq!((first, task.woken()), (3, 0));
+        assert_eq!(polls(0).0, 0, "nothing has happened");
+        waker.wake_by_ref();
+        waker.wake_by_ref();
+        assert_eq!((task.woken(), polls(0).0), (1, 1));
+        waker.wake();
+        assert_eq!((task.woken(), polls(usize::MAX).0, task.woken()), (1, ROUNDS_MAX, 1), "others have a turn");
+        assert_eq!(polls(0).0, 1, "and then it goes on");
+    }
+
+    #[test]
+    fn futures_that_wait_do_not_wake_their_task() {
+        let (task, mut futures) = (Arc::new(Task::default()), Unordered::default());
+        let next = |futures: &mut Unordered<oneshot::Receiver<u8>>| task.poll(|cx| futures.poll_next_unpin(cx));
+        let mut senders = Vec::new();
+        for _ in 0..2 {
+            let (sender, receiver) = oneshot::channel();
+            senders.push(sender);
+            futures.push(receiver);
+            assert_eq!((next(&mut futures), task.woken()), (Poll::Pending, 0));
+        }
+        senders.into_iter().zip(1..).for_each(|(sender, number)| sender.send(number).expect("it waits"));
+        assert_eq!(task.woken(), 1);
+        let all = [(); 3].map(|()| next(&mut futures));
+        assert_eq!(all, [Some(Ok(1)), Some(Ok(2)), None].map(Poll::Ready));
+    }
+}
