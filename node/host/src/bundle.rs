@@ -1,92 +1,89 @@
-//! Small pieces of work that share a task: what wakes many of them at once wakes one task, and what they hand on leaves together.
+//! Small pieces of work that share the task of whoever begins them: what wakes many of them at once wakes one task, what they hand to
+//! that task wakes nobody, and it leaves together.
 
+use parking_lot::Mutex;
 use std::future::{Future, poll_fn};
-use std::task::Poll;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use futures::{FutureExt, StreamExt};
 use tokio::task::coop::unconstrained;
 
-use super::{BoxFuture, Tasks, Workers};
+use super::{BoxFuture, Subtask, Tasks, Unordered};
 
-/// Work in one task, which begins with the first piece of it. Once this is dropped, the task ends with the last.
+/// Work beside a main future, in its task.
 ///
 /// The pieces run one after the other, so none may take long at a time. How many there are is up to the caller, as it is with
 /// tasks.
+#[derive(Default)]
 pub struct Bundle {
-    tasks: Tasks,
-    workers: Workers,
-    name: &'static str,
-    more: Option<UnboundedSender<BoxFuture<'static, ()>>>,
+    added: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
 impl Bundle {
-    /// No work yet. Its task will be one of `tasks`, on these workers.
-    pub fn new(tasks: &Tasks, workers: Workers, name: &'static str) -> Bundle {
-        Bundle { tasks: tasks.clone(), workers, name, more: None }
+    /// Adds work. Only the main future calls this; the work begins when that waits next.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.added.lock().push(Box::pin(work));
     }
 
-    /// Adds work. It is cancelled when the tasks stop.
-    pub fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        let more = self.more.get_or_insert_with(|| {
-            let (more, added) = unbounded_channel();
-            // What a task may do in one turn is too little for all of them: others have theirs once each was polled.
-            self.tasks.spawn_on(self.workers, self.name, unconstrained(run(added)));
-            more
-        });
-        // An error means that the tasks have stopped.
-        let _ = more.send(Box::pin(work));
-    }
-}
-
-async fn run(mut added: UnboundedReceiver<BoxFuture<'static, ()>>) {
-    let (mut running, mut is_open) = (FuturesUnordered::new(), true);
-    poll_fn(|cx| {
-        while is_open {
-            match added.poll_recv(cx) {
-                Poll::Ready(Some(work)) => running.push(work),
-                Poll::Ready(None) => is_open = false,
-                Poll::Pending => break,
+    /// Runs `main` and what it adds. What is left when it ends goes on in one of `tasks`.
+    pub async fn beside<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
+        let (mut all, mut of_main, mut running) = (Subtask::default(), Subtask::default(), Unordered::default());
+        let mut round = |cx: &mut Context<'_>| {
+            // First, so that `main` finds all that they have for it. What a task may do in one turn is too little for all of them.
+            while let Poll::Ready(Some(())) = unconstrained(running.next()).poll_unpin(cx) {}
+            let polled = of_main.poll(cx, |cx| main.as_mut().poll(cx));
+            let mut added = self.added.lock();
+            if !added.is_empty() {
+                added.drain(..).for_each(|work| running.push(work));
+                cx.waker().wake_by_ref();
             }
+            polled
+        };
+        let done = poll_fn(|cx| all.poll(cx, &mut round)).await;
+        if !running.is_empty() {
+            tasks.spawn("rest of a bundle", unconstrained(running.collect::<()>()));
         }
-        while let Poll::Ready(Some(())) = running.poll_next_unpin(cx) {}
-        if is_open || !running.is_empty() { Poll::Pending } else { Poll::Ready(()) }
-    })
-    .await;
+        done
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::sync::Arc;
 
-    use tokio::sync::Semaphore;
+    use tokio::sync::oneshot;
 
     use super::*;
+    use crate::subtask::tests::Task;
     use crate::testing::{MemoryDisk, TestHost};
 
     #[tokio::test]
-    async fn work_shares_a_task_that_ends_with_the_last_of_it() {
-        let tasks = Tasks::new(TestHost::new(MemoryDisk::default(), 1));
-        let mut bundle = Bundle::new(&tasks, Workers::Core, "bundle");
-        assert_eq!(tasks.count(), 0, "there is nothing to do");
-        let (may_end, (ended, mut ends)) = (Arc::new(Semaphore::new(0)), unbounded_channel());
-        for number in 0..3 {
-            let (may_end, ended) = (may_end.clone(), ended.clone());
-            bundle.spawn(async move {
-                may_end.acquire().await.expect("it stays open").forget();
-                let _ = ended.send((number, tokio::task::id()));
-            });
-        }
-        may_end.add_permits(1);
-        let (first, task) = ends.recv().await.expect("it ends");
-        drop(bundle);
-        tokio::task::yield_now().await;
-        assert_eq!((first, tasks.count()), (0, 1), "two are left");
-        may_end.add_permits(2);
-        assert_eq!([ends.recv().await, ends.recv().await], [Some((1, task)), Some((2, task))]);
-        while tasks.count() > 0 {
-            tokio::task::yield_now().await;
-        }
+    async fn work_and_who_began_it_wake_each_other_within_their_task() {
+        let (tasks, bundle) = (Tasks::new(TestHost::new(MemoryDisk::default(), 1)), Bundle::default());
+        let (from_outside, outside) = oneshot::channel();
+        let main = pin!(async {
+            let (answer, answered) = oneshot::channel();
+            bundle.spawn(async move { answer.send(outside.await).expect("it waits") });
+            answered.await
+        });
+        let (task, mut all) = (Arc::new(Task::default()), pin!(bundle.beside(main, &tasks)));
+        assert_eq!((task.poll(|cx| all.as_mut().poll(cx)), task.woken()), (Poll::Pending, 0));
+        from_outside.send(7).expect("it waits");
+        assert_eq!(task.woken(), 1);
+        assert_eq!(task.poll(|cx| all.as_mut().poll(cx)), Poll::Ready(Ok(Ok(7))));
+        assert_eq!((task.woken(), tasks.count()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn work_outlives_who_began_it() {
+        let (tasks, bundle) = (Tasks::new(TestHost::new(MemoryDisk::default(), 1)), Bundle::default());
+        let ((go, gone), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let main = pin!(async { bundle.spawn(async move { end.send(gone.await).expect("it waits") }) });
+        bundle.beside(main, &tasks).await;
+        assert_eq!(tasks.count(), 1);
+        go.send(7).expect("it waits");
+        assert_eq!(ended.await, Ok(Ok(7)));
     }
 }

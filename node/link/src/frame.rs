@@ -13,7 +13,9 @@ use super::{Inner, Lane, LinkError, Parts};
 /// Bytes of a frame's length.
 const LENGTH_BYTES: usize = 4;
 /// Chunks read from quinn at a time.
-const CHUNKS: usize = 64;
+const CHUNKS: usize = 32;
+/// Frames up to this size are handed to quinn in one piece.
+const JOINED_BYTES_MAX: usize = 1_024;
 /// The code of a stream that was given up by its sender.
 pub(super) const RESET_DROPPED: VarInt = VarInt::from_u32(1);
 /// The code of a stream that broke the rules.
@@ -121,11 +123,13 @@ pub(super) enum Broken {
 pub(super) struct FrameReader {
     stream: quinn::RecvStream,
     decoder: Decoder,
+    /// Empty between two reads. Most find nothing, and would make and drop all of them in vain.
+    chunks: Box<[Bytes; CHUNKS]>,
 }
 
 impl FrameReader {
     pub(super) fn new(stream: quinn::RecvStream, frame_bytes_max: usize) -> Self {
-        FrameReader { stream, decoder: Decoder::new(frame_bytes_max) }
+        FrameReader { stream, decoder: Decoder::new(frame_bytes_max), chunks: Box::default() }
     }
 
     /// The next frame; `None` at the end in order. Cancel-safe: what was read stays in the decoder.
@@ -140,9 +144,8 @@ impl FrameReader {
                     return Err(Broken::Rules(format!("a frame of {bytes} bytes is over the limit of {bytes_max}")));
                 }
             }
-            let mut chunks = [const { Bytes::new() }; CHUNKS];
-            match self.stream.read_chunks(&mut chunks).await {
-                Ok(Some(count)) => chunks.into_iter().take(count).for_each(|chunk| self.decoder.push(chunk)),
+            match self.stream.read_chunks(&mut *self.chunks).await {
+                Ok(Some(count)) => self.chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
                 Ok(None) if self.decoder.midway() => return Err(Broken::Rules("it ended within a frame".into())),
                 Ok(None) => return Ok(None),
                 Err(_) => return Err(Broken::Lost),
@@ -174,6 +177,12 @@ impl FrameSender {
             return Err(LinkError::TooLarge { bytes, bytes_max: self.frame_bytes_max });
         }
         let length = u32::try_from(bytes).expect("limits of frames are below 4 GiB");
+        if bytes <= JOINED_BYTES_MAX {
+            let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
+            frame.extend_from_slice(&length.to_be_bytes());
+            parts.iter().for_each(|part| frame.extend_from_slice(part));
+            return self.stream.write_chunk(frame.into()).await.map_err(|_| LinkError::Lost(self.to));
+        }
         let mut chunks = Vec::with_capacity(parts.len() + 1);
         chunks.push(Bytes::copy_from_slice(&length.to_be_bytes()));
         chunks.extend(parts);

@@ -322,7 +322,7 @@ pub(super) async fn serve(
     send: quinn::SendStream,
     receive: quinn::RecvStream,
 ) {
-    if matches!(lane, Lane::Raft | Lane::Publish) {
+    if matches!(lane, Lane::Raft | Lane::Publish | Lane::Call) {
         return inline::serve(inner, link, lane, send, receive).await;
     }
     let Some(door) = inner.door().await else { return };
@@ -330,7 +330,6 @@ pub(super) async fn serve(
     inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(pump(send, queue)));
     let from = link.peer.id;
     let room = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
-    let running = Running::default();
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let reason = loop {
         let mut frame = match reader.next().await {
@@ -341,72 +340,22 @@ pub(super) async fn serve(
         };
         let cost = frame.len().clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX) as u32;
         let (number, flags) = (frame.get_u64(), frame.get_u8());
+        // Only calls are cancelled.
         if flags & FLAG_CANCEL != 0 {
-            running.cancel(number);
             continue;
         }
         let Ok(room) = room.clone().acquire_many_owned(cost).await else { return };
         let answer = door.request(from, lane, frame);
         let (answers, activity) = (answers.clone(), link.activity.clone());
-        let place = (lane == Lane::Call).then(|| running.enter(number));
         let answering = async move {
-            let answered = match place {
-                Some(mut place) => tokio::select! {
-                    biased;
-                    () = place.cancelled() => return,
-                    answered = answer => answered,
-                },
-                None => answer.await,
-            };
+            let answered = answer.await;
             // The link may be gone: then nobody waits for this answer.
             let _ = answers.send(outgoing(number, answered, lane, Some(room))).await;
             drop(activity);
         };
-        inner.tasks.spawn_on(lane.workers(), "link request", Stage::Call.of(answering));
+        inner.tasks.spawn_on(lane.workers(), "link request", answering);
     };
     inner.broken_stream(from, lane, &reason);
-}
-
-/// Requests that are being answered and may be cancelled, by number.
-#[derive(Clone, Default)]
-struct Running {
-    cancels: Arc<Mutex<BTreeMap<u64, oneshot::Sender<()>>>>,
-}
-
-/// A request's place among those that run.
-struct Place {
-    running: Running,
-    number: u64,
-    cancelled: oneshot::Receiver<()>,
-}
-
-impl Running {
-    fn enter(&self, number: u64) -> Place {
-        let (cancel, cancelled) = oneshot::channel();
-        self.lock().insert(number, cancel);
-        Place { running: self.clone(), number, cancelled }
-    }
-
-    /// An answer may be on its way already: then there is nothing to cancel.
-    fn cancel(&self, number: u64) {
-        self.lock().remove(&number);
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
-        self.cancels.lock()
-    }
-}
-
-impl Place {
-    async fn cancelled(&mut self) {
-        let _ = (&mut self.cancelled).await;
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.running.lock().remove(&self.number);
-    }
 }
 
 fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, room: Option<OwnedSemaphorePermit>) -> Outgoing {

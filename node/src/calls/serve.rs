@@ -19,7 +19,7 @@ use super::linked::{LinkClient, LinkSource};
 use super::protocol::Head;
 use super::{Calls, Protocol, Router, frames, linked};
 use crate::telemetry::{Counted, Kind, Span};
-use weft_host::BoxFuture;
+use weft_host::{BoxFuture, Stage};
 use weft_link::{Lane, LinkStream, Parts};
 
 /// The largest answer that goes back as one frame.
@@ -36,7 +36,7 @@ impl<P: Protocol> Calls<P> {
     /// Serves a whole call of another node: a request of the call lane.
     pub(crate) fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
         let calls = self.clone();
-        Box::pin(async move {
+        Box::pin(Stage::Call.of(async move {
             let (body, id) = (std::mem::take(&mut head.body), head.call);
             let (request, deadline, instance, span) = match calls.accept(head).await {
                 Ok(accepted) => accepted,
@@ -61,7 +61,7 @@ impl<P: Protocol> Calls<P> {
                     Ok(frames::answer(call_answer::Answer::Continued(id)))
                 }
             }
-        })
+        }))
     }
 
     /// Goes on with a whole call of this node, whose answer from `home` needs a stream.

@@ -118,6 +118,11 @@ impl SendBody {
 
     /// Room for some of so many bytes that the other streams of the connection can spare.
     async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, Broken> {
+        // h2 has no room for a stream before its head is written. Small requests do not wait for that: they leave in one write with it.
+        if window.take_small(self.sent, bytes) {
+            self.sent += bytes as u64;
+            return Ok(bytes);
+        }
         let mut needed = pin!(window.needed());
         loop {
             // Made before the look, so that no room comes unheard in between.

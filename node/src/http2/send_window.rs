@@ -84,6 +84,11 @@ impl SendWindow {
         }
     }
 
+    /// Takes room for all of `bytes` of a stream that has `sent` so many, if it is a small one and the other end reads.
+    pub(super) fn take_small(&self, sent: u64, bytes: usize) -> bool {
+        sent + bytes as u64 <= FREE_BYTES && !self.is_stalled() && self.take(sent, bytes) == bytes
+    }
+
     /// Wakes when there may be room again.
     pub(super) fn grown(&self) -> impl Future<Output = ()> + '_ {
         self.grown.notified()

@@ -1,36 +1,47 @@
-//! Requests that are answered on the task that reads them. What they wait for, a disk or a majority, is done elsewhere, and a
-//! task for each would cost more than the little that is left.
+//! Requests that are answered on the task that reads them. What they wait for, a disk, a majority or an instance, is done elsewhere,
+//! and a task for each would cost more than the little that is left.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
-use futures::stream::FuturesUnordered;
+use futures::future::{AbortHandle, Abortable};
 use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
-use weft_host::BoxFuture;
+use weft_host::{BoxFuture, Unordered};
 
 use super::{ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_CANCEL, HEAD_BYTES, Outgoing, join, outgoing};
 use crate::frame::{Broken, FrameReader};
 use crate::peers::Link;
 use crate::{Inner, Lane, Parts};
 
-/// A request that is being answered. Resolves to its answer, and to the bytes that the request had.
+/// A request that is being answered.
 struct Running {
-    answer: BoxFuture<'static, Result<Parts, String>>,
+    answer: Abortable<BoxFuture<'static, Result<Parts, String>>>,
     number: u64,
     lane: Lane,
     bytes: usize,
     _activity: Arc<()>,
 }
 
-impl Future for Running {
-    type Output = (Outgoing, usize);
+/// A request that is over.
+struct Ended {
+    number: u64,
+    /// That the request had.
+    bytes: usize,
+    /// `None`: it was cancelled.
+    answer: Option<Outgoing>,
+}
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<(Outgoing, usize)> {
-        let answered = ready!(self.answer.as_mut().poll(cx));
-        Poll::Ready((outgoing(self.number, answered, self.lane, None), self.bytes))
+impl Future for Running {
+    type Output = Ended;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+        let answered = ready!(self.answer.poll_unpin(cx)).ok();
+        let Running { number, lane, bytes, .. } = *self;
+        Poll::Ready(Ended { number, bytes, answer: answered.map(|answered| outgoing(number, answered, lane, None)) })
     }
 }
 
@@ -46,7 +57,8 @@ pub(super) async fn serve(
     let Some(door) = inner.door().await else { return };
     let from = link.peer.id;
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
-    let (mut running, mut running_bytes, mut open) = (FuturesUnordered::<Running>::new(), 0, true);
+    let (mut running, mut running_bytes, mut open) = (Unordered::<Running>::default(), 0, true);
+    let mut cancels = BTreeMap::<u64, AbortHandle>::new();
     let (mut batch, mut chunks) = (Vec::new(), Vec::new());
     // What has begun goes on after the end of the link, for it has its place in some queue. A commit answers many at once, more
     // than tokio allows a task in one turn, and those left over would be polled in vain with each turn: they are exempt. Other
@@ -59,9 +71,10 @@ pub(super) async fn serve(
                 // As for requests, see `pump`.
                 tokio::task::yield_now().await;
                 let mut ready = Some(first);
-                while let Some((answer, bytes)) = ready.take() {
+                while let Some(Ended { number, bytes, answer }) = ready.take() {
                     running_bytes -= bytes;
-                    batch.push(answer);
+                    cancels.remove(&number);
+                    batch.extend(answer);
                     if batch.len() < BATCH_FRAMES {
                         ready = unconstrained(running.next()).now_or_never().flatten();
                     }
@@ -77,9 +90,15 @@ pub(super) async fn serve(
                     Ok(Some(mut frame)) if frame.len() >= HEAD_BYTES => {
                         let bytes = frame.len();
                         let (number, flags) = (frame.get_u64(), frame.get_u8());
-                        // Only calls are cancelled.
-                        if flags & FLAG_CANCEL == 0 {
-                            let answer = door.request(from, lane, frame);
+                        if flags & FLAG_CANCEL != 0 {
+                            // Its answer may be on the way already: then there is nothing to cancel.
+                            cancels.remove(&number).iter().for_each(AbortHandle::abort);
+                        } else {
+                            let (answer, cancel) = futures::future::abortable(door.request(from, lane, frame));
+                            // What others ask for has its place in some queue.
+                            if lane == Lane::Call {
+                                cancels.insert(number, cancel);
+                            }
                             running.push(Running { answer, number, lane, bytes, _activity: link.activity.clone() });
                             running_bytes += bytes;
                         }

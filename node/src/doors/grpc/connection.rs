@@ -21,7 +21,7 @@ use super::metrics::Ending;
 use super::sniff::PREFACE;
 use super::{ApiConfig, Inner, request};
 use crate::http2::{IoStats, Traffic, WriteBuffer};
-use weft_host::{Bundle, Stage, Workers, YieldOnce, hang_up};
+use weft_host::{Bundle, Stage, YieldOnce, hang_up};
 
 /// How long a connection that is to end at once may take to say so to its client.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -41,7 +41,9 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "a client's HTTP/2 handshake failed"),
         Err(_) => return door.metrics.refused(super::Refusal::Handshake),
     };
-    Stage::Door.of(Served::new(door, connection, stats, outbox.clone(), share, peer).run(stop)).await;
+    let requests = Bundle::default();
+    let served = Served::new(door, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
+    requests.beside(pin!(Stage::Door.of(served)), &door.tasks).await;
     // The last answers are on their way.
     hang_up(&mut outbox).await;
 }
@@ -100,8 +102,6 @@ struct Served<'a> {
     /// The budget had nothing for a wider window: it is asked again with the next look.
     short: bool,
     peer: Peer,
-    /// The publish streams.
-    publishes: Bundle,
 }
 
 /// What a connection's task does next.
@@ -143,17 +143,16 @@ impl<'a> Served<'a> {
             window_due,
             short,
             peer,
-            publishes: Bundle::new(&door.tasks, Workers::Clients, "publish streams"),
         }
     }
 
-    async fn run(mut self, stop: CancellationToken) {
+    async fn run(mut self, requests: &Bundle, stop: CancellationToken) {
         let mut stopped = pin!(stop.cancelled());
         loop {
             let step = std::future::poll_fn(|cx| self.poll(cx, stopped.as_mut())).await;
             match step {
                 Step::Accepted(Some(Ok((request, respond)))) => {
-                    if !request::dispatch(self.door, request, respond, &self.peer, &mut self.publishes) {
+                    if !request::dispatch(self.door, request, respond, &self.peer, requests) {
                         sleep_until(self.door.refusals.next(Instant::now())).await;
                     }
                 }

@@ -1,17 +1,14 @@
 //! `weft.v1.Events` over gRPC: its frames are those of sessions.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll};
 
 use futures::Stream;
-use futures::task::AtomicWaker;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use weft_host::{BoxFuture, Tasks};
+use weft_host::{BoxFuture, Subtask, Tasks};
 use weft_proto::v1::{
     Error, OpenProducerRequest, OpenProducerResponse, PublishRequest, PublishResponse, PublishStreamRequest,
     PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
@@ -105,22 +102,9 @@ impl events_server::Events for Events {
 pub(crate) struct Answers<T> {
     /// `None` once it has ended.
     session: Option<BoxFuture<'static, ()>>,
-    woken: Arc<Woken>,
+    /// One that gives others a turn goes on after that, however many of its answers are read before.
+    subtask: Subtask,
     responses: mpsc::Receiver<Result<T, Status>>,
-}
-
-/// Whether the session has something to do. One that gives others a turn goes on after that, however many of its answers are read
-/// before.
-struct Woken {
-    is_due: AtomicBool,
-    reader: AtomicWaker,
-}
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.is_due.store(true, Ordering::Release);
-        self.reader.wake();
-    }
 }
 
 impl<T> Answers<T> {
@@ -129,8 +113,7 @@ impl<T> Answers<T> {
         session: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> S,
     ) -> Answers<T> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
-        let woken = Arc::new(Woken { is_due: AtomicBool::new(true), reader: AtomicWaker::new() });
-        Answers { session: Some(Box::pin(session(responses))), woken, responses: responses_out }
+        Answers { session: Some(Box::pin(session(responses))), subtask: Subtask::default(), responses: responses_out }
     }
 }
 
@@ -138,13 +121,9 @@ impl<T> Stream for Answers<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.woken.reader.register(cx.waker());
-        if self.woken.is_due.swap(false, Ordering::AcqRel) {
-            let waker = Waker::from(self.woken.clone());
-            let mut cx = Context::from_waker(&waker);
-            if self.session.as_mut().is_some_and(|session| session.as_mut().poll(&mut cx).is_ready()) {
-                self.session = None;
-            }
+        let Answers { session, subtask, .. } = &mut *self;
+        if session.as_mut().is_some_and(|session| subtask.poll(cx, |cx| session.as_mut().poll(cx)).is_ready()) {
+            *session = None;
         }
         match self.responses.try_recv() {
             Ok(response) => Poll::Ready(Some(response)),

@@ -18,14 +18,14 @@ use crate::http2::headers::request_bytes;
 use crate::telemetry::Counted;
 use crate::wire::{self};
 
-/// Runs a request as a task of its own, or, if it is a publish stream, with those of its connection in `publishes`. False: there
-/// was no memory for it.
+/// Runs a call or a publish stream `beside` its connection: they do little else than hand it what they get. Any other request is a task of
+/// its own. False: there was no memory for it.
 pub(super) fn dispatch(
     door: &Arc<Inner>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
-    publishes: &mut Bundle,
+    beside: &Bundle,
 ) -> bool {
     if sockets::is_asked(&request) {
         sockets::dispatch(door, request, respond, peer.clone());
@@ -76,14 +76,13 @@ pub(super) fn dispatch(
         door.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == own::PUBLISH_STREAM;
         let serving = Stage::Door.of(open.during(own::serve(door.clone(), request, respond, caller, peer.remote)));
-        // A commit answers many of them at once, and they write to one connection.
         match is_publish_stream {
-            true => publishes.spawn(serving),
+            true => beside.spawn(serving),
             false => door.tasks.spawn("api request", serving),
         }
     } else {
         door.metrics.calls.inc();
-        door.tasks.spawn("api call", Stage::Call.of(open.during((door.calls)(request, respond, caller))));
+        beside.spawn(Stage::Call.of(open.during((door.calls)(request, respond, caller))));
     }
     true
 }
