@@ -11,8 +11,8 @@ use super::{Me, Peer};
 
 /// The oldest link protocol that this node speaks.
 pub(super) const PROTOCOL_MIN: u32 = 1;
-/// The newest link protocol that this node speaks.
-pub(super) const PROTOCOL_MAX: u32 = 1;
+/// The newest link protocol that this node speaks. 2: a frame of the publish lane may have several batches.
+pub(super) const PROTOCOL_MAX: u32 = 2;
 /// The largest Hello.
 pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 /// The longest text in a Hello.
@@ -109,5 +109,6 @@ pub(super) fn check(
         client_address: hello.client_address.clone(),
         peer_address,
         edge: hello.edge,
+        protocol: hello.protocol_max.min(PROTOCOL_MAX),
     })
 }

@@ -128,6 +128,8 @@ pub struct Peer {
     pub peer_address: SocketAddr,
     /// It is an edge node: links with it are there on demand.
     pub edge: bool,
+    /// The newest link protocol that both speak.
+    pub protocol: u32,
 }
 
 impl Peer {
@@ -183,7 +185,7 @@ pub struct LinkStream {
 }
 
 /// Takes what peers send. It may answer slowly without holding up others: requests run as tasks of their own, save those of the
-/// Raft and publish lanes, which mostly wait, and share one task per peer and lane.
+/// Raft, publish and call lanes, which mostly wait, and share one task per peer and lane.
 pub trait Inbound: Send + Sync + 'static {
     /// A request of a lane; the answer goes back as one frame. `Err` becomes `LinkError::Refused`.
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>>;
@@ -444,6 +446,11 @@ impl Links {
     pub fn peers(&self) -> Vec<Peer> {
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
         slots.iter().filter_map(|slot| slot.current()).map(|link| link.peer.clone()).collect()
+    }
+
+    /// The newest link protocol that this node and a peer both speak; `None` without a link.
+    pub fn protocol_with(&self, node: NodeId) -> Option<u32> {
+        Some(self.inner.slot(node)?.current()?.peer.protocol)
     }
 
     /// Peers that this node has dialled in vain for longer than `least`, and why the last dial failed.

@@ -3,26 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use prost::Message;
+use bytes::Bytes;
 use weft_cluster::caller::Caller;
-use weft_cluster::errors;
 use weft_cluster::forward::Redirect;
 use weft_cluster::ids::{Millis, NodeId, PartitionId};
-use weft_cluster::view::{ClusterView, Owner};
+use weft_cluster::view::Owner;
 use weft_proto::internal::v1::{
-    ForwardAnswer, ForwardAppend, PartitionRef, PartitionStat, PartitionStats, control_request, control_response,
-    forward_answer,
+    ForwardAppend, PartitionRef, PartitionStat, PartitionStats, control_request, control_response,
 };
-use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
+use weft_proto::v1::{Ack, Error, Receipt};
 
 use super::Forward;
 use crate::shard::refusal;
 use weft_host::BoxFuture;
-use weft_link::{Lane, LinkError, Parts};
-
-/// Field number of `packed` in `ForwardAppend`.
-const PACKED_FIELD: u32 = 6;
 
 /// Whose batches they are, and whom they are to wait for.
 pub(super) struct Origin {
@@ -42,8 +35,8 @@ pub(super) struct Attempt {
 
 impl Forward {
     /// Sends a batch to the owner, or to whom `redirect` names while the view has not changed since.
-    /// Returns the node asked, the owner that the view shows, and the future of the answer. The place in the owner's
-    /// queue is that of the call, the place in the link's that of the first poll.
+    /// Returns the node asked, the owner that the view shows, and the future of the answer. Batches come to an owner
+    /// in the order of the calls.
     pub(super) fn attempt(
         &self,
         origin: &Origin,
@@ -80,6 +73,7 @@ impl Forward {
             packed,
             caller: None,
             groups: origin.groups.clone(),
+            more: Vec::new(),
         };
         if node == view.me {
             self.inner.metrics.local.inc();
@@ -91,21 +85,7 @@ impl Forward {
         }
         self.inner.metrics.remote.inc();
         append.caller = origin.caller.to_wire();
-        Attempt { node: Some(node), owner, answer: Box::pin(self.clone().remote(node, append, timeout)) }
-    }
-
-    async fn remote(self, node: NodeId, append: ForwardAppend, timeout: Duration) -> Result<Receipt, Error> {
-        let answer = self.inner.links.request(node, Lane::Publish, parts(append), timeout).await;
-        // Looked up only for an error.
-        let name = || self.view().name_of(node);
-        let alive = |view: &ClusterView| view.usable(node) || view.cut_off.contains(&node);
-        let answer = ForwardAnswer::decode(answer.map_err(|error| failed(error, node, &name(), alive(&self.view())))?)
-            .map_err(|error| refusal::outcome_unknown(&format!("the answer of {} is not readable: {error}", name())))?;
-        match answer.result {
-            Some(forward_answer::Result::Receipt(receipt)) => Ok(receipt),
-            Some(forward_answer::Result::Error(error)) => Err(error),
-            None => Err(refusal::outcome_unknown(&format!("the answer of {} is empty", name()))),
-        }
+        Attempt { node: Some(node), owner, answer: Box::pin(self.inner.frames.send(node, append, timeout)) }
     }
 
     /// Offsets, sizes and cursors of partitions, from their owners, who show all that was committed before the call.
@@ -185,59 +165,5 @@ impl Forward {
             Ok(Some(control_response::Response::PartitionStats(answer))) => answer.stats,
             _ => Vec::new(),
         }
-    }
-}
-
-/// The encoded message, the batch as a part of its own: not copied.
-fn parts(mut append: ForwardAppend) -> Parts {
-    let packed = std::mem::take(&mut append.packed);
-    let mut head = BytesMut::with_capacity(append.encoded_len() + 16);
-    append.encode_raw(&mut head);
-    prost::encoding::encode_key(PACKED_FIELD, prost::encoding::WireType::LengthDelimited, &mut head);
-    prost::encoding::encode_varint(packed.len() as u64, &mut head);
-    vec![head.freeze(), packed]
-}
-
-/// What the failure of the link to `node` says about the batch. Clients know nodes by their names. `alive`: others see it.
-fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
-    let told = error.to_string().replace(&node.to_string(), name);
-    match error {
-        LinkError::NotSent(_) if alive => refusal::out_of_reach(name),
-        LinkError::NotSent(_) | LinkError::Refused(..) => errors::error(ErrorCode::NoOwner, told),
-        LinkError::Lost(_) | LinkError::Deadline(_) => refusal::outcome_unknown(&told),
-        LinkError::TooLarge { .. } => errors::error(ErrorCode::TooLarge, told),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_links_failure_names_the_node() {
-        let (node, name) = (NodeId(7), "n7");
-        let lost = failed(LinkError::Lost(node), node, name, true);
-        assert_eq!(lost.message, "the batch may or may not be stored: the link to n7 was lost before the answer");
-        let gone = failed(LinkError::NotSent(node), node, name, false);
-        assert_eq!((gone.code(), gone.message.as_str()), (ErrorCode::NoOwner, "no link to n7"));
-        let cut_off = failed(LinkError::NotSent(node), node, name, true);
-        assert_eq!(cut_off.code(), ErrorCode::NotReady);
-    }
-
-    #[test]
-    fn the_parts_decode_to_the_message_and_share_the_batch() {
-        let packed = Bytes::from(vec![7; 300]);
-        let append = ForwardAppend {
-            shard: 3,
-            topic: 9,
-            partition: 1,
-            ack: 2,
-            packed: packed.clone(),
-            ..ForwardAppend::default()
-        };
-        let append = ForwardAppend { caller: Caller::node("n1").to_wire(), groups: vec![4, 5], ..append };
-        let parts = parts(append.clone());
-        assert_eq!(parts[1].as_ptr(), packed.as_ptr());
-        assert_eq!(ForwardAppend::decode(Bytes::from(parts.concat())), Ok(append));
     }
 }

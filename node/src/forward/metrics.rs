@@ -10,6 +10,8 @@ pub(crate) struct Metrics {
     pub local: Counter,
     /// Batches sent to an owner on another node.
     pub remote: Counter,
+    /// Frames that those went in.
+    pub frames: Counter,
     /// Attempts that failed; most are made again.
     pub retries: Counter,
     /// Deliver streams opened to owners, again after each failover.
@@ -29,6 +31,11 @@ impl Metrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("weft_forward_local_batches", "Batches given to an owner on this node", self.local.clone());
         registry.register("weft_forward_remote_batches", "Batches sent to another node", self.remote.clone());
+        registry.register(
+            "weft_forward_remote_frames",
+            "Frames that batches went to another node in",
+            self.frames.clone(),
+        );
         registry.register("weft_forward_failed_attempts", "Attempts that failed", self.retries.clone());
         registry.register("weft_forward_deliver_opens", "Deliver streams opened", self.deliver_opens.clone());
         registry.register(

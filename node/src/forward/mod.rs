@@ -6,6 +6,7 @@ mod attempt;
 mod config;
 mod deliver;
 mod fan;
+mod frames;
 mod handled;
 mod metrics;
 mod observers;
@@ -26,6 +27,7 @@ pub(crate) use publish::Publisher;
 use crate::shard::Shards;
 use crate::telemetry::Tracer;
 use fan::Fans;
+use frames::Frames;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 
@@ -46,6 +48,7 @@ struct Inner {
     /// Questions for what became of events that are under way to other nodes.
     questions: Semaphore,
     fans: Fans,
+    frames: Frames,
 }
 
 impl Forward {
@@ -59,7 +62,9 @@ impl Forward {
         tasks: Tasks,
     ) -> Forward {
         let (metrics, fans, questions) = (Metrics::default(), Fans::default(), Semaphore::new(handled::QUESTIONS_MAX));
-        Forward { inner: Arc::new(Inner { shards, links, view, config, metrics, host, tasks, questions, fans }) }
+        let frames = Frames::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
+        let inner = Inner { shards, links, view, config, metrics, host, tasks, questions, fans, frames };
+        Forward { inner: Arc::new(inner) }
     }
 
     /// What it counts.

@@ -1,11 +1,12 @@
 //! A publisher: the batches of one publish stream on their way to their owners and back as answers.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
@@ -13,6 +14,7 @@ use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::forward::{Batch, Effect, Input, Window};
 use weft_cluster::ids::PartitionId;
 use weft_cluster::view::ClusterView;
+use weft_host::Unordered;
 use weft_proto::v1::{Ack, Error, Receipt};
 
 use super::Forward;
@@ -23,6 +25,21 @@ type Answer<T> = (T, Result<Receipt, Error>);
 
 /// How an attempt has ended.
 type Ended = (PartitionId, u64, Result<Receipt, Error>);
+
+/// An attempt that has not ended.
+struct UnderWay {
+    partition: PartitionId,
+    attempt: u64,
+    answer: BoxFuture<'static, Result<Receipt, Error>>,
+}
+
+impl Future for UnderWay {
+    type Output = Ended;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+        self.answer.poll_unpin(cx).map(|outcome| (self.partition, self.attempt, outcome))
+    }
+}
 
 /// Finds the trace of a batch in what its answer is recognised by.
 type TraceOf<T> = fn(&T) -> Option<&Trace>;
@@ -41,7 +58,7 @@ pub(crate) struct Publisher<T> {
     touched: Vec<PartitionId>,
     /// No window has a deadline before this.
     due: Option<Instant>,
-    attempts: FuturesUnordered<BoxFuture<'static, Ended>>,
+    attempts: Unordered<UnderWay>,
     effects: Vec<Effect<T>>,
     answers: Vec<Answer<T>>,
 }
@@ -59,7 +76,7 @@ impl Forward {
             windows: BTreeMap::new(),
             touched: Vec::new(),
             due: None,
-            attempts: FuturesUnordered::new(),
+            attempts: Unordered::default(),
             effects: Vec::new(),
             answers: Vec::new(),
         }
@@ -167,7 +184,7 @@ impl<T> Publisher<T> {
             let origin = traced.as_ref().unwrap_or(&self.origin);
             let made = self.forward.attempt(origin, partition, packed, ack, timeout, redirect);
             window.sent(attempt, made.node, made.owner);
-            self.attempts.push(made.answer.map(move |outcome| (partition, attempt, outcome)).boxed());
+            self.attempts.push(UnderWay { partition, attempt, answer: made.answer });
         }
         self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
     }

@@ -51,20 +51,23 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// The batch takes its place in the shard's queue before this returns.
+    /// The batches take their places in the shard's queue before this returns.
     fn append(&self, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         let mut append = match ForwardAppend::decode(body) {
             Ok(append) => append,
             Err(error) => return Box::pin(std::future::ready(Err(unreadable("append", &error)))),
         };
-        let caller = Caller::from_wire(append.caller.take());
-        let outcome = self.shards.append(&caller, append);
+        let more = std::mem::take(&mut append.more);
+        let admit = |mut append: ForwardAppend| self.shards.append(&Caller::from_wire(append.caller.take()), append);
+        let outcomes = futures::future::join_all(std::iter::once(append).chain(more).map(admit));
         Box::pin(async move {
-            let result = match outcome.await {
+            let mut results = outcomes.await.into_iter().map(|outcome| match outcome {
                 Ok(receipt) => forward_answer::Result::Receipt(receipt),
                 Err(error) => forward_answer::Result::Error(error),
-            };
-            Ok(vec![ForwardAnswer { result: Some(result) }.encode_to_vec().into()])
+            });
+            let result = results.next();
+            let more = results.map(|result| ForwardAnswer { result: Some(result), more: Vec::new() }).collect();
+            Ok(vec![ForwardAnswer { result, more }.encode_to_vec().into()])
         })
     }
 }
