@@ -1,7 +1,10 @@
-//! The events and topics of benchmarks.
+//! The clusters, events and topics of benchmarks.
 
-use anyhow::{Context, Result};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Event};
 
 /// Partitions of every topic.
@@ -10,6 +13,26 @@ pub(crate) const PARTITIONS: u32 = 8;
 pub(crate) const KEYS: u64 = 10_000;
 /// The links run over loopback, which carries large datagrams. The default is made for the internet's.
 pub(crate) const NODE_VARIABLES: [(&str, &str); 1] = [("WEFT_LINK__MTU", "6000")];
+/// The default of `storage.journal_slots`.
+const JOURNAL_FILES: u32 = 4;
+/// How long new nodes may take to pre-write them.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A new cluster that has pre-written its journal: for some seconds, that would be in the first figure.
+pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
+    let (cluster, began) = (Cluster::start_with(nodes, variables).await?, Instant::now());
+    let files = |metrics: String| {
+        let line = metrics.lines().find(|line| line.split(['{', ' ']).next() == Some("weft_storage_slots"))?;
+        line.rsplit(' ').next()?.parse::<u32>().ok()
+    };
+    for node in 0..nodes {
+        while files(cluster.metrics(node).await?) < Some(JOURNAL_FILES) {
+            ensure!(began.elapsed() < JOURNAL_TIMEOUT, "the journal is not pre-written after {JOURNAL_TIMEOUT:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    Ok(cluster)
+}
 
 /// A topic of its own for a figure.
 pub(crate) async fn topic(client: &Client, name: &str) -> Result<String> {

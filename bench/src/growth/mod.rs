@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event};
 
-use crate::events::{Events, NODE_VARIABLES, PARTITIONS};
+use crate::events::{Events, NODE_VARIABLES, PARTITIONS, settled_cluster};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::allow_all_descriptors;
@@ -133,7 +133,7 @@ async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Res
     waits_for("a healthy cluster");
     let (topics, shards) = (size.topics, size.shards.to_string());
     let variables = [NODE_VARIABLES[0], ("WEFT_RAFT__SHARDS", shards.as_str())];
-    let cluster = Cluster::start_with(size.nodes, &variables).await?;
+    let cluster = settled_cluster(size.nodes, &variables).await?;
     waits_for("connections");
     let doors = cluster.addresses().into_iter().cycle().take(size.connections.unwrap_or(size.nodes));
     let connecting = stream::iter(doors).map(|door| Client::connect([door])).buffered(CREATED_AT_ONCE);

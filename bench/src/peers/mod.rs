@@ -8,13 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use self::kafka::Kafka;
 use self::nats::Nats;
 use crate::calls::{self, ONE_HOP, Protocol, TWO_ENVOYS, TWO_HOPS};
-use crate::events::NODE_VARIABLES;
+use crate::events::{NODE_VARIABLES, settled_cluster};
 use crate::figure::Figure;
 use crate::parts::{Parts, in_time};
 use crate::spine::{bulk, idle, latency, single};
@@ -132,7 +131,7 @@ async fn part(parts: &mut Parts, row: Row, system: &str, time: Duration, work: i
 }
 
 async fn of_weft(parts: &mut Parts, rows: &[Row], time: Duration) -> Result<()> {
-    let cluster = &Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let cluster = &settled_cluster(3, &NODE_VARIABLES).await?;
     for row in rows {
         let connect = async || Client::connect(cluster.addresses()).await.context("connect");
         let work = async || match *row {

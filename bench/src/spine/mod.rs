@@ -8,11 +8,10 @@ pub(crate) mod latency;
 pub(crate) mod single;
 
 use anyhow::{Context, Result};
-use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use crate::aims;
-use crate::events::NODE_VARIABLES;
+use crate::events::{NODE_VARIABLES, settled_cluster};
 use crate::parts::{Parts, waits_for};
 use crate::time::Time;
 
@@ -35,7 +34,7 @@ pub(crate) struct Args {
 
 /// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let mut cluster = Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let mut cluster = settled_cluster(3, &NODE_VARIABLES).await?;
     let mut parts = Parts::new(&args.only);
     let time = args.time.each(5, 2);
     parts.run("idle", time, || idle::idle(&cluster, time)).await;
