@@ -36,7 +36,7 @@ const ANSWERING_BYTES_MAX: usize = 64 << 20;
 /// The answer is the reason of a refusal.
 const FLAG_REFUSED: u8 = 1;
 /// Nobody waits for the answer to this request any more.
-const FLAG_CANCEL: u8 = 2;
+pub(super) const FLAG_CANCEL: u8 = 2;
 
 const QUEUED: u8 = 0;
 const WRITTEN: u8 = 1;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs outside a simulated node")]
 
+mod calls;
 mod on_demand;
 
 use std::time::Instant;

@@ -177,7 +177,7 @@ struct WholeClient<P: Protocol> {
 enum State<P: Protocol> {
     Waiting,
     Gathering { head: P::Response, since: Instant, data: Vec<Bytes>, bytes: usize, trailers: Option<P::Trailers> },
-    Streaming { client: LinkClient<P>, back: LinkSource<P> },
+    Streaming { client: LinkClient<P>, back: Box<LinkSource<P>> },
 }
 
 impl<P: Protocol> WholeClient<P> {
@@ -217,7 +217,7 @@ impl<P: Protocol> WholeClient<P> {
         for data in data {
             client.put(Part::Data(data, false)).await?;
         }
-        self.state = State::Streaming { client, back };
+        self.state = State::Streaming { client, back: Box::new(back) };
         Ok(())
     }
 

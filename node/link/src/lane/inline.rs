@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use futures::future::{AbortHandle, Abortable};
 use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
@@ -45,6 +45,33 @@ impl Future for Running {
     }
 }
 
+/// Answers that the peer has no room for yet, or that are about to be written.
+#[derive(Default)]
+struct Unwritten {
+    chunks: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Unwritten {
+    fn add(&mut self, answers: &[Outgoing]) {
+        let before = self.chunks.len();
+        join(answers, &mut self.chunks);
+        self.bytes += self.chunks[before..].iter().map(Bytes::len).sum::<usize>();
+    }
+
+    /// Writes what there is room for. Cancel-safe.
+    async fn write(&mut self, send: &mut quinn::SendStream) {
+        match send.write_chunks(&mut self.chunks).await {
+            Ok(written) => {
+                self.chunks.drain(..written.chunks);
+                self.bytes -= written.bytes;
+            }
+            // The link is gone: nobody waits for these answers.
+            Err(_) => *self = Unwritten::default(),
+        }
+    }
+}
+
 /// Answers a peer's requests on one lane. The door is called in the order of arrival, and the futures that it returns are polled
 /// first in that order. Answers that are ready together leave in one write.
 pub(super) async fn serve(
@@ -59,17 +86,21 @@ pub(super) async fn serve(
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
     let (mut running, mut running_bytes, mut open) = (Unordered::<Running>::default(), 0, true);
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
-    let (mut batch, mut chunks) = (Vec::new(), Vec::new());
+    let (mut batch, mut unwritten) = (Vec::new(), Unwritten::default());
     // What has begun goes on after the end of the link, for it has its place in some queue. A commit answers many at once, more
     // than tokio allows a task in one turn, and those left over would be polled in vain with each turn: they are exempt. Other
     // tasks have their turn after each batch of answers, and while many requests are read.
     loop {
-        let has_room = running.len() < ANSWERING_MAX && running_bytes < ANSWERING_BYTES_MAX;
+        let has_room = running.len() < ANSWERING_MAX && running_bytes + unwritten.bytes < ANSWERING_BYTES_MAX;
         tokio::select! {
             biased;
+            // Calls go on while the peer takes nothing: they have deadlines, and places at instances that others wait for.
+            () = unwritten.write(&mut send), if unwritten.bytes > 0 => {}
             Some(first) = unconstrained(running.next()), if !running.is_empty() => {
-                // As for requests, see `pump`.
-                tokio::task::yield_now().await;
+                if first.answer.is_some() {
+                    // As for requests, see `pump`.
+                    tokio::task::yield_now().await;
+                }
                 let mut ready = Some(first);
                 while let Some(Ended { number, bytes, answer }) = ready.take() {
                     running_bytes -= bytes;
@@ -79,11 +110,8 @@ pub(super) async fn serve(
                         ready = unconstrained(running.next()).now_or_never().flatten();
                     }
                 }
-                join(&batch, &mut chunks);
-                // The link may be gone: then nobody waits for these answers.
-                let _ = send.write_all_chunks(&mut chunks).await;
+                unwritten.add(&batch);
                 batch.clear();
-                chunks.clear();
             }
             read = reader.next(), if open && has_room => {
                 let reason = match read {

@@ -1,0 +1,48 @@
+//! Requests of the call lane, which run on the task that reads them.
+
+use super::*;
+
+/// Answers with the request. "never" it keeps, and with it a sender, until that is cancelled.
+struct Keeps(Mutex<Option<mpsc::Sender<()>>>);
+
+impl Inbound for Keeps {
+    fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+        let kept = self.0.lock().take_if(|_| &body[..] == b"never");
+        Box::pin(async move {
+            match kept {
+                Some(_kept) => std::future::pending().await,
+                None => Ok(vec![body]),
+            }
+        })
+    }
+
+    fn stream(&self, _from: NodeId, _lane: Lane, _stream: LinkStream) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    fn gossip(&self, _from: SocketAddr, _packet: Bytes) {}
+}
+
+fn frame(number: u64, flags: u8, body: &[u8]) -> Vec<u8> {
+    let length = (lane::HEAD_BYTES + body.len()) as u32;
+    [&length.to_be_bytes()[..], &number.to_be_bytes(), &[flags], body].concat()
+}
+
+#[tokio::test]
+async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
+    let (ca, config) = (authority(), LinkConfig { stream_window: bytesize::ByteSize::mib(1), ..LinkConfig::default() });
+    let (a, b) = (started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links"), node(&ca, 2, "n2").await);
+    let (kept, mut cancelled) = mpsc::channel(1);
+    b.links.serve(Arc::new(Keeps(Mutex::new(Some(kept)))));
+    a.links.dial(b.at()).await.expect("a link");
+    let link = a.links.inner.link_at(b.at()).expect("a link");
+    let (mut send, mut receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
+    let large = frame(2, 0, &vec![7; 3 << 20]);
+    send.write_all(&[&frame(1, 0, b"never")[..], &large].concat()).await.expect("they are read");
+    let mut answer = vec![0; large.len()];
+    receive.read_exact(&mut answer[..1]).await.expect("the answer begins");
+    send.write_all(&frame(1, lane::FLAG_CANCEL, b"")).await.expect("there is room");
+    assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(None));
+    receive.read_exact(&mut answer[1..]).await.expect("the answer goes on");
+    assert!(answer == large, "it is whole");
+}
