@@ -137,8 +137,18 @@ impl Sender {
         }
     }
 
-    async fn send(&self, Frame { node, append, timeout, first, more, .. }: Frame) {
-        let answer = self.links.request(node, Lane::Publish, parts(append), timeout).await;
+    async fn send(&self, Frame { node, append, timeout, mut first, mut more, .. }: Frame) {
+        let all_are_gone = async {
+            for waits in std::iter::once(&mut first).chain(&mut more) {
+                waits.closed().await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.links.request(node, Lane::Publish, parts(append), timeout) => answer,
+            // Nobody counts its bytes any more. If it has not left yet, it never does.
+            () = all_are_gone => return,
+        };
         // Looked up only for an error.
         let name = || self.view.borrow().name_of(node);
         let is_alive = || {
@@ -192,6 +202,8 @@ fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use weft_cluster::caller::Caller;
+
     use super::*;
 
     /// The frames that batches are joined to, each as the places of its batches. A batch is a node, a shard, bytes, an ack level and
