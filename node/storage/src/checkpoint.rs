@@ -146,7 +146,7 @@ async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) ->
 }
 
 /// Syncs the segments of all captured groups, a bounded number at a time: the file system makes one commit of those that
-/// wait together. What becomes dirty meanwhile is synced with its group.
+/// wait together. What becomes dirty meanwhile is of no captured state, and waits for the next checkpoint.
 async fn sync_segments(inner: &Arc<Inner>, captures: &[Capture]) -> io::Result<()> {
     let mut dirty = Vec::new();
     for Capture { group, frozen, .. } in captures {
@@ -229,7 +229,7 @@ fn write(
         if group.log.lock().deleted {
             continue;
         }
-        group.files.sync()?;
+        group.files.sync_folders()?;
         let number = inner.meta_number();
         let new = !disk.exists(&group.files.dir);
         disk.create_dir_all(&group.files.dir)?;

@@ -344,6 +344,11 @@ impl ShardFiles {
             dirty.iter().for_each(|segment| segment.set_dirty());
             return synced;
         }
+        self.sync_folders()
+    }
+
+    /// Syncs the folders of new files.
+    pub(super) fn sync_folders(&self) -> io::Result<()> {
         let folders = std::mem::take(&mut self.state.lock().folders);
         let synced = folders
             .iter()

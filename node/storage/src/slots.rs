@@ -14,8 +14,11 @@ use weft_host::{Disk, DiskFile, Open};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
-/// For a frame up to this size, what a sync writes about a file's new blocks takes about as long as the frame itself.
+/// For frames up to this size, what a sync writes about a file's new blocks takes about as long as the frame itself. For larger ones
+/// it is cheaper than to write the whole file twice.
 const SMALL_FRAME_BYTES: u64 = 64 << 10;
+/// The size of about so many frames says whether they are small.
+const FRAMES_IN_MEAN: u64 = 16;
 
 /// The frames that a slot holds.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +32,7 @@ pub(super) struct Used {
 pub(super) struct Slot {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) bytes: u64,
-    /// It was needed before it could be pre-written, and has not been filled since.
+    /// It is not pre-written, and has not been filled since.
     pub(super) is_blank: bool,
     /// `None`: free.
     pub(super) used: Option<Used>,
@@ -50,6 +53,8 @@ struct Ring {
     active: Option<u32>,
     /// Where the next frame goes in the active slot.
     at: u64,
+    /// Bytes of a frame, lately.
+    mean_bytes: u64,
 }
 
 /// Where a frame is to be written.
@@ -73,7 +78,7 @@ impl Slots {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, slot_bytes: u64, slots: BTreeMap<u32, Slot>) -> Slots {
         let id_next = slots.keys().next_back().map_or(0, |last| last + 1);
         let slot_bytes = slot_bytes.max(ALIGN_BYTES as u64).next_multiple_of(ALIGN_BYTES as u64);
-        Slots { disk, dir, slot_bytes, ring: Mutex::new(Ring { slots, id_next, active: None, at: 0 }) }
+        Slots { disk, dir, slot_bytes, ring: Mutex::new(Ring { slots, id_next, ..Ring::default() }) }
     }
 
     /// A place for a frame of `bytes` bytes: in the active slot, else in a free one that is large enough, else in a
@@ -109,6 +114,11 @@ impl Slots {
         }
         self.ring.lock().slots.insert(id, Slot { file, bytes, is_blank: !zeros, used: None });
         Ok(())
+    }
+
+    /// Whether frames have been small lately: only for such it pays to pre-write a slot.
+    pub(super) fn has_small_frames(&self) -> bool {
+        self.ring.lock().has_small_frames()
     }
 
     /// How many slots are there, and how many of them are free.
@@ -223,10 +233,15 @@ fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
 }
 
 impl Ring {
+    fn has_small_frames(&self) -> bool {
+        self.mean_bytes <= SMALL_FRAME_BYTES
+    }
+
     fn place(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
+        self.mean_bytes = (self.mean_bytes * (FRAMES_IN_MEAN - 1) + bytes) / FRAMES_IN_MEAN;
         let active = self.active.and_then(|id| self.slots.get(&id));
         let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
-        let is_slow = bytes <= SMALL_FRAME_BYTES && active.is_some_and(|slot| slot.is_blank);
+        let is_slow = self.has_small_frames() && active.is_some_and(|slot| slot.is_blank);
         let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
         // The smallest that fits: large ones wait for large frames.
         let next = free.map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
@@ -280,17 +295,20 @@ mod tests {
 
     #[test]
     fn small_frames_leave_a_blank_file_for_one_that_is_pre_written() {
-        let slot = |is_blank| Slot { file: Arc::new(Dirty::default()), bytes: 1 << 20, is_blank, used: None };
+        let slot = |is_blank| Slot { file: Arc::new(Dirty::default()), bytes: 8 << 20, is_blank, used: None };
         let mut ring = Ring { slots: [(0, slot(true)), (1, slot(true))].into(), ..Ring::default() };
         let place = |ring: &mut Ring, bytes| {
             let target = ring.place(bytes, 1, 0).expect("there is room");
             ring.at += bytes;
             target.slot
         };
-        let (small, large) = (SMALL_FRAME_BYTES, 600 << 10);
+        let (small, large) = (4 << 10, 4 << 20);
         assert_eq!([small, small, large, large].map(|bytes| place(&mut ring, bytes)), [0, 0, 0, 1]);
         ring.slots.extend([(2, slot(true)), (3, slot(false)), (4, slot(false))]);
-        assert_eq!([2 * small, small, small].map(|bytes| place(&mut ring, bytes)), [1, 3, 3]);
+        assert_eq!(place(&mut ring, small), 1, "one small frame among large ones");
+        let mut slots: Vec<u32> = (0..4 * FRAMES_IN_MEAN).map(|_| place(&mut ring, small)).collect();
+        slots.dedup();
+        assert_eq!(slots, [1, 3]);
         assert_eq!([0, 1].map(|id| ring.slots[&id].is_blank), [false, true], "only the first was filled");
     }
 

@@ -217,7 +217,8 @@ fn make_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfig) -> io::Resu
     made
 }
 
-/// Keeps pre-written journal files ready; no more than are configured when the disk is nearly full.
+/// Keeps journal files ready; no more than are configured when the disk is nearly full. Those beyond that are not pre-written while
+/// frames are large: the disk is busy then, and their zeros would be a third of all that it writes.
 pub(super) async fn spares(inner: Arc<Inner>) {
     loop {
         let (count, free) = inner.journal.slots.count();
@@ -234,7 +235,7 @@ pub(super) async fn spares(inner: Arc<Inner>) {
         }
         let work = {
             let inner = Arc::clone(&inner);
-            move || inner.journal.slots.add(0, true)
+            move || inner.journal.slots.add(0, !enough || inner.journal.slots.has_small_frames())
         };
         if let Err(error) = inner.host.run_blocking(work).await {
             tracing::warn!(%error, "a journal file cannot be made ahead of need");
