@@ -172,3 +172,24 @@ impl SendBody {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_small_request_does_not_wait_until_its_head_is_written() {
+        let (near, _far) = tokio::io::duplex(1 << 10);
+        // Nobody drives it.
+        let (sender, _connection) = h2::client::handshake(near).await.expect("the preface fits");
+        let window = SendWindow::new(Arc::default());
+        let is_taken = |bytes: usize| {
+            let head = http::Request::post("http://instance/t.Echo/Unary").body(()).expect("it is a request");
+            let (_answer, stream) = sender.clone().send_request(head, false).expect("the connection is open");
+            SendBody::sharing(stream, window.clone()).data(vec![0; bytes].into(), true).now_or_never().is_some()
+        };
+        assert_eq!([100, 16 << 10, (16 << 10) + 1].map(is_taken), [true, true, false]);
+        window.take(1 << 20, 1 << 20);
+        assert!(!is_taken(100), "the other end does not read");
+    }
+}

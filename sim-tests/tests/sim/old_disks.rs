@@ -59,6 +59,13 @@ fn an_old_copy_takes_no_part_while_a_peer_may_still_refuse_it() {
     }
 }
 
+/// As it must: n1 may as well be dead, and the other two do not wait for ever.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn it_breaks_when_all_who_know_of_a_later_start_stay_out_of_reach() {
+    assert!(!play(an_old_copy_meets_one_that_was_away(75, 4_000)).broken.is_empty());
+}
+
 /// The node has not started in between, so its number of starts is new. The leaders know what it has acknowledged.
 #[test]
 fn a_replica_that_lacks_what_it_acknowledged_is_filled_anew() {

@@ -1,4 +1,4 @@
-//! Rounds of shards: none while nothing happens, and several at a time where the network is slow.
+//! Rounds of shards: none while nothing happens, several at a time where the network is slow, and many small batches in each.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -144,4 +144,47 @@ fn with_several_proposals_under_way_an_event_does_not_wait_for_the_round_before_
     let means = MEANS.lock().expect("nobody has panicked");
     println!("a publish takes {means:?} with 1 and 4 proposals under way");
     assert!(means[1] < means[0].mul_f64(0.95), "{means:?}");
+}
+
+/// Producers at each node, and what each publishes.
+const PRODUCERS: usize = 16;
+const EVENTS: usize = 40;
+
+/// Producers that publish one event after the other to one partition, while each node dies in turn.
+async fn small_publishers(shared: Shared) -> turmoil::Result {
+    create(&shared, 1).await;
+    let mut producers = Vec::new();
+    for (node, server) in shared.servers.iter().enumerate() {
+        publish(channel(server).await?, 1).await?;
+        let client = shared.connect_surely(node).await;
+        for _ in 0..PRODUCERS {
+            producers.push(client.producer(TOPIC).open().await?);
+        }
+    }
+    shared.phase.send_replace(Phase::Storm);
+    let began = Instant::now();
+    let offsets_of = async |producer: &weft_sdk::Producer| -> Answer<Vec<u64>> {
+        let mut offsets = Vec::new();
+        for number in 0..EVENTS as u32 {
+            // All at one moment, and some of these are those of a death.
+            sleep_until(began + ms(200) * number).await;
+            offsets.extend(producer.send(weft_sdk::event("key", "x")).await?.await?.offset);
+        }
+        assert!(offsets.is_sorted(), "{offsets:?}");
+        Ok(offsets)
+    };
+    let mut all = join_all(producers.iter().map(offsets_of)).await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+    all.sort_unstable();
+    assert!(all.iter().copied().eq(3..3 + (3 * PRODUCERS * EVENTS) as u64), "each is stored once: {all:?}");
+    let sum = async |name| join_all((0..3).map(|node| shared.gauge(node, name))).await.into_iter().flatten().sum();
+    let batches: i64 = sum("weft_forward_remote_batches_total").await;
+    let frames = sum("weft_forward_remote_frames_total").await;
+    assert!(frames > 0 && 2 * frames < batches, "{batches} batches in {frames} frames");
+    Ok(())
+}
+
+#[test]
+fn small_batches_share_frames_and_each_has_its_own_receipt_through_failover() {
+    let kills = (0..3).map(|node| (ms(403 + 2_000 * node as u64), Fault::Kill { node, away: ms(500) })).collect();
+    conduct(Plan { gauges: true, ..plan(174, TIMEOUT, kills) }, small_publishers);
 }
