@@ -12,7 +12,7 @@ use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
-use super::types::TypeConfig;
+use super::types::{LogId, TypeConfig};
 use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::Parts;
 use weft_storage::LogState;
@@ -56,7 +56,8 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
                 has_what_it_acked(groups, &group, term, acked)?;
             }
             let applied = group.applied();
-            agrees(&group, applied, &append)?;
+            let told = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
+            agrees(&group, applied, term, told)?;
             // A follower sends its entries to nobody.
             if let Some(applied) = applied {
                 group.inner.log.release(applied.index);
@@ -130,28 +131,29 @@ fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked:
 
 /// A leader that contradicts what is committed here leads by the votes of replicas that have forgotten what they
 /// acknowledged. Nothing is taken from it: this replica may be the last to have what was promised, and a person must look.
+/// `told`: entries that the leader of term `epoch` has, in their order.
 ///
 /// # Errors
 /// It is so.
-fn agrees(
+fn agrees<'a>(
     group: &RaftReplica,
     applied: Option<LogPosition>,
-    append: &AppendEntriesRequest<TypeConfig>,
+    epoch: u64,
+    told: impl Iterator<Item = &'a LogId>,
 ) -> Result<(), String> {
     let log = &group.inner.log;
     let LogState { committed, vote, .. } = log.state();
     let Some(committed) = committed.max(applied) else { return Ok(()) };
-    if vote.is_some_and(|vote| vote.term > append.vote.leader_id.term) {
+    if vote.is_some_and(|vote| vote.term > epoch) {
         // It has been replaced and does not know it yet: it is told by the answer.
         return Ok(());
     }
-    let told = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id)).map(convert::position);
-    for at in told.take_while(|at| at.index <= committed.index) {
+    for at in told.map(convert::position).take_while(|at| at.index <= committed.index) {
         let here = log.term_at(at.index);
         if at.term > committed.term || here.is_some_and(|term| term != at.term) {
             let id = group.id();
             tracing::error!(
-                group = %id, epoch = append.vote.leader_id.term, %at, %committed,
+                group = %id, epoch, %at, %committed,
                 "the leader contradicts what is committed here: nothing is taken from it"
             );
             return Err(format!("{id}: entry {at} contradicts what is committed here up to {committed}"));
@@ -203,6 +205,7 @@ async fn install(
     let vote = convert::vote_from_wire(request.vote)?;
     let meta = request.meta.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no snapshot metadata"))?;
     let meta = convert::meta_from_wire(meta)?;
+    agrees(group, group.applied(), vote.leader_id.term, meta.last_log_id.iter()).map_err(io::Error::other)?;
     let snapshot = group.inner.machine.stage(from, &meta, Manifest { bytes: request.manifest }).await?;
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;

@@ -59,11 +59,13 @@ fn an_old_copy_takes_no_part_while_a_peer_may_still_refuse_it() {
     }
 }
 
-/// As it must: n1 may as well be dead, and the other two do not wait for ever.
+/// As it must: n1 may as well be dead, and the other two do not wait for ever. n1 takes neither their entries nor their snapshots.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn it_breaks_when_all_who_know_of_a_later_start_stay_out_of_reach() {
-    assert!(!play(an_old_copy_meets_one_that_was_away(75, 4_000)).broken.is_empty());
+    let verdict = play(an_old_copy_meets_one_that_was_away(75, 4_000));
+    assert!(!verdict.broken.is_empty());
+    assert_eq!(noted(&verdict, "n1 ended"), None);
 }
 
 /// The node has not started in between, so its number of starts is new. The leaders know what it has acknowledged.
