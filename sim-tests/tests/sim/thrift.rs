@@ -68,11 +68,11 @@ fn a_thrift_instance_that_flaps_is_left_alone_and_found_again() {
 #[test]
 fn oneway_calls_run_at_most_once_while_their_instances_and_homes_die() {
     let mut faults = Vec::new();
-    for turn in 0..6 {
+    for turn in 0..12 {
         faults.push((ms(2_000 + 2_000 * turn), Fault::Instance { instance: turn as usize % 2, away: ms(700) }));
         faults.push((ms(3_000 + 2_000 * turn), Fault::Kill { node: turn as usize % 3, away: ms(500) }));
     }
-    let (_, calls) = run(plan(74, ms(16_000), faults));
+    let (_, calls) = run(plan(74, ms(28_000), faults));
     let oneway: Vec<&Call> = calls.iter().filter(|call| call.error == ONEWAY).collect();
     let ran = oneway.iter().filter(|call| !call.ran.is_empty()).count();
     assert!(oneway.len() > 10 && ran * 2 > oneway.len(), "{ran} of {} ran", oneway.len());
