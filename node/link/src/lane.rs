@@ -1,7 +1,7 @@
 //! Small requests of a lane: many at a time on one ordered stream per direction, each with a number.
 //!
 //! Frame: u64 number, big endian; u8 flags; body. What is queued at one wake-up leaves in one write. On the call lane a
-//! request that is dropped before its answer is cancelled at the peer.
+//! request that is dropped before its answer is cancelled at the peer, and so are all when the link ends.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ const BATCH_FRAMES: usize = 256;
 /// Parts up to this size are copied next to each other; larger ones are handed through.
 const COPIED_BYTES_MAX: usize = 1_024;
 /// Requests of one peer and lane that are being answered at a time; more stay in the peer's queue.
-const ANSWERING_MAX: usize = 4_096;
+pub(super) const ANSWERING_MAX: usize = 4_096;
 /// Bytes of requests of one peer and lane that are being answered at a time. At least the largest frame.
 const ANSWERING_BYTES_MAX: usize = 64 << 20;
 /// The answer is the reason of a refusal.

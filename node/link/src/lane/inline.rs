@@ -87,10 +87,14 @@ pub(super) async fn serve(
     let (mut running, mut running_bytes, mut open) = (Unordered::<Running>::default(), 0, true);
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
     let (mut batch, mut unwritten) = (Vec::new(), Unwritten::default());
-    // What has begun goes on after the end of the link, for it has its place in some queue. A commit answers many at once, more
+    // All but calls go on after the end of the link, for they have their places in some queue. A commit answers many at once, more
     // than tokio allows a task in one turn, and those left over would be polled in vain with each turn: they are exempt. Other
     // tasks have their turn after each batch of answers, and while many requests are read.
     loop {
+        if !open {
+            // Nobody waits for them, and nobody could cancel them any more.
+            std::mem::take(&mut cancels).values().for_each(AbortHandle::abort);
+        }
         let has_room = running.len() < ANSWERING_MAX && running_bytes + unwritten.bytes < ANSWERING_BYTES_MAX;
         tokio::select! {
             biased;
@@ -142,6 +146,8 @@ pub(super) async fn serve(
                     inner.broken_stream(from, lane, &reason);
                 }
             }
+            // Nothing is read that would say so.
+            _ = link.connection.closed(), if !has_room && !cancels.is_empty() => open = false,
             else => break,
         }
     }

@@ -2,15 +2,18 @@
 
 use super::*;
 
-/// Answers with the request. "never" it keeps, and with it a sender, until that is cancelled.
-struct Keeps(Mutex<Option<mpsc::Sender<()>>>);
+/// Answers with the request. Each "never" takes a sender, says by it that it runs, and keeps it until it is cancelled.
+struct Keeps(Mutex<Vec<mpsc::UnboundedSender<()>>>);
 
 impl Inbound for Keeps {
     fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
-        let kept = self.0.lock().take_if(|_| &body[..] == b"never");
+        let kept = self.0.lock().pop_if(|_| &body[..] == b"never");
         Box::pin(async move {
             match kept {
-                Some(_kept) => std::future::pending().await,
+                Some(kept) => {
+                    kept.send(()).expect("the test listens");
+                    std::future::pending().await
+                }
                 None => Ok(vec![body]),
             }
         })
@@ -32,8 +35,8 @@ fn frame(number: u64, flags: u8, body: &[u8]) -> Vec<u8> {
 async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
     let (ca, config) = (authority(), LinkConfig { stream_window: bytesize::ByteSize::mib(1), ..LinkConfig::default() });
     let (a, b) = (started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links"), node(&ca, 2, "n2").await);
-    let (kept, mut cancelled) = mpsc::channel(1);
-    b.links.serve(Arc::new(Keeps(Mutex::new(Some(kept)))));
+    let (kept, mut cancelled) = mpsc::unbounded_channel();
+    b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept]))));
     a.links.dial(b.at()).await.expect("a link");
     let link = a.links.inner.link_at(b.at()).expect("a link");
     let (mut send, mut receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
@@ -41,8 +44,27 @@ async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
     send.write_all(&[&frame(1, 0, b"never")[..], &large].concat()).await.expect("they are read");
     let mut answer = vec![0; large.len()];
     receive.read_exact(&mut answer[..1]).await.expect("the answer begins");
+    assert_eq!(cancelled.recv().await, Some(()), "it runs");
     send.write_all(&frame(1, lane::FLAG_CANCEL, b"")).await.expect("there is room");
     assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(None));
     receive.read_exact(&mut answer[1..]).await.expect("the answer goes on");
     assert!(answer == large, "it is whole");
+}
+
+#[tokio::test]
+async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
+    for count in [1, lane::ANSWERING_MAX as u64] {
+        let (a, b) = pair().await;
+        let (kept, mut cancelled) = mpsc::unbounded_channel();
+        b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; count as usize]))));
+        let link = a.links.inner.link_at(b.at()).expect("a link");
+        let (mut send, _receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
+        let frames: Vec<u8> = (0..count).flat_map(|number| frame(number, 0, b"never")).collect();
+        send.write_all(&frames).await.expect("there is room");
+        for _ in 0..count {
+            assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(Some(())), "it runs");
+        }
+        a.links.close().await;
+        assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(None), "{count}");
+    }
 }
