@@ -38,17 +38,24 @@ pub(crate) struct Parts {
     only: String,
     figures: Vec<Figure>,
     failed: Vec<String>,
+    /// Names of the parts that were not wanted.
+    others: Mutex<Vec<String>>,
 }
 
 impl Parts {
     /// `only`: the beginning of the names of the figures that are wanted.
     pub(crate) fn new(only: &str) -> Parts {
-        Parts { only: only.to_owned(), figures: Vec::new(), failed: Vec::new() }
+        Parts { only: only.to_owned(), figures: Vec::new(), failed: Vec::new(), others: Mutex::default() }
     }
 
     /// Whether figures are wanted whose names begin so.
     pub(crate) fn wants(&self, name: &str) -> bool {
-        name.starts_with(&self.only) || self.only.starts_with(name)
+        let is_wanted = name.starts_with(&self.only) || self.only.starts_with(name);
+        let mut others = self.others.lock().expect("nothing panics while it holds the names");
+        if !is_wanted && !others.iter().any(|other| other == name) {
+            others.push(name.to_owned());
+        }
+        is_wanted
     }
 
     /// Runs a part, if it is wanted, and prints a line of JSON for each of its figures. Their names begin with `name`.
@@ -80,10 +87,12 @@ impl Parts {
     /// Has the table of all figures printed.
     ///
     /// # Errors
-    /// Parts have failed.
+    /// Parts have failed, or `--only` has left none.
     pub(crate) fn end(self, print: impl FnOnce(&[Figure])) -> Result<()> {
         print(&self.figures);
         ensure!(self.failed.is_empty(), "without figures: {}", self.failed.join("; "));
+        let (only, others) = (self.only, self.others.into_inner().unwrap_or_default().join("; "));
+        ensure!(only.is_empty() || !self.figures.is_empty(), "--only `{only}` leaves no figure; there are: {others}");
         Ok(())
     }
 }
@@ -118,5 +127,10 @@ mod tests {
         let mut count = 0;
         parts.end(|figures| count = figures.len()).expect("none has failed");
         assert_eq!(count, 1);
+
+        let mut parts = Parts::new("nothing");
+        parts.run("consume", Duration::ZERO, figures).await;
+        let error = parts.end(|_| {}).expect_err("there is no such figure");
+        assert_eq!(error.to_string(), "--only `nothing` leaves no figure; there are: consume");
     }
 }

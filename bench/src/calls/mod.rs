@@ -138,7 +138,7 @@ pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
         eprintln!();
         aims::print_aimed(figures);
     };
-    parts.end(print).and(outcome)
+    outcome.and(parts.end(print))
 }
 
 /// Whether any load of gRPC is.

@@ -38,7 +38,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;
-    parts.end(aims::print).and(outcome)
+    outcome.and(parts.end(aims::print))
 }
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {

@@ -96,7 +96,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let outcome = all(&args, &mut parts).await;
-    parts.end(print).and(outcome)
+    outcome.and(parts.end(print))
 }
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
