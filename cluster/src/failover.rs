@@ -1,7 +1,7 @@
 //! What follows when leaders are lost: whose death concerns the groups here, and when this node asks who should stand for
 //! election. Who stands is for `election` to say.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use weft_batch::Backoff;
@@ -69,8 +69,8 @@ pub enum Input {
         group: RaftGroup,
         /// Those that have answered and have no leader, this node's replica among them.
         survivors: Vec<Survivor>,
-        /// How many vote, the dead included.
-        voters: usize,
+        /// Those that vote, the dead included: two sets while they are being changed.
+        voters: Vec<BTreeSet<u64>>,
         /// How long the answers took.
         took: Duration,
         /// A random number from 0 to 1.
@@ -111,7 +111,7 @@ impl Elections {
             Input::Death => self.orphans.values_mut().for_each(|orphan| *orphan = Orphan { tries: 0, due: now }),
             Input::Asked { group, survivors, voters, took, roll } => {
                 let Some(orphan) = self.orphans.get_mut(&group) else { return };
-                if candidate(survivors, voters, orphan.tries) == Some(self.me) {
+                if candidate(&survivors, &voters, orphan.tries) == Some(self.me) {
                     effects.push(group);
                 }
                 let pause = if orphan.tries < QUICK_TRIES { QUICK } else { SLOW };

@@ -26,6 +26,7 @@ pub mod operate;
 pub mod outbox;
 pub mod placement;
 pub mod quiescence;
+pub mod quorum;
 pub mod quota;
 pub mod reconcile;
 pub mod recovery;

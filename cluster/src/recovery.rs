@@ -1,20 +1,12 @@
 //! What becomes of Raft groups that have lost their majority for good: decided from what the nodes that are left still have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{Generation, LogPosition, NodeId, RaftGroup};
-
-/// Who is in a group, as the newest membership in a replica's log says, committed or not.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members {
-    /// The replicas that vote; two sets while they change.
-    pub voters: Vec<BTreeSet<u64>>,
-    /// All replicas and their nodes.
-    pub replicas: BTreeMap<u64, NodeId>,
-}
+use crate::quorum::{Members, is_quorum};
 
 /// A replica that a node still has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,12 +58,10 @@ pub fn fates(survivors: &[Survivor]) -> BTreeMap<RaftGroup, Fate> {
 
 fn fate(group: RaftGroup, left: &[&Survivor]) -> Option<Fate> {
     let newest = &left.iter().max_by_key(|survivor| (survivor.last, survivor.replica))?.members;
-    let is_left = |replica: &u64| left.iter().any(|survivor| survivor.replica == *replica);
-    let majority = |set: &BTreeSet<u64>| set.iter().filter(|replica| is_left(replica)).count() * 2 > set.len();
-    let voters = newest.voters.last();
-    if group != RaftGroup::REGISTRY && voters.is_some() && newest.voters.iter().all(majority) {
+    let is_left = |replica| left.iter().any(|survivor| survivor.replica == replica);
+    if group != RaftGroup::REGISTRY && is_quorum(&newest.voters, is_left) {
         let node = |replica: &u64| Some((*replica, *newest.replicas.get(replica)?));
-        return Some(Fate::GoesOn(voters?.iter().filter_map(node).collect()));
+        return Some(Fate::GoesOn(newest.voters.last()?.iter().filter_map(node).collect()));
     }
     // One that was being filled is better than none.
     let votes = |replica: u64| newest.voters.iter().any(|set| set.contains(&replica));
@@ -90,6 +80,8 @@ pub fn next_cluster(cluster: u64, starts: impl IntoIterator<Item = (NodeId, Gene
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn survivor(group: u64, replica: u64, last: (u64, u64), voters: &[&[u64]]) -> Survivor {

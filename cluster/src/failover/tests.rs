@@ -13,7 +13,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 fn alone() -> Vec<Survivor> {
-    vec![Survivor { stays: true, last: None, replica: 1, node: ME }]
+    vec![Survivor { may_stand: true, stays: true, last: None, replica: 1, node: ME }]
 }
 
 #[test]
@@ -47,7 +47,8 @@ fn a_group_whose_leader_is_dead_is_asked_about_at_once_and_others_after_a_while(
     assert_eq!(elections.next_deadline(), Some(start + SILENCE_MAX));
     elections.handle(start, Input::Leaderless(vec![(RaftGroup(1), false), (RaftGroup(2), true)]), &mut effects);
     assert_eq!(elections.next_deadline(), Some(start));
-    let asked = Input::Asked { group: RaftGroup(2), survivors: alone(), voters: 1, took: ms(30), roll: 0.0 };
+    let asked =
+        Input::Asked { group: RaftGroup(2), survivors: alone(), voters: vec![[1].into()], took: ms(30), roll: 0.0 };
     elections.handle(start, asked, &mut effects);
     assert_eq!((elections.next_deadline(), effects.as_slice()), (Some(start + ms(80)), &[RaftGroup(2)][..]));
     elections.handle(start, Input::Leaderless(Vec::new()), &mut effects);
@@ -106,7 +107,7 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
     let survivors: Vec<Survivor> = (1..=alive)
         .map(|id| {
             let last = Some(LogPosition { term: 1 + rng.below(2), index: rng.below(4) });
-            Survivor { stays: rng.below(4) > 0, last, replica: id, node: NodeId(id) }
+            Survivor { may_stand: true, stays: rng.below(4) > 0, last, replica: id, node: NodeId(id) }
         })
         .collect();
     let learns: Vec<u64> = (0..alive).map(|_| rng.below(300)).collect();
@@ -134,7 +135,7 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
                 (0..survivors.len()).filter(|other| answers(&mut rng, *other)).map(|at| survivors[at]).collect();
             let mut stands = Vec::new();
             let (took, roll) = (ms(rng.below(20)), rng.roll());
-            let asked = Input::Asked { group, survivors: heard, voters: voters as usize, took, roll };
+            let asked = Input::Asked { group, survivors: heard, voters: vec![(1..=voters).collect()], took, roll };
             node.handle(now, asked, &mut stands);
             let mine = survivors[index];
             // Raft's rule: a majority whose logs end no later. Two who stand at once take each other's votes.
@@ -170,7 +171,7 @@ proptest! {
                 Step::Death => elections.handle(now, Input::Death, &mut stands),
                 Step::Asked { took, roll } => {
                     let (took, roll) = (ms(*took), *roll);
-                    let asked = Input::Asked { group, survivors: alone(), voters: 1, took, roll };
+                    let asked = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
                     elections.handle(now, asked, &mut stands);
                     prop_assert_eq!(!stands.is_empty(), !is_led, "it stands alone where there is no leader");
                 }

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
 use weft_cluster::quiescence::Quiescence;
+use weft_cluster::quorum::is_quorum;
 
 use super::convert::position;
 use super::groups;
@@ -74,15 +75,6 @@ pub(super) struct Inner {
     serving: TaskTracker,
     /// Bumped on every change of a leadership on this node.
     leaderships: watch::Sender<u64>,
-}
-
-/// The last entry of a replica's log, as candidates are compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct End {
-    /// Term and index; `None` for an empty log.
-    pub last: Option<LogPosition>,
-    /// Breaks ties.
-    pub replica: u64,
 }
 
 impl RaftReplica {
@@ -250,10 +242,9 @@ impl RaftReplica {
         let _ = self.inner.raft.with_raft_state(|_| ()).await;
     }
 
-    /// This replica's last entry.
-    pub fn end(&self) -> End {
-        let last = self.inner.raft.data_metrics().borrow_watched().last_log.as_ref().map(position);
-        End { last, replica: self.inner.replica.0 }
+    /// This replica's last entry; `None` for an empty log.
+    pub fn last(&self) -> Option<LogPosition> {
+        self.inner.raft.data_metrics().borrow_watched().last_log.as_ref().map(position)
     }
 
     /// The last position that is applied here.
@@ -354,31 +345,34 @@ impl RaftReplica {
     /// Nodes known to have a committed entry fsynced. If another has come to lead meanwhile, it is asked.
     async fn witnesses(&self, id: &LogId) -> Vec<NodeId> {
         let nodes = self.fsynced(id).await;
-        let leader = self.inner.leadership.borrow().leader.filter(|leader| *leader != self.inner.me);
-        match self.voters().into_iter().find(|(_, node)| Some(*node) == leader) {
-            Some((replica, node)) if nodes.is_empty() => {
-                let leader = self.inner.network.client(replica, node);
-                leader.fsynced(id, WITNESS_TIMEOUT).await.unwrap_or_default()
-            }
-            _ => nodes,
+        if !nodes.is_empty() {
+            return nodes;
         }
+        let leader = self.inner.leadership.borrow().leader.filter(|leader| *leader != self.inner.me);
+        let Some((replica, node)) = self.voters().into_iter().find(|(_, node)| Some(*node) == leader) else {
+            return nodes;
+        };
+        self.inner.network.client(replica, node).fsynced(id, WITNESS_TIMEOUT).await.unwrap_or_default()
     }
 
     /// At the leader: nodes known to have `id` fsynced. The figures may lag behind the commit by a turn of openraft's loop.
     pub(super) async fn fsynced(&self, id: &LogId) -> Vec<NodeId> {
-        let replicas = self.voters();
+        let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
         let mut figures = self.inner.raft.data_metrics();
         let deadline = Instant::now() + FIGURES_TIMEOUT;
         loop {
-            let nodes: Vec<NodeId> = {
+            let (nodes, are_enough) = {
                 let data = figures.borrow_watched();
-                let has = |replica: &u64| {
-                    let matched = data.replication.as_ref().and_then(|map| map.get(replica));
+                let has = |replica: u64| {
+                    let matched = data.replication.as_ref().and_then(|map| map.get(&replica));
                     matched.is_some_and(|matched| matched.as_ref() >= Some(id))
                 };
-                replicas.iter().filter(|(replica, _)| has(replica)).map(|(_, node)| *node).collect()
+                let sets = members.get_joint_config();
+                let votes = |replica: &u64| sets.iter().any(|set| set.contains(replica));
+                let nodes = members.nodes().filter(|(replica, _)| votes(replica) && has(**replica));
+                (nodes.map(|(_, place)| place.node).collect(), is_quorum(sets, has))
             };
-            if nodes.len() * 2 > replicas.len() {
+            if are_enough {
                 return nodes;
             }
             match timeout_at(deadline, figures.changed()).await {

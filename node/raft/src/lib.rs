@@ -29,7 +29,7 @@ mod types;
 
 pub use any::AnyMachine;
 pub use config::{LOG_FILTER, RaftGroupConfig};
-pub use group::{End, RaftReplica};
+pub use group::RaftReplica;
 pub use groups::{Machines, Parts, RaftGroups, Started};
 pub use metrics::Metrics;
 pub use types::Command;

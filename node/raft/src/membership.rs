@@ -9,22 +9,28 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use weft_cluster::ids::NodeId;
+use weft_cluster::quorum::Members;
 
-use super::RaftReplica;
 use super::types::Place;
+use super::{RaftReplica, offline};
 
 /// A learner this many entries behind counts as caught up.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
 impl RaftReplica {
-    /// Whether this replica votes.
-    pub fn votes(&self) -> bool {
-        !self.inner.stopped.is_cancelled() && self.voters().contains_key(&self.inner.replica.0)
+    /// Whether this replica has stopped or failed: it answers no peer any more.
+    pub fn is_stopped(&self) -> bool {
+        self.inner.stopped.is_cancelled()
     }
 
-    /// Whether nothing has come to this replica yet, not even the membership: the first leader of its group is to send it.
-    pub fn is_blank(&self) -> bool {
-        !self.inner.stopped.is_cancelled() && self.voters().is_empty()
+    /// Whether this replica votes, as far as it knows.
+    pub fn votes(&self) -> bool {
+        !self.is_stopped() && self.voters().contains_key(&self.inner.replica.0)
+    }
+
+    /// The present membership: the newest in this replica's log, committed or not.
+    pub fn members(&self) -> Members {
+        offline::members(self.inner.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
     /// Voters of the present membership (of both halves of a joint one) and their nodes.

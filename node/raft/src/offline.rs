@@ -8,7 +8,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 use weft_cluster::ids::{LogPosition, NodeId};
-use weft_cluster::recovery::Members;
+use weft_cluster::quorum::Members;
 use weft_storage::{GroupLog, LogEntry};
 
 use super::convert::{payload_from_bytes, payload_to_bytes, stored_from_bytes};
@@ -59,7 +59,7 @@ pub fn members_of(checkpoint: &Bytes) -> io::Result<Members> {
     Ok(members(stored_from_bytes(checkpoint)?.membership()))
 }
 
-fn members(membership: &Membership) -> Members {
+pub(super) fn members(membership: &Membership) -> Members {
     Members {
         voters: membership.get_joint_config().clone(),
         replicas: membership.nodes().map(|(replica, place)| (*replica, place.node)).collect(),

@@ -149,7 +149,7 @@ impl RaftReplica {
     fn rests_with(&self, leader: NodeId, end: LogPosition) -> bool {
         let now = self.inner.leadership.borrow().clone();
         let follows = (now.leader, now.epoch) == (Some(leader), Epoch(end.term)) && !self.waived();
-        self.inner.config.quiesces && follows && self.end().last == Some(end) && self.applied() == Some(end)
+        self.inner.config.quiesces && follows && self.last() == Some(end) && self.applied() == Some(end)
     }
 
     fn role(&self) -> Role {

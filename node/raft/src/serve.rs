@@ -172,7 +172,7 @@ async fn inherit(
     let raft = &group.inner.raft;
     let last = transfer.last_log_id();
     // What is not here yet comes as an append.
-    if *transfer.to_node_id() == group.replica().0 && group.end().last >= last.map(convert::position) {
+    if *transfer.to_node_id() == group.replica().0 && group.last() >= last.map(convert::position) {
         let vote = *transfer.from_leader();
         let heartbeat =
             AppendEntriesRequest { vote, prev_log_id: last.copied(), entries: Vec::new(), leader_commit: None };

@@ -19,7 +19,7 @@ use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
 
 use super::Context;
 use weft_link::Verdict;
-use weft_raft::{End, RaftReplica};
+use weft_raft::RaftReplica;
 
 /// How long a survivor may take to say where its logs end.
 const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
@@ -118,21 +118,24 @@ async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
 /// One try for all of them.
 async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
     let begun = Instant::now();
-    let ends = survivors(context, groups).await;
+    let ends = ask_voters(context, groups).await;
     let took = begun.elapsed();
     let view = context.registry.view().borrow().clone();
     for group in groups {
-        let mine = (group.end(), context.me);
+        let mine = (log_end(group), context.me);
         let others = ends.get(&group.id()).into_iter().flatten().copied();
         let survivors = others.chain([mine]).map(|(end, node)| Survivor {
+            may_stand: end.voter,
             stays: context.may_lead(&view, node),
-            last: end.last,
-            replica: end.replica,
+            // The first membership is at 0 in term 0, and a voter has it.
+            last: Some(LogPosition { term: end.term, index: end.index }).filter(|last| end.voter || last.index > 0),
+            replica: end.replica_id,
             node,
         });
         let survivors: Vec<Survivor> = survivors.collect();
         let (answered, voters) = (survivors.len(), group.voters().len());
-        let asked = Input::Asked { group: group.id(), survivors, voters, took, roll: rng.roll() };
+        let asked =
+            Input::Asked { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
         let mut stands = Vec::new();
         elections.handle(Instant::now().into_std(), asked, &mut stands);
         if !stands.is_empty() && group.is_leaderless() {
@@ -143,8 +146,9 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
     }
 }
 
-/// Where the logs of the voters that have no leader either end, by group: one request per node.
-async fn survivors(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(End, NodeId)>> {
+/// Where the logs of the voters that have no leader either end, by group: one request per node. Who votes is what this replica knows:
+/// the other may not have heard yet that it does, and grants its vote all the same.
+async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
     let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
     for group in groups {
         let (id, term) = (group.id().0, group.not_leading_up_to());
@@ -161,12 +165,11 @@ async fn survivors(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<R
         .into_iter()
         .filter(|(node, _)| !dead(node))
         .map(|(node, ask)| async move { (node, context.ask(node, Request::LogEnds(ask), ENDS_TIMEOUT).await) });
-    let mut ends: BTreeMap<RaftGroup, Vec<(End, NodeId)>> = BTreeMap::new();
+    let mut ends: BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> = BTreeMap::new();
     for (node, answer) in futures::future::join_all(asks).await {
         let Ok(Response::LogEnds(answer)) = answer else { continue };
-        for end in answer.ends.into_iter().filter(|end| end.voter && !end.led) {
-            let last = (end.term > 0 || end.index > 0).then_some(LogPosition { term: end.term, index: end.index });
-            ends.entry(RaftGroup(end.group)).or_default().push((End { last, replica: end.replica_id }, node));
+        for end in answer.ends.into_iter().filter(|end| !end.led) {
+            ends.entry(RaftGroup(end.group)).or_default().push((end, node));
         }
     }
     ends
@@ -181,14 +184,12 @@ pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> Lo
             group.not_led_by(from, *term);
         }
     }
-    let ends = request.groups.iter().filter_map(|id| {
-        let group = context.groups.get(RaftGroup(*id))?;
-        let end = group.end();
-        let LogPosition { term, index } = end.last.unwrap_or_default();
-        // A blank one grants its vote, too. If the first leader died before it had sent anything there, the group has no
-        // majority without it; who asks knows that it is a voter.
-        let (voter, led) = (group.votes() || group.is_blank(), !group.is_leaderless());
-        Some(LogEnd { group: *id, term, index, replica_id: end.replica, voter, led })
-    });
-    LogEndsAnswer { ends: ends.collect() }
+    let groups = request.groups.iter().filter_map(|id| context.groups.get(RaftGroup(*id)));
+    LogEndsAnswer { ends: groups.filter(|group| !group.is_stopped()).map(|group| log_end(&group)).collect() }
+}
+
+fn log_end(group: &RaftReplica) -> LogEnd {
+    let LogPosition { term, index } = group.last().unwrap_or_default();
+    let (voter, led) = (group.votes(), !group.is_leaderless());
+    LogEnd { group: group.id().0, term, index, replica_id: group.replica().0, voter, led }
 }

@@ -100,7 +100,7 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
 async fn fence(context: &Arc<Context>, view: &ClusterView) {
     for group in context.groups.all() {
         let Some(reason) = context.storage.damage(group.id()) else { continue };
-        if !spares(context.me, &group.voters(), |node| view.usable(node)) {
+        if !spares(&view.registry, group.id(), context.me, &group.members(), |node| view.usable(node)) {
             continue;
         }
         hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the data of this replica is damaged").await;

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup, ShardId};
-use weft_cluster::recovery::{Fate, Members, Survivor, fates, next_cluster};
+use weft_cluster::quorum::{Members, is_quorum};
+use weft_cluster::recovery::{Fate, Survivor, fates, next_cluster};
 use weft_cluster::registry::{self, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -143,9 +144,8 @@ pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
     let left: BTreeSet<u64> = of_registry.clone().map(|survivor| survivor.replica).collect();
     let chosen = of_registry.clone().find(|survivor| survivor.replica == *replica);
     let chosen = chosen.ok_or("the registry's replica is not among the surveys")?;
-    let majority = |set: &BTreeSet<u64>| set.intersection(&left).count() * 2 > set.len();
     let whole = |(group, fate): (&RaftGroup, &Fate)| *group == RaftGroup::REGISTRY || matches!(fate, Fate::GoesOn(_));
-    let needless = chosen.members.voters.iter().all(majority) && fates.iter().all(whole);
+    let needless = is_quorum(&chosen.members.voters, |replica| left.contains(&replica)) && fates.iter().all(whole);
     let starts = surveys.iter().map(|survey| (survey.node, survey.generation));
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
     Ok(Plan { cluster, nodes, registry: (*node, chosen.last), fates, needless })
