@@ -93,8 +93,7 @@ impl RaftReplica {
         let stopped = CancellationToken::new();
         let machine = Machine::new(groups.host.clone(), tasks.clone(), metrics.clone(), machine, stopped.clone());
         let network = Network {
-            links: groups.links.clone(),
-            takes_part: groups.takes_part.clone(),
+            lane: groups.lane.clone(),
             metrics: metrics.clone(),
             group: id.0,
             from: replica.0,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_cluster::ids::{LogPosition, NodeId, RaftGroup};
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
@@ -15,6 +15,7 @@ use weft_link::{Links, Parts as Frame};
 use weft_storage::{GroupLog, RecoveredGroup, Storage};
 
 use super::metrics::Fenced;
+use super::network::RaftLane;
 use super::{AnyMachine, Metrics, RaftGroupConfig, RaftReplica, quiescence, serve, types};
 
 /// How long all replicas together may take to stop.
@@ -66,13 +67,11 @@ pub(super) struct Inner {
     pub(super) host: Arc<dyn Host>,
     pub(super) tasks: Tasks,
     pub(super) storage: Storage,
-    pub(super) links: Links,
+    pub(super) lane: RaftLane,
     pub(super) me: NodeId,
     pub(super) machines: Arc<dyn Machines>,
     /// Bumped on every change of a leadership on this node.
     pub(super) leaderships: watch::Sender<u64>,
-    /// Set by `take_part`.
-    pub(super) takes_part: Arc<SetOnce<()>>,
     running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
     /// Replicas that lack what they have acknowledged: they are to be fenced, and serve nothing until then.
     forgetful: Mutex<BTreeMap<RaftGroup, String>>,
@@ -89,11 +88,10 @@ impl RaftGroups {
             host: parts.host,
             tasks: parts.tasks,
             storage: parts.storage,
-            links: parts.links,
+            lane: RaftLane::new(parts.links),
             me: parts.me,
             machines: parts.machines,
             leaderships: watch::Sender::default(),
-            takes_part: Arc::default(),
             running: Mutex::default(),
             forgetful: Mutex::default(),
             fenced: Fenced::new(metrics.fenced_groups.clone()),
@@ -103,7 +101,7 @@ impl RaftGroups {
 
     /// Lets the replicas speak with others. Until then what they have to say waits, and so does what is asked of them.
     pub fn take_part(&self) {
-        let _ = self.0.takes_part.set(());
+        self.0.lane.open();
     }
 
     /// The other nodes that have replicas of the groups that run here.

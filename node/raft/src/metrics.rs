@@ -33,6 +33,8 @@ pub struct Metrics {
     pub groups_led: Gauge,
     /// Groups whose replica here sleeps.
     pub quiescent_groups: Gauge,
+    /// 1 if the replicas took part before all their peers had accepted this start.
+    pub accept_timeouts: Counter,
 }
 
 impl Default for Metrics {
@@ -48,6 +50,7 @@ impl Default for Metrics {
             paused_groups: Gauge::default(),
             groups_led: Gauge::default(),
             quiescent_groups: Gauge::default(),
+            accept_timeouts: Counter::default(),
         }
     }
 }
@@ -56,6 +59,7 @@ impl Metrics {
     /// Registers all metrics.
     pub fn register(&self, registry: &mut Registry) {
         let counters = [
+            ("weft_raft_accept_timeouts", "1 if not all peers accepted this start in time.", &self.accept_timeouts),
             ("weft_raft_elections", "Terms in which a replica stood for election.", &self.elections),
             ("weft_raft_leader_changes", "New leaders that replicas learned of.", &self.leader_changes),
             ("weft_raft_proposals", "Commands proposed.", &self.proposals),

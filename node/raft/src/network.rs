@@ -17,7 +17,7 @@ use openraft::raft::{
     AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message;
-use tokio::sync::SetOnce;
+use tokio::sync::{SetOnce, watch};
 use weft_cluster::ids::NodeId;
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
@@ -50,11 +50,50 @@ impl Acked {
     }
 }
 
+/// The Raft lane to all peers. Nothing passes it, in either direction, until this node takes part. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct RaftLane {
+    links: Links,
+    opened: Arc<SetOnce<()>>,
+}
+
+impl RaftLane {
+    pub(super) fn new(links: Links) -> RaftLane {
+        RaftLane { links, opened: Arc::default() }
+    }
+
+    pub(super) fn open(&self) {
+        let _ = self.opened.set(());
+    }
+
+    pub(super) async fn opened(&self) {
+        self.opened.wait().await;
+    }
+
+    pub(super) fn verdicts(&self) -> watch::Receiver<Arc<Verdicts>> {
+        self.links.verdicts()
+    }
+
+    /// Sends an encoded `RaftRequest`. A refusal is an error, too.
+    pub(super) async fn request(&self, to: NodeId, body: Parts, timeout: Duration) -> Result<Response, Failure> {
+        if !self.opened.initialized() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this node does not take part yet")));
+        }
+        let answer = self.links.request(to, Lane::Raft, body, timeout).await.map_err(|error| match error {
+            LinkError::NotSent(_) | LinkError::Refused(..) => RPCError::Unreachable(Unreachable::new(&error)),
+            error => RPCError::Network(NetworkError::new(&error)),
+        })?;
+        match decode(answer)? {
+            Response::Refused(reason) => Err(RPCError::Unreachable(Unreachable::from_string(reason))),
+            response => Ok(response),
+        }
+    }
+}
+
 /// Makes the clients of one group's replica.
 #[derive(Clone)]
 pub(super) struct Network {
-    pub(super) links: Links,
-    pub(super) takes_part: Arc<SetOnce<()>>,
+    pub(super) lane: RaftLane,
     pub(super) metrics: Metrics,
     pub(super) group: u64,
     pub(super) from: u64,
@@ -65,24 +104,14 @@ pub(super) struct Network {
 
 /// Sends one group's messages to one replica.
 pub(super) struct Client {
-    links: Links,
-    takes_part: Arc<SetOnce<()>>,
-    metrics: Metrics,
-    group: u64,
-    from: u64,
+    network: Network,
     to: u64,
     node: NodeId,
-    acked: Acked,
-    commit_linger: Duration,
-    in_flight_max: usize,
 }
 
 impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
-        let (links, metrics, acked) = (self.links.clone(), self.metrics.clone(), self.acked.clone());
-        let Network { group, from, commit_linger, in_flight_max, .. } = *self;
-        let takes_part = self.takes_part.clone();
-        Client { links, takes_part, metrics, group, from, to, node, acked, commit_linger, in_flight_max }
+        Client { network: self.clone(), to, node }
     }
 }
 
@@ -101,37 +130,21 @@ pub(super) fn unexpected(what: &str) -> Failure {
 }
 
 impl Client {
-    async fn call(&self, body: Parts, timeout: Duration) -> Result<Response, Failure> {
-        if !self.takes_part.initialized() && tokio::time::timeout(timeout, self.takes_part.wait()).await.is_err() {
-            return Err(RPCError::Unreachable(Unreachable::from_string("this node does not take part yet")));
-        }
-        let answer = self.links.request(self.node, Lane::Raft, body, timeout).await.map_err(|error| match error {
-            LinkError::NotSent(_) | LinkError::Refused(..) => RPCError::Unreachable(Unreachable::new(&error)),
-            error => RPCError::Network(NetworkError::new(&error)),
-        })?;
-        match decode(answer)? {
-            Response::Refused(reason) => Err(RPCError::Unreachable(Unreachable::from_string(reason))),
-            response => Ok(response),
-        }
+    fn envelope(&self) -> wire::RaftRequest {
+        let Network { group, from, .. } = self.network;
+        wire::RaftRequest { group, from, to: self.to, request: None, acked: None }
     }
 
     async fn ask(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
-        let request =
-            wire::RaftRequest { group: self.group, from: self.from, to: self.to, request: Some(request), acked: None };
-        self.call(vec![request.encode_to_vec().into()], timeout).await
+        let request = wire::RaftRequest { request: Some(request), ..self.envelope() };
+        self.network.lane.request(self.node, vec![request.encode_to_vec().into()], timeout).await
     }
 
     async fn append(&self, request: Append, timeout: Duration) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
         let term = request.vote.leader_id.term;
-        let envelope = wire::RaftRequest {
-            group: self.group,
-            from: self.from,
-            to: self.to,
-            request: None,
-            acked: self.acked.of(self.to, term),
-        };
+        let envelope = wire::RaftRequest { acked: self.network.acked.of(self.to, term), ..self.envelope() };
         let parts = convert::append_to_parts(&envelope, &request);
-        let response = match self.call(parts, timeout).await? {
+        let response = match self.network.lane.request(self.node, parts, timeout).await? {
             Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
             _ => return Err(unexpected("the answer is not one to an append")),
         };
@@ -142,7 +155,7 @@ impl Client {
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
         if let Some(matched) = matched {
-            self.acked.note(self.to, term, matched.index);
+            self.network.acked.note(self.to, term, matched.index);
         }
         Ok(response)
     }
@@ -170,7 +183,7 @@ impl Client {
 
     /// Resolves when the link to the replica's node has gone silent or is lost.
     pub(super) async fn lost(&self) {
-        let mut verdicts = self.links.verdicts();
+        let mut verdicts = self.network.lane.verdicts();
         let up = |verdicts: &Verdicts| matches!(verdicts.get(&self.node), Some((_, Verdict::Up)));
         // An error means that this node stops.
         let _ = verdicts.wait_for(|verdicts| !up(verdicts)).await;
@@ -205,9 +218,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let appends = Commits::new(input, self.commit_linger);
+        let appends = Commits::new(input, self.network.commit_linger);
         let (client, timeout) = (&*self, option.soft_ttl());
-        let results = pipeline(appends, self.in_flight_max, move |append| client.append(append, timeout));
+        let results = pipeline(appends, self.network.in_flight_max, move |append| client.append(append, timeout));
         Box::pin(std::future::ready(Ok(results.boxed())))
     }
 
@@ -257,7 +270,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         };
         match answer {
             Response::Snapshot(response) => {
-                self.metrics.snapshots_sent.inc();
+                self.network.metrics.snapshots_sent.inc();
                 Ok(SnapshotResponse::new(convert::vote_from_wire(response.vote).map_err(invalid)?))
             }
             _ => Err(unexpected("the answer is not one to a snapshot").into()),

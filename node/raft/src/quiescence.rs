@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup};
 use weft_cluster::quiescence::{Quiescence, Role};
 use weft_host::instants::interval;
-use weft_link::{Lane, Verdict};
+use weft_link::Verdict;
 use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
@@ -67,7 +67,7 @@ async fn look(groups: &RaftGroups, timeout: Duration) {
 
 /// Whether all followers can be asked, and the leader could send heartbeats: one whose lane is stuck is not vouched for.
 async fn may_sleep(groups: &RaftGroups, group: &RaftReplica, within: Duration) -> bool {
-    let verdicts = groups.0.links.verdicts();
+    let verdicts = groups.0.lane.verdicts();
     let is_up = |node: NodeId| node == groups.0.me || matches!(verdicts.borrow().get(&node), Some((_, Verdict::Up)));
     group.replicas().into_values().all(is_up)
         && matches!(timeout(within, group.inner.raft.with_raft_state(|_| ())).await, Ok(Ok(())))
@@ -78,9 +78,8 @@ async fn ask(groups: &RaftGroups, node: NodeId, quiet: Vec<wire::QuietGroup>, ti
     let all = quiet.iter().map(|it| it.group).collect();
     let request =
         wire::RaftRequest { request: Some(Request::Quiesce(wire::Quiesce { groups: quiet })), ..Default::default() };
-    let answer = groups.0.links.request(node, Lane::Raft, vec![request.encode_to_vec().into()], timeout).await;
-    match answer.ok().and_then(|answer| wire::RaftResponse::decode(answer).ok()?.response) {
-        Some(Response::Quiesced(answer)) => answer.awake,
+    match groups.0.lane.request(node, vec![request.encode_to_vec().into()], timeout).await {
+        Ok(Response::Quiesced(answer)) => answer.awake,
         _ => all,
     }
 }

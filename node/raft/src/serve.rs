@@ -20,7 +20,7 @@ use weft_storage::LogState;
 /// Serves one request. `Err` is a frame that no node of ours sends.
 pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = wire::RaftRequest::decode(body).map_err(|error| format!("a bad raft frame: {error}"))?;
-    groups.0.takes_part.wait().await;
+    groups.0.lane.opened().await;
     let response = match serve(groups, from, request).await {
         Ok(response) => response,
         Err(reason) => Response::Refused(reason),

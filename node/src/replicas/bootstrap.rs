@@ -29,8 +29,6 @@ use weft_link::{LinkError, Verdict, Verdicts};
 
 /// How long a node that is part of a cluster looks for another one of it before it goes on alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// How long the replicas of a node that has started wait for all their peers to accept that start, once one node has a link with it.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two rounds of questions.
 const ROUND_AFTER: Duration = Duration::from_millis(250);
 /// How long a node may take to answer one.
@@ -81,13 +79,16 @@ async fn take_part(context: &Context) -> Infallible {
     };
     let time_is_over = async {
         let _ = context.links.verdicts().wait_for(|verdicts| !verdicts.is_empty()).await;
-        sleep(ACCEPT_TIMEOUT).await;
+        sleep(context.config.accept_timeout).await;
     };
     let all_accept = async { futures::future::join_all(context.groups.peers().await.into_iter().map(accepts)).await };
     tokio::select! {
         biased;
         _ = all_accept => {}
-        () = time_is_over => tracing::info!("not all peers have answered since this start; the replicas go on without them"),
+        () = time_is_over => {
+            tracing::info!("not all peers have answered within raft.accept_timeout; the replicas go on without them");
+            context.groups.metrics().accept_timeouts.inc();
+        }
     }
     context.groups.take_part();
     std::future::pending().await

@@ -29,6 +29,9 @@ pub struct RaftConfig {
     /// A shard elects a new owner by itself after one to two times this silence; the detector is faster.
     #[serde(with = "humantime_serde")]
     pub shard_election: Duration,
+    /// The replicas of a node that has started take part once all their peers have accepted that start, or this long after its first link.
+    #[serde(with = "humantime_serde")]
+    pub accept_timeout: Duration,
     /// A node that is down for longer than this is replaced in the shard table.
     #[serde(with = "humantime_serde")]
     pub forget_after: Duration,
@@ -54,6 +57,7 @@ impl Default for RaftConfig {
             registry_election: Duration::from_secs(1),
             shard_heartbeat: Duration::from_secs(2),
             shard_election: Duration::from_secs(6),
+            accept_timeout: Duration::from_secs(1),
             forget_after: Duration::from_secs(600),
             registry_voters_max: 5,
             entries_kept: 64,
