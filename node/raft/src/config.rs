@@ -19,6 +19,8 @@ pub struct RaftGroupConfig {
     pub election: Duration,
     /// Log entries kept behind a checkpoint for replicas that lag.
     pub entries_kept: u64,
+    /// Fewer are kept if they have more bytes than this.
+    pub bytes_kept: u64,
     /// Largest append message, in bytes.
     pub append_bytes: usize,
     /// How long a commit may wait for entries that its followers are told of it with. Only then do they apply it.

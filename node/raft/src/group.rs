@@ -36,6 +36,8 @@ const FIGURES_TIMEOUT: Duration = Duration::from_millis(50);
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a purge waits for openraft to note that a checkpoint covers more.
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A replica that lags is spared a snapshot, if the log that it needs is no more than so many times what is kept in any case.
+const LAG_IN_TAILS: u64 = 16;
 /// How long a replica that stops waits for the requests that it is serving.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -178,7 +180,8 @@ impl RaftReplica {
             Ok(response) => {
                 let at = position(&response.log_id);
                 let fsynced = self.witnesses(&response.log_id).await;
-                self.inner.log.release(self.slowest(at.index).min(at.index));
+                let lag_max = self.inner.config.entries_kept.saturating_mul(LAG_IN_TAILS);
+                self.inner.log.release(self.slowest(at.index, lag_max).min(at.index));
                 Ok(Committed { at, applied: response.data.take(), fsynced })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),
@@ -482,7 +485,8 @@ impl RaftReplica {
             }
             let Some(covered) = *checkpointed.borrow_and_update() else { continue };
             let purged = raft.data_metrics().borrow_watched().purged.as_ref().map_or(0, |id| id.index);
-            let upto = covered.min(self.slowest(covered)).saturating_sub(self.inner.config.entries_kept);
+            let unneeded = covered.min(self.slowest(covered, self.tail(covered, LAG_IN_TAILS)));
+            let upto = unneeded.saturating_sub(self.tail(unneeded, 1));
             if upto <= purged {
                 continue;
             }
@@ -504,14 +508,18 @@ impl RaftReplica {
         }
     }
 
-    /// At the leader, what the slowest replica that still follows has: it is spared a snapshot, if the log
-    /// it needs is not too long.
-    fn slowest(&self, covered: u64) -> u64 {
+    /// How many entries up to index `last` are within so many `times` of what is kept behind a checkpoint.
+    fn tail(&self, last: u64, times: u64) -> u64 {
+        let RaftGroupConfig { entries_kept, bytes_kept, .. } = self.inner.config;
+        entries_kept.saturating_mul(times).min(self.inner.log.count_within(last, bytes_kept.saturating_mul(times)))
+    }
+
+    /// At the leader, what the slowest replica has that is no more than `lag_max` entries behind index `last`.
+    fn slowest(&self, last: u64, lag_max: u64) -> u64 {
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let matched = data.replication.iter().flat_map(|map| map.values()).flatten().map(|id| id.index);
-        let near = covered.saturating_sub(self.inner.config.entries_kept.saturating_mul(16));
-        matched.filter(|index| *index >= near).min().unwrap_or(covered)
+        matched.filter(|index| *index >= last.saturating_sub(lag_max)).min().unwrap_or(last)
     }
 }
 

@@ -39,6 +39,8 @@ pub struct RaftConfig {
     pub registry_voters_max: u32,
     /// Log entries kept behind a checkpoint for replicas that lag.
     pub entries_kept: u64,
+    /// Fewer are kept if those of one group have more bytes than this.
+    pub bytes_kept: bytesize::ByteSize,
     /// Largest append message, in bytes.
     pub append_bytes: bytesize::ByteSize,
     /// Proposals of a shard that are under way at a time, 1 to 8.
@@ -61,6 +63,7 @@ impl Default for RaftConfig {
             forget_after: Duration::from_secs(600),
             registry_voters_max: 5,
             entries_kept: 64,
+            bytes_kept: bytesize::ByteSize::mib(8),
             append_bytes: bytesize::ByteSize::mib(4),
             in_flight_max: 1,
             quiesce: true,
@@ -106,7 +109,16 @@ impl RaftConfig {
         let append_bytes = usize::try_from(self.append_bytes.as_u64()).unwrap_or(usize::MAX);
         let RaftConfig { entries_kept, in_flight_max, .. } = *self;
         let quiesces = self.quiesce && group != RaftGroup::REGISTRY;
-        RaftGroupConfig { heartbeat, election, entries_kept, append_bytes, commit_linger, in_flight_max, quiesces }
+        RaftGroupConfig {
+            heartbeat,
+            election,
+            entries_kept,
+            bytes_kept: self.bytes_kept.as_u64(),
+            append_bytes,
+            commit_linger,
+            in_flight_max,
+            quiesces,
+        }
     }
 }
 

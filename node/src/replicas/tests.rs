@@ -137,9 +137,7 @@ struct Cluster {
     members: watch::Sender<Members>,
     machines: Vec<Machine>,
     nodes: Vec<Option<Node>>,
-    expect: u32,
-    /// After which silence shards elect an owner by themselves.
-    shard_election: Duration,
+    config: RaftConfig,
 }
 
 /// An address that is free, of a port that the kernel gives to nobody by itself: so it stays free until it is used.
@@ -172,9 +170,9 @@ impl Cluster {
     fn new(expect: u32) -> Cluster {
         let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(MemoryDisk::default())));
         let ca = Arc::new(Authority::create(&*host, "test").unwrap());
-        let shard_election = RaftConfig::default().shard_election;
+        let config = RaftConfig { bootstrap_expect: expect, shards: 4, entries_kept: 4, ..RaftConfig::default() };
         let (members, machines, nodes) = (watch::Sender::default(), Vec::new(), Vec::new());
-        Cluster { ca, members, machines, nodes, expect, shard_election }
+        Cluster { ca, members, machines, nodes, config }
     }
 
     fn add(&mut self) -> usize {
@@ -193,7 +191,7 @@ impl Cluster {
         let issued = self.ca.issue(&*host, &machine.name, &[], &[]).unwrap();
         let credentials = weft_tls::credentials(&self.ca.issued().cert_pem, &issued).unwrap();
         let (name, address) = (machine.name.clone(), machine.address);
-        let (members, expect, shard_election) = (self.members.clone(), self.expect, self.shard_election);
+        let (members, config) = (self.members.clone(), self.config.clone());
         let runtime = runtime();
         let node = runtime.block_on(async move {
             let tasks = Tasks::new(host.clone());
@@ -238,13 +236,7 @@ impl Cluster {
                 members: members.subscribe(),
                 me: record,
                 seeds,
-                config: RaftConfig {
-                    bootstrap_expect: expect,
-                    shards: 4,
-                    shard_election,
-                    entries_kept: 4,
-                    ..RaftConfig::default()
-                },
+                config,
                 enforces_access: false,
                 audit_topic: Arc::default(),
                 decisions: Decisions::new(host.clone(), &DecisionsConfig::default()),
@@ -374,7 +366,7 @@ fn founded(count: u32) -> Cluster {
 }
 
 fn found(mut cluster: Cluster) -> Cluster {
-    let count = cluster.expect;
+    let count = cluster.config.bootstrap_expect;
     for _ in 0..count {
         cluster.add();
     }
@@ -410,7 +402,9 @@ fn one_node_founds_itself_and_comes_back_after_a_power_cut() {
 
 #[test]
 fn three_nodes_found_a_cluster_and_replace_a_dead_leader_before_rafts_own_timeout() {
-    let mut cluster = found(Cluster { shard_election: TIMEOUT, ..Cluster::new(3) });
+    let mut cluster = Cluster::new(3);
+    cluster.config.shard_election = TIMEOUT;
+    let mut cluster = found(cluster);
     let view = cluster.node(0).all_owned();
     assert_eq!(view.registry.registry_seats().count(), 3);
     assert_eq!(view.registry.shards().filter(|row| row.replicas.len() == 3).count(), 4);
@@ -478,7 +472,17 @@ fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
 
 #[test]
 fn a_voter_that_was_away_while_the_log_was_purged_gets_a_snapshot() {
-    let mut cluster = founded(3);
+    catches_up_by_a_snapshot(founded(3));
+}
+
+#[test]
+fn a_log_is_purged_by_its_bytes_also_while_a_voter_is_away() {
+    let mut cluster = Cluster::new(3);
+    (cluster.config.entries_kept, cluster.config.bytes_kept) = (1_000, ByteSize::b(100));
+    catches_up_by_a_snapshot(found(cluster));
+}
+
+fn catches_up_by_a_snapshot(mut cluster: Cluster) {
     let leader = cluster.node(0).all_owned().registry_leader.unwrap();
     let away = (0..3).find(|which| cluster.node(*which).id != leader).unwrap();
     cluster.kill(away);

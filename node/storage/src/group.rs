@@ -97,6 +97,13 @@ impl Log {
         self.get(index).map(|entry| entry.term).or(purged)
     }
 
+    /// How many of the entries up to and including index `last`, counted backwards, fit into `bytes_max`.
+    pub(super) fn count_within(&self, last: u64, bytes_max: u64) -> u64 {
+        let entries = (0..=last).rev().map_while(|index| self.get(index));
+        entries.scan(bytes_max, |room, entry| room.checked_sub(entry.bytes.into()).map(|left| *room = left)).count()
+            as u64
+    }
+
     fn get_mut(&mut self, index: u64) -> Option<&mut Entry> {
         let at = index.checked_sub(self.first())?;
         self.entries.get_mut(usize::try_from(at).ok()?)

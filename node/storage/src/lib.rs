@@ -289,6 +289,11 @@ impl GroupLog {
         self.group.log.lock().term_at(index)
     }
 
+    /// How many of the entries up to and including index `last`, counted backwards, have no more than `bytes_max` of payload together.
+    pub fn count_within(&self, last: u64, bytes_max: u64) -> u64 {
+        self.group.log.lock().count_within(last, bytes_max)
+    }
+
     /// The replica id given at creation.
     pub fn replica(&self) -> u64 {
         self.group.replica

@@ -1,4 +1,4 @@
-//! Which entries of a log are in memory.
+//! Which entries of a log are in memory, and what is known of the others.
 
 use super::*;
 
@@ -24,5 +24,18 @@ fn released_entries_come_from_the_disk_and_the_others_from_memory() {
         durable.await.unwrap();
         log.release(1);
         assert!(comes_from_disk(1, b"d").await);
+    });
+}
+
+#[test]
+fn entries_are_counted_backwards_until_their_bytes_are_too_many() {
+    live(&MemoryDisk::default(), &small(), async |storage, _, _| {
+        let log = storage.create_group(GROUP, 1).await.unwrap();
+        append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"large"), entry(1, 2, b"cc"), entry(1, 3, b"d")])
+            .await
+            .unwrap();
+        log.release(3);
+        assert_eq!([1, 2, 6, 7, 8, u64::MAX].map(|bytes| log.count_within(2, bytes)), [0, 1, 1, 2, 3, 3]);
+        assert_eq!(log.count_within(4, u64::MAX), 0, "there is no such entry");
     });
 }
