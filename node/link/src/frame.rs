@@ -14,8 +14,8 @@ use super::{Inner, Lane, LinkError, Parts};
 const LENGTH_BYTES: usize = 4;
 /// Chunks read from quinn at a time.
 const CHUNKS: usize = 32;
-/// Frames up to this size are handed to quinn in one piece.
-const JOINED_BYTES_MAX: usize = 1_024;
+/// What has up to so many bytes is copied next to its head and handed to quinn in one piece; what is larger is handed through.
+pub(super) const COPIED_BYTES_MAX: usize = 1_024;
 /// The code of a stream that was given up by its sender.
 pub(super) const RESET_DROPPED: VarInt = VarInt::from_u32(1);
 /// The code of a stream that broke the rules.
@@ -177,7 +177,7 @@ impl FrameSender {
             return Err(LinkError::TooLarge { bytes, bytes_max: self.frame_bytes_max });
         }
         let length = u32::try_from(bytes).expect("limits of frames are below 4 GiB");
-        if bytes <= JOINED_BYTES_MAX {
+        if bytes <= COPIED_BYTES_MAX {
             let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
             frame.extend_from_slice(&length.to_be_bytes());
             parts.iter().for_each(|part| frame.extend_from_slice(part));

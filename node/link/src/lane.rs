@@ -1,7 +1,8 @@
 //! Small requests of a lane: many at a time on one ordered stream per direction, each with a number.
 //!
 //! Frame: u64 number, big endian; u8 flags; body. What is queued at one wake-up leaves in one write. On the call lane a
-//! request that is dropped before its answer is cancelled at the peer, and so are all when the link ends.
+//! request that is dropped before its answer is cancelled at the peer, and so are all when the link ends. No more calls are sent than the
+//! peer answers at a time: those would stand in the stream before the cancels that make room for them.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use weft_cluster::ids::NodeId;
 use weft_host::Stage;
 
-use super::frame::{Broken, FrameReader};
+use super::frame::{Broken, COPIED_BYTES_MAX, FrameReader};
 use super::peers::Link;
 use super::{Inner, KIND_REQUESTS, Lane, LinkError, Parts};
 
@@ -27,12 +28,10 @@ mod inline;
 pub(super) const HEAD_BYTES: usize = 9;
 /// Frames that leave in one write at most.
 const BATCH_FRAMES: usize = 256;
-/// Parts up to this size are copied next to each other; larger ones are handed through.
-const COPIED_BYTES_MAX: usize = 1_024;
 /// Requests of one peer and lane that are being answered at a time; more stay in the peer's queue.
 pub(super) const ANSWERING_MAX: usize = 4_096;
 /// Bytes of requests of one peer and lane that are being answered at a time. At least the largest frame.
-const ANSWERING_BYTES_MAX: usize = 64 << 20;
+pub(super) const ANSWERING_BYTES_MAX: usize = 64 << 20;
 /// The answer is the reason of a refusal.
 const FLAG_REFUSED: u8 = 1;
 /// Nobody waits for the answer to this request any more.
@@ -91,9 +90,8 @@ pub(super) struct LaneClient {
     queue_bytes: Gauge,
     bytes_max: usize,
     cost_min: usize,
-    /// Cancels that wait to be sent; none on lanes whose requests are not cancelled. One too many is left out: the
-    /// peer does the work for nothing, until its deadline.
-    cancels: Arc<Semaphore>,
+    /// On the call lane: bytes that the peer has room for. A call has its part until it is answered, or its cancel is written.
+    window: Option<Arc<Semaphore>>,
     waiting: Mutex<Waiting>,
     down: CancellationToken,
 }
@@ -104,12 +102,14 @@ pub(super) struct Pending {
     number: u64,
     claim: Arc<AtomicU8>,
     answer: oneshot::Receiver<Answer>,
+    /// Its part of the lane's window.
+    window: Option<OwnedSemaphorePermit>,
 }
 
 impl LaneClient {
     /// Opens the lane's stream in a task.
     pub(super) fn start(inner: &Arc<Inner>, link: &Link, lane: Lane) -> Arc<LaneClient> {
-        let cancels_max = if lane == Lane::Call { inner.config.queue_requests_max } else { 0 };
+        let cancels_max = if lane == Lane::Call { ANSWERING_MAX } else { 0 };
         let (queue, queued) = mpsc::channel(inner.config.queue_requests_max + cancels_max);
         let bytes_max = (inner.config.queue_bytes_max.as_u64() as usize).min(Semaphore::MAX_PERMITS);
         let client = Arc::new(LaneClient {
@@ -119,7 +119,7 @@ impl LaneClient {
             queue_bytes: inner.metrics.queue_bytes.get_or_create_owned(&link.label()),
             bytes_max,
             cost_min: bytes_max.div_ceil(inner.config.queue_requests_max),
-            cancels: Arc::new(Semaphore::new(cancels_max)),
+            window: (lane == Lane::Call).then(|| Arc::new(Semaphore::new(ANSWERING_BYTES_MAX))),
             waiting: Mutex::new(Waiting { open: true, next: 1, answers: BTreeMap::new() }),
             down: CancellationToken::new(),
         });
@@ -130,6 +130,13 @@ impl LaneClient {
 
     /// Queues a request, in the order of first polls. `Err`: the lane is gone, nothing was queued.
     pub(super) async fn push(self: &Arc<Self>, parts: &Parts, bytes: usize) -> Result<Pending, ()> {
+        let window = match &self.window {
+            Some(window) => {
+                let cost = (HEAD_BYTES + bytes).clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX);
+                Some(window.clone().acquire_many_owned(cost as u32).await.map_err(drop)?)
+            }
+            None => None,
+        };
         let cost = bytes.clamp(self.cost_min, self.bytes_max) as u32;
         let room = self.room.clone().acquire_many_owned(cost).await.map_err(drop)?;
         let (answered, answer) = oneshot::channel();
@@ -144,7 +151,7 @@ impl LaneClient {
             waiting.answers.insert(number, answered);
             number
         };
-        let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer };
+        let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer, window };
         let (parts, claim, queued) = (parts.clone(), Some(claim), Some(Queued::new(&self.queue_bytes, bytes)));
         let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(room), _queued: queued };
         // Each permit is at least `cost_min`, so there is a place for whoever holds one.
@@ -153,9 +160,8 @@ impl LaneClient {
     }
 
     /// Tells the peer that nobody waits for an answer any more.
-    fn cancel(&self, number: u64) {
-        let Ok(room) = self.cancels.clone().try_acquire_owned() else { return };
-        let (parts, room) = (Parts::new(), Some(room));
+    fn cancel(&self, number: u64, window: OwnedSemaphorePermit) {
+        let (parts, room) = (Parts::new(), Some(window));
         let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _room: room, _queued: None };
         // There is a place for whoever holds a permit, unless the lane has ended.
         let _ = self.queue.try_send(out);
@@ -170,6 +176,7 @@ impl LaneClient {
         };
         drop(answers);
         self.room.close();
+        self.window.iter().for_each(|window| window.close());
         self.down.cancel();
     }
 
@@ -211,8 +218,8 @@ impl Drop for Pending {
     fn drop(&mut self) {
         let written = !self.give_up() && self.claim.load(Ordering::Acquire) == WRITTEN;
         let unanswered = self.lane.waiting().answers.remove(&self.number).is_some();
-        if written && unanswered {
-            self.lane.cancel(self.number);
+        if let Some(window) = self.window.take().filter(|_| written && unanswered) {
+            self.lane.cancel(self.number, window);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
-use futures::future::{AbortHandle, Abortable};
+use futures::future::{AbortHandle, Abortable, Either};
 use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
 use weft_host::{BoxFuture, Unordered};
@@ -17,9 +17,12 @@ use crate::frame::{Broken, FrameReader};
 use crate::peers::Link;
 use crate::{Inner, Lane, Parts};
 
+type Answering = BoxFuture<'static, Result<Parts, String>>;
+
 /// A request that is being answered.
 struct Running {
-    answer: Abortable<BoxFuture<'static, Result<Parts, String>>>,
+    /// Only calls can be cancelled: what others ask for has its place in some queue.
+    answer: Either<Abortable<Answering>, Answering>,
     number: u64,
     lane: Lane,
     bytes: usize,
@@ -39,7 +42,10 @@ impl Future for Running {
     type Output = Ended;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
-        let answered = ready!(self.answer.poll_unpin(cx)).ok();
+        let answered = match &mut self.answer {
+            Either::Left(call) => ready!(call.poll_unpin(cx)).ok(),
+            Either::Right(other) => Some(ready!(other.poll_unpin(cx))),
+        };
         let Running { number, lane, bytes, .. } = *self;
         Poll::Ready(Ended { number, bytes, answer: answered.map(|answered| outgoing(number, answered, lane, None)) })
     }
@@ -95,7 +101,8 @@ pub(super) async fn serve(
             // Nobody waits for them, and nobody could cancel them any more.
             std::mem::take(&mut cancels).values().for_each(AbortHandle::abort);
         }
-        let has_room = running.len() < ANSWERING_MAX && running_bytes + unwritten.bytes < ANSWERING_BYTES_MAX;
+        // A peer that has filled its window can still cancel.
+        let has_room = running.len() <= ANSWERING_MAX && running_bytes + unwritten.bytes <= ANSWERING_BYTES_MAX;
         tokio::select! {
             biased;
             // Calls go on while the peer takes nothing: they have deadlines, and places at instances that others wait for.
@@ -126,11 +133,14 @@ pub(super) async fn serve(
                             // Its answer may be on the way already: then there is nothing to cancel.
                             cancels.remove(&number).iter().for_each(AbortHandle::abort);
                         } else {
-                            let (answer, cancel) = futures::future::abortable(door.request(from, lane, frame));
-                            // What others ask for has its place in some queue.
-                            if lane == Lane::Call {
+                            let answer = door.request(from, lane, frame);
+                            let answer = if lane == Lane::Call {
+                                let (call, cancel) = futures::future::abortable(answer);
                                 cancels.insert(number, cancel);
-                            }
+                                Either::Left(call)
+                            } else {
+                                Either::Right(answer)
+                            };
                             running.push(Running { answer, number, lane, bytes, _activity: link.activity.clone() });
                             running_bytes += bytes;
                         }

@@ -7,7 +7,7 @@ struct Keeps(Mutex<Vec<mpsc::UnboundedSender<()>>>);
 
 impl Inbound for Keeps {
     fn request(&self, _from: NodeId, _lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
-        let kept = self.0.lock().pop_if(|_| &body[..] == b"never");
+        let kept = self.0.lock().pop_if(|_| body.starts_with(b"never"));
         Box::pin(async move {
             match kept {
                 Some(kept) => {
@@ -53,7 +53,7 @@ async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
 
 #[tokio::test]
 async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
-    for count in [1, lane::ANSWERING_MAX as u64] {
+    for count in [1, lane::ANSWERING_MAX as u64 + 1] {
         let (a, b) = pair().await;
         let (kept, mut cancelled) = mpsc::unbounded_channel();
         b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; count as usize]))));
@@ -66,5 +66,29 @@ async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
         }
         a.links.close().await;
         assert_eq!(tokio::time::timeout(TIMEOUT, cancelled.recv()).await, Ok(None), "{count}");
+    }
+}
+
+#[tokio::test]
+async fn a_call_is_cancelled_also_while_more_wait_than_the_peer_takes() {
+    for (bytes, taken) in [(5, lane::ANSWERING_MAX), ((1 << 20) - lane::HEAD_BYTES, lane::ANSWERING_BYTES_MAX >> 20)] {
+        let (a, b) = pair().await;
+        let (kept, mut runs) = mpsc::unbounded_channel();
+        b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; taken + 3]))));
+        let body = Bytes::from([&b"never"[..], &vec![0; bytes - 5]].concat());
+        let call = || {
+            let (links, to, body) = (a.links.clone(), b.id(), vec![body.clone()]);
+            tokio::spawn(async move { links.request(to, Lane::Call, body, 2 * TIMEOUT).await })
+        };
+        let calls: Vec<_> = (0..taken + 3).map(|_| call()).collect();
+        for _ in 0..taken {
+            assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "it runs");
+        }
+        for first in &calls[..3] {
+            first.abort();
+            assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "the next has its place");
+        }
+        calls.iter().for_each(|call| call.abort());
+        assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(None), "none is left of {taken}");
     }
 }
