@@ -244,9 +244,9 @@ impl Ring {
         let is_slow = self.has_small_frames() && active.is_some_and(|slot| slot.is_blank);
         let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
         // The smallest that fits: large ones wait for large frames.
-        let next = free.map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
-        if is_full || is_slow && next.is_some_and(|(is_blank, ..)| !is_blank) {
-            let (.., id) = next?;
+        let next = || free.clone().map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
+        if is_full || is_slow && next().is_some_and(|(is_blank, ..)| !is_blank) {
+            let (.., id) = next()?;
             if let Some(left) = self.active.and_then(|id| self.slots.get_mut(&id)) {
                 left.is_blank &= !is_full;
             }
