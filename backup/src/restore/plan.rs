@@ -115,7 +115,11 @@ fn named(
 
 /// Whether namespaces may have so many topics more. Whoever may not see quotas learns of them when a topic is refused.
 async fn within_quotas(client: &Client, new: &BTreeMap<&str, usize>) -> Result<(), Error> {
-    for quota in client.access().quotas().await.unwrap_or_default() {
+    let quotas = match client.access().quotas().await {
+        Err(error) if error.code() == ErrorCode::PermissionDenied => return Ok(()),
+        quotas => quotas?,
+    };
+    for quota in quotas {
         let (namespace, max) = (&*quota.namespace, quota.topics_max as usize);
         let Some(new) = new.get(namespace).filter(|_| max > 0) else { continue };
         let has = client.in_namespace(namespace).topics().list().await?.len();
