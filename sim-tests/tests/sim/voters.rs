@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_sim::history::What;
 use weft_sim::plan::{Fault, Plan};
 
-use crate::scenarios::{ms, noted, plan, seeds, sound};
+use crate::scenarios::{longest_gap, ms, noted, plan, seeds, sound};
 
 /// Three nodes become five; then two of the first three are away for a while, and another is killed after them.
 #[test]
@@ -55,5 +55,23 @@ fn a_voter_that_is_away_for_too_long_is_replaced() {
             answered && at > second + ms(3_000) && at < back
         });
         assert!(decided.count() > 3, "seed {seed}: the registry goes on while two of its first three voters are away");
+    }
+}
+
+/// n3 comes back under a new id, and its new replicas are filled. A leader of some shards is cut off in the moment before it makes them
+/// voters, so that it alone has that entry, and all lose power. Only it can win: the other founder lacks the entry, and the new
+/// replica does not know that it votes.
+#[test]
+fn a_leader_that_alone_knows_of_new_voters_is_elected_again() {
+    for (seed, leader, cut) in seeds([(88, 0, 3_400), (88, 1, 3_350), (88, 1, 3_450)]) {
+        let faults = vec![
+            (ms(200), Fault::OldDisk { node: 2, later: ms(1_800), away: ms(200), forged: false }),
+            (ms(500), Fault::Kill { node: 2, away: ms(200) }),
+            (ms(cut), Fault::Partition { side: vec![leader], clients: true, lasts: ms(600) }),
+            (ms(cut + 500), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) }),
+        ];
+        let verdict = sound(Plan { producers: 1, ..plan(seed, ms(cut + 6_000), faults) });
+        let gap = longest_gap(&verdict, noted(&verdict, "PowerLoss").expect("all lose power"));
+        assert!(gap < ms(4_000), "n{} cut off at {cut} ms: nobody waits for Raft's own timeout: {gap:?}", leader + 1);
     }
 }
