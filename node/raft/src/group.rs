@@ -351,9 +351,7 @@ impl RaftReplica {
             return nodes;
         }
         let leader = self.inner.leadership.borrow().leader.filter(|leader| *leader != self.inner.me);
-        let Some((replica, node)) = self.voters().into_iter().find(|(_, node)| Some(*node) == leader) else {
-            return nodes;
-        };
+        let Some((replica, node)) = leader.and_then(|node| Some((self.voter_on(node)?, node))) else { return nodes };
         self.inner.network.client(replica, node).fsynced(id, WITNESS_TIMEOUT).await.unwrap_or_default()
     }
 

@@ -104,6 +104,16 @@ impl RaftGroups {
         self.0.lane.open();
     }
 
+    /// Whether `take_part` was called.
+    pub fn takes_part(&self) -> bool {
+        self.0.lane.is_open()
+    }
+
+    /// Resolves once `take_part` was called.
+    pub async fn taking_part(&self) {
+        self.0.lane.opened().await;
+    }
+
     /// The other nodes that have replicas of the groups that run here.
     pub async fn peers(&self) -> BTreeSet<NodeId> {
         let mut peers = BTreeSet::new();

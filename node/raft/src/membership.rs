@@ -40,6 +40,11 @@ impl RaftReplica {
         membership.voter_ids().filter_map(place).collect()
     }
 
+    /// The voter on a node. While it takes the place of one that has failed there, both are voters, and it has the higher id.
+    pub(super) fn voter_on(&self, node: NodeId) -> Option<u64> {
+        self.voters().into_iter().rfind(|(_, on)| *on == node).map(|(replica, _)| replica)
+    }
+
     /// All replicas of the present membership and their nodes.
     pub fn replicas(&self) -> BTreeMap<u64, NodeId> {
         let membership = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();

@@ -66,6 +66,10 @@ impl RaftLane {
         let _ = self.opened.set(());
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.opened.initialized()
+    }
+
     pub(super) async fn opened(&self) {
         self.opened.wait().await;
     }
@@ -76,7 +80,7 @@ impl RaftLane {
 
     /// Sends an encoded `RaftRequest`. A refusal is an error, too.
     pub(super) async fn request(&self, to: NodeId, body: Parts, timeout: Duration) -> Result<Response, Failure> {
-        if !self.opened.initialized() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
+        if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
             return Err(RPCError::Unreachable(Unreachable::from_string("this node does not take part yet")));
         }
         let answer = self.links.request(to, Lane::Raft, body, timeout).await.map_err(|error| match error {

@@ -71,7 +71,9 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         }
         Request::Vote(vote) => {
             let mut vote = convert::vote_request_from_wire(vote).map_err(|e| text(&e))?;
-            vote.leadership_transfer |= group.waived();
+            // Who tells others that it has no leader must not refuse them for a lease. It may have one of a leader that it cannot name,
+            // and so never sees die: one that has become a voter by entries that are not here yet.
+            vote.leadership_transfer |= group.is_leaderless();
             let response = match group.withheld_vote().filter(|_| !vote.leadership_transfer) {
                 Some(refusal) => refusal,
                 None => raft.vote(vote).await.map_err(|e| text(&e))?,

@@ -40,8 +40,7 @@ impl RaftReplica {
         if to == self.inner.me {
             return Ok(before.epoch);
         }
-        let replica = self.voters().into_iter().find(|(_, node)| *node == to).map(|(id, _)| id);
-        let replica = replica.ok_or(ProposeError::NotLeader(before.leader))?;
+        let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
         let mut successor = self.inner.network.client(replica, to);
         self.answers(&mut successor).await?;
         let deposed = tokio::select! {

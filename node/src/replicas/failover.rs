@@ -117,6 +117,8 @@ async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
 
 /// One try for all of them.
 async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
+    // Until then it could ask nobody for a vote, and its terms would depose whom the others have elected meanwhile.
+    context.groups.taking_part().await;
     let begun = Instant::now();
     let ends = ask_voters(context, groups).await;
     let took = begun.elapsed();
@@ -183,6 +185,10 @@ pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> Lo
         if let Some(group) = context.groups.get(RaftGroup(*id)) {
             group.not_led_by(from, *term);
         }
+    }
+    if !context.groups.takes_part() {
+        // Nobody is to wait for a replica that cannot stand yet.
+        return LogEndsAnswer::default();
     }
     let groups = request.groups.iter().filter_map(|id| context.groups.get(RaftGroup(*id)));
     LogEndsAnswer { ends: groups.filter(|group| !group.is_stopped()).map(|group| log_end(&group)).collect() }

@@ -511,6 +511,48 @@ fn catches_up_by_a_snapshot(mut cluster: Cluster) {
 }
 
 #[test]
+fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
+    let mut cluster = Cluster::new(3);
+    cluster.config.shard_election = TIMEOUT;
+    let mut cluster = found(cluster);
+    (1..3).for_each(|which| cluster.kill(which));
+    let node = cluster.node(0);
+    let mut verdicts = node.replicas.context.links.verdicts();
+    let are_dead = verdicts.wait_for(|all| all.values().all(|(_, verdict)| *verdict == weft_link::Verdict::Dead));
+    block(async { tokio::time::timeout(TIMEOUT, are_dead).await.map(drop) }).expect("nobody else speaks to it");
+    let group = node.replicas.group(RaftGroup::of(ShardId(0))).unwrap();
+    let (other, other_node) = group.voters().into_iter().find(|(_, on)| *on != node.id).unwrap();
+    let ask = |request| {
+        let (group, to, request) = (group.id().0, group.replica().0, Some(request));
+        let request = wire::RaftRequest { group, from: other, to, request, acked: None };
+        let answer = block(node.replicas.request(other_node, request.encode_to_vec().into())).unwrap().concat();
+        wire::RaftResponse::decode(answer.as_slice()).unwrap().response.unwrap()
+    };
+    let grants_under = |leader, term| {
+        let vote = Some(wire::Vote { term, voted_for: Some(leader), committed: true });
+        ask(wire::raft_request::Request::Append(wire::AppendRequest { vote, ..wire::AppendRequest::default() }));
+        let named = (leader == other).then_some(other_node);
+        let mut leadership = group.leadership();
+        let heard = leadership.wait_for(|now| (now.epoch.0, now.leader) == (term, named));
+        block(async { tokio::time::timeout(TIMEOUT, heard).await.map(drop) }).expect("it follows");
+        // Its node was killed above, but this is a later term.
+        group.unwaive();
+        let vote = Some(wire::Vote { term: term + 1, voted_for: Some(other), committed: false });
+        let last_log_id = Some(wire::LogId { term, index: 1_000 });
+        match ask(wire::raft_request::Request::Vote(wire::VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer: false,
+        })) {
+            wire::raft_response::Response::Vote(answer) => answer.granted,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(!grants_under(other, 100));
+    assert!(grants_under(77, 200), "its death would go unnoticed here");
+}
+
+#[test]
 fn a_snapshot_that_raft_refuses_leaves_the_state_as_it_was() {
     let cluster = founded(1);
     let node = cluster.node(0);
