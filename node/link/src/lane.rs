@@ -90,8 +90,6 @@ pub(super) struct LaneClient {
     queue_bytes: Gauge,
     bytes_max: usize,
     cost_min: usize,
-    /// On the call lane: bytes that the peer has room for. A call has its part until it is answered, or its cancel is written.
-    window: Option<Arc<Semaphore>>,
     waiting: Mutex<Waiting>,
     down: CancellationToken,
 }
@@ -102,8 +100,31 @@ pub(super) struct Pending {
     number: u64,
     claim: Arc<AtomicU8>,
     answer: oneshot::Receiver<Answer>,
-    /// Its part of the lane's window.
-    window: Option<OwnedSemaphorePermit>,
+    /// Of a call: its part of the peer's `CallWindow`.
+    pub(super) window: Option<OwnedSemaphorePermit>,
+}
+
+/// What a peer has room for on the call lane. A call has its part until it is answered, or its cancel is written.
+pub(super) struct CallWindow(Arc<Semaphore>);
+
+impl CallWindow {
+    pub(super) fn new() -> CallWindow {
+        CallWindow(Arc::new(Semaphore::new(ANSWERING_BYTES_MAX)))
+    }
+
+    /// The part for a call of `bytes`, if there is room now and no other call waits.
+    pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.0.clone().try_acquire_many_owned(Self::cost(bytes)).ok()
+    }
+
+    /// Waits for it.
+    pub(super) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
+        self.0.clone().acquire_many_owned(Self::cost(bytes)).await.expect("it is never closed")
+    }
+
+    fn cost(bytes: usize) -> u32 {
+        (HEAD_BYTES + bytes).clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX) as u32
+    }
 }
 
 impl LaneClient {
@@ -119,7 +140,6 @@ impl LaneClient {
             queue_bytes: inner.metrics.queue_bytes.get_or_create_owned(&link.label()),
             bytes_max,
             cost_min: bytes_max.div_ceil(inner.config.queue_requests_max),
-            window: (lane == Lane::Call).then(|| Arc::new(Semaphore::new(ANSWERING_BYTES_MAX))),
             waiting: Mutex::new(Waiting { open: true, next: 1, answers: BTreeMap::new() }),
             down: CancellationToken::new(),
         });
@@ -130,13 +150,6 @@ impl LaneClient {
 
     /// Queues a request, in the order of first polls. `Err`: the lane is gone, nothing was queued.
     pub(super) async fn push(self: &Arc<Self>, parts: &Parts, bytes: usize) -> Result<Pending, ()> {
-        let window = match &self.window {
-            Some(window) => {
-                let cost = (HEAD_BYTES + bytes).clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX);
-                Some(window.clone().acquire_many_owned(cost as u32).await.map_err(drop)?)
-            }
-            None => None,
-        };
         let cost = bytes.clamp(self.cost_min, self.bytes_max) as u32;
         let room = self.room.clone().acquire_many_owned(cost).await.map_err(drop)?;
         let (answered, answer) = oneshot::channel();
@@ -151,7 +164,7 @@ impl LaneClient {
             waiting.answers.insert(number, answered);
             number
         };
-        let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer, window };
+        let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer, window: None };
         let (parts, claim, queued) = (parts.clone(), Some(claim), Some(Queued::new(&self.queue_bytes, bytes)));
         let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(room), _queued: queued };
         // Each permit is at least `cost_min`, so there is a place for whoever holds one.
@@ -176,7 +189,6 @@ impl LaneClient {
         };
         drop(answers);
         self.room.close();
-        self.window.iter().for_each(|window| window.close());
         self.down.cancel();
     }
 
@@ -194,17 +206,12 @@ impl Pending {
     /// Waits for the answer, until the deadline if there is one. The error is honest about what left this node.
     pub(super) async fn answer(mut self, deadline: Option<Instant>) -> Result<Bytes, LinkError> {
         let to = self.lane.to;
-        let answered = match deadline {
-            Some(deadline) => tokio::time::timeout_at(deadline, &mut self.answer).await,
-            None => Ok((&mut self.answer).await),
-        };
-        match answered {
-            Ok(Ok(Ok(body))) => Ok(body),
-            Ok(Ok(Err(reason))) => Err(LinkError::Refused(to, reason)),
-            Ok(Err(_)) if self.give_up() => Err(LinkError::NotSent(to)),
-            Ok(Err(_)) => Err(LinkError::Lost(to)),
-            Err(_) if self.give_up() => Err(LinkError::NotSent(to)),
-            Err(_) => Err(LinkError::Deadline(to)),
+        match until(deadline, &mut self.answer).await {
+            Some(Ok(Ok(body))) => Ok(body),
+            Some(Ok(Err(reason))) => Err(LinkError::Refused(to, reason)),
+            _ if self.give_up() => Err(LinkError::NotSent(to)),
+            Some(Err(_)) => Err(LinkError::Lost(to)),
+            None => Err(LinkError::Deadline(to)),
         }
     }
 
@@ -221,6 +228,14 @@ impl Drop for Pending {
         if let Some(window) = self.window.take().filter(|_| written && unanswered) {
             self.lane.cancel(self.number, window);
         }
+    }
+}
+
+/// `None` if there is a deadline, and it comes first.
+pub(super) async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
     }
 }
 

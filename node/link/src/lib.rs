@@ -384,7 +384,8 @@ impl Links {
     }
 
     /// Like `request`; waits for the link and for room until `sent_by`, and for the answer until `deadline`, if there
-    /// is one. Dropped before the answer, a request on the call lane is cancelled at the peer.
+    /// is one. Dropped before the answer, a request on the call lane is cancelled at the peer. While the peer has 4,096 of those or
+    /// 64 MiB to answer, more wait here as for their answer, and `sent_by` is put off by that time.
     ///
     /// # Errors
     /// As those of `request`.
@@ -393,7 +394,7 @@ impl Links {
         to: NodeId,
         lane: Lane,
         body: Parts,
-        sent_by: tokio::time::Instant,
+        mut sent_by: tokio::time::Instant,
         deadline: Option<tokio::time::Instant>,
     ) -> Result<Bytes, LinkError> {
         let bytes = body.iter().map(Bytes::len).sum();
@@ -401,13 +402,24 @@ impl Links {
             return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });
         }
         let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
+        let window = match (lane == Lane::Call).then(|| slot.calls.try_take(bytes)) {
+            Some(None) => {
+                let begun = tokio::time::Instant::now();
+                self.inner.metrics.calls_held.inc();
+                let window = lane::until(deadline, slot.calls.take(bytes)).await.ok_or(LinkError::Deadline(to))?;
+                sent_by += begun.elapsed();
+                Some(window)
+            }
+            window => window.flatten(),
+        };
         let pushed = tokio::time::timeout_at(sent_by, slot.push(&self.inner, lane, &body, bytes)).await;
-        let (pending, link) = match pushed {
+        let (mut pending, link) = match pushed {
             Ok(Ok(pushed)) => pushed,
             Ok(Err(error)) => return Err(error),
             Err(_) => return Err(LinkError::NotSent(to)),
         };
         drop(body);
+        pending.window = window;
         let _activity = link.activity.clone();
         link.requests.inc();
         let result = pending.answer(deadline).await;

@@ -44,6 +44,7 @@ pub(super) struct Metrics {
     pub(super) requests_lost: PerPeer,
     pub(super) requests_late: PerPeer,
     pub(super) streams_broken: PerPeer,
+    pub(super) calls_held: Counter,
     /// Log times for which this node's wall clock was not good enough.
     pub(super) clock_refused: Counter,
     pub(super) refused: Counter,
@@ -80,6 +81,11 @@ impl Metrics {
         registry.register("weft_link_deaths", "Verdicts of dead", self.deaths.clone());
         registry.register("weft_link_suspicions", "Verdicts of suspect", self.suspicions.clone());
         registry.register("weft_link_requests", "Requests sent", self.requests.clone());
+        registry.register(
+            "weft_link_calls_held",
+            "Small calls that waited for room at their peer",
+            self.calls_held.clone(),
+        );
         let queued = self.queue_bytes.clone();
         registry.register("weft_link_queue_bytes", "Bytes of requests that wait to be sent", queued);
         let (not_sent, lost, late) = (&self.requests_not_sent, &self.requests_lost, &self.requests_late);

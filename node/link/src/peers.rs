@@ -153,6 +153,7 @@ pub(super) struct Slot {
     pub(super) tripwires: Arc<Semaphore>,
     /// One request at a time waits for a link and for room, per lane: so they stay in order.
     gates: [Semaphore; Lane::COUNT],
+    pub(super) calls: lane::CallWindow,
 }
 
 impl Slot {
@@ -171,6 +172,7 @@ impl Slot {
             forgotten: CancellationToken::new(),
             tripwires: Arc::new(Semaphore::new(TRIPWIRES_MAX)),
             gates: [const { Semaphore::const_new(1) }; Lane::COUNT],
+            calls: lane::CallWindow::new(),
         }
     }
 

@@ -78,12 +78,18 @@ async fn a_call_is_cancelled_also_while_more_wait_than_the_peer_takes() {
         let body = Bytes::from([&b"never"[..], &vec![0; bytes - 5]].concat());
         let call = || {
             let (links, to, body) = (a.links.clone(), b.id(), vec![body.clone()]);
-            tokio::spawn(async move { links.request(to, Lane::Call, body, 2 * TIMEOUT).await })
+            let sent_by = tokio::time::Instant::now() + TIMEOUT;
+            tokio::spawn(async move { links.request_by(to, Lane::Call, body, sent_by, None).await })
         };
         let calls: Vec<_> = (0..taken + 3).map(|_| call()).collect();
         for _ in 0..taken {
             assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "it runs");
         }
+        let now = tokio::time::Instant::now();
+        let late =
+            a.links.request_by(b.id(), Lane::Call, Parts::new(), now, Some(now + Duration::from_millis(50))).await;
+        assert!(matches!(late, Err(LinkError::Deadline(_))), "the link is not missing: {late:?}");
+        assert_eq!(a.links.inner.metrics.calls_held.get(), 4);
         for first in &calls[..3] {
             first.abort();
             assert_eq!(tokio::time::timeout(TIMEOUT, runs.recv()).await, Ok(Some(())), "the next has its place");
