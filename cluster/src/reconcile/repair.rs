@@ -4,26 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::replica_on;
 use crate::ids::{NodeId, RaftGroup};
 use crate::quorum::{Members, is_quorum};
-use crate::registry::State;
 
 /// The registry is asked again for a new replica after this.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a group can go on without its replica on `me`, and fill the successor: a quorum of its voters is usable elsewhere. One for
-/// which the table has a successor is not, however well its node is.
-pub fn spares(
-    state: &State,
-    group: RaftGroup,
-    me: NodeId,
-    members: &Members,
-    is_usable: impl Fn(NodeId) -> bool,
-) -> bool {
+/// Whether a group can go on without its replica on `me`, and fill the successor: a quorum of its voters is usable elsewhere.
+pub fn spares(me: NodeId, members: &Members, is_usable: impl Fn(NodeId) -> bool) -> bool {
     is_quorum(&members.voters, |replica| {
-        let is_replaced = |node| replica_on(state, group, node).is_some_and(|given| given > replica);
-        members.replicas.get(&replica).is_some_and(|node| *node != me && is_usable(*node) && !is_replaced(*node))
+        members.replicas.get(&replica).is_some_and(|node| *node != me && is_usable(*node))
     })
 }
 

@@ -125,30 +125,22 @@ fn the_preferred_node_founds_a_group_and_the_others_after_a_while() {
 
 #[test]
 fn a_replica_is_taken_out_of_use_only_where_the_others_suffice() {
-    // The last digit of a replica is its node.
-    let members = |voters: &[&[u64]]| Members {
-        voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
-        replicas: voters.concat().into_iter().map(|replica| (replica, NodeId(replica % 10))).collect(),
-    };
-    let first = [(1, 1), (2, 2), (3, 3)];
-    let (settled, healing) = (state(5, &[(&first, &[])]), state(5, &[(&first, &[(1, 1), (2, 2), (13, 3)])]));
-    let told: [(&State, &[&[u64]], &[u64], bool); 11] = [
-        (&settled, &[&[1]], &[], false),
-        (&settled, &[&[1, 2]], &[], false),
-        (&settled, &[&[1, 2, 3]], &[], true),
-        (&settled, &[&[1, 2, 3]], &[3], false),
-        (&settled, &[&[1, 2, 3, 4, 5]], &[5], true),
-        (&settled, &[&[1, 2, 3, 4, 5]], &[4, 5], false),
-        (&settled, &[&[1, 2, 3], &[2, 4, 5]], &[], true),
-        (&settled, &[&[1, 2, 3], &[2, 4, 5]], &[3], false),
-        // Replica 3 has failed, and its node is well.
-        (&healing, &[&[1, 2, 3]], &[], false),
-        (&healing, &[&[1, 2, 3], &[1, 2, 13]], &[], false),
-        (&healing, &[&[1, 2, 13]], &[], true),
+    let told: [(&[&[u64]], &[u64], bool); 8] = [
+        (&[&[1]], &[], false),
+        (&[&[1, 2]], &[], false),
+        (&[&[1, 2, 3]], &[], true),
+        (&[&[1, 2, 3]], &[3], false),
+        (&[&[1, 2, 3, 4, 5]], &[5], true),
+        (&[&[1, 2, 3, 4, 5]], &[4, 5], false),
+        (&[&[1, 2, 3], &[2, 4, 5]], &[], true),
+        (&[&[1, 2, 3], &[2, 4, 5]], &[3], false),
     ];
-    for (state, voters, down, spared) in told {
-        let is_usable = |node: NodeId| !down.contains(&node.0);
-        assert_eq!(spares(state, SHARD, NodeId(1), &members(voters), is_usable), spared, "{voters:?} without {down:?}");
+    for (voters, down, spared) in told {
+        let members = Members {
+            voters: voters.iter().map(|set| set.iter().copied().collect()).collect(),
+            replicas: voters.concat().into_iter().map(|replica| (replica, NodeId(replica))).collect(),
+        };
+        assert_eq!(spares(NodeId(1), &members, |node| !down.contains(&node.0)), spared, "{voters:?} without {down:?}");
     }
 }
 

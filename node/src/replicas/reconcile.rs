@@ -79,7 +79,7 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
     let draining = *context.draining.borrow();
     context.tell_starts(state);
     context.groups.fence_forgetful().await;
-    fence(context, &view).await;
+    fence(context, &view, &mut memory.successions).await;
     heal(context, state, &view, memory).await?;
     create(context, state, memory).await?;
     initialize(context, state, memory).await;
@@ -97,14 +97,24 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
 
 /// Takes replicas out of use whose segments were found damaged, their leadership first: but only where the others can
 /// go on without this one and fill its successor. Until then what is damaged is an error for its readers.
-async fn fence(context: &Arc<Context>, view: &ClusterView) {
+///
+/// The registry is asked first, and replaces one replica of a group at a time: two that each count on the other must not both go.
+async fn fence(context: &Arc<Context>, view: &ClusterView, successions: &mut Successions) {
     for group in context.groups.all() {
-        let Some(reason) = context.storage.damage(group.id()) else { continue };
-        if !spares(&view.registry, group.id(), context.me, &group.members(), |node| view.usable(node)) {
-            continue;
+        let id = group.id();
+        let Some(reason) = context.storage.damage(id) else { continue };
+        let is_spared = spares(context.me, &group.members(), |node| view.usable(node));
+        let may_go = is_spared && view.registry.is_settled(id);
+        // Also one that stays cannot fill others. The next leader's data may be no better, so it is not handed on at once.
+        if group.leadership().borrow().acting && (may_go || successions.may(id)) {
+            successions.handed(Instant::now().into_std(), id);
+            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the data of this replica is damaged")
+                .await;
         }
-        hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the data of this replica is damaged").await;
-        context.groups.fence(group.id(), reason).await;
+        let replace = ReplaceReplica { group: id.0, replica_id: group.replica().0 };
+        if may_go && context.registry.leader().is_some() && propose(context, Command::ReplaceReplica(replace)).await {
+            context.groups.fence(id, reason).await;
+        }
     }
 }
 
@@ -262,11 +272,15 @@ async fn step(
     }
 }
 
-async fn propose(context: &Context, command: Command) {
+/// Returns whether the registry is known to have taken it.
+async fn propose(context: &Context, command: Command) -> bool {
     let caller = context.registry.own();
-    if let Err(refused) = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await {
-        tracing::info!(reason = refused.message, "the registry did not take a change of the shard table");
-    }
+    let outcome = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await;
+    outcome
+        .inspect_err(|refused| {
+            tracing::info!(reason = refused.message, "the registry did not take a change of the shard table")
+        })
+        .is_ok()
 }
 
 /// At the registry's leader: changes the registry's voters and the shard table, one plan of each at a time.

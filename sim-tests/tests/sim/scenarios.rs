@@ -249,6 +249,16 @@ fn rotten_segments_are_found_and_healed() {
     assert!(held("n1") > 500 && held("n1") == held("n2"), "{} of {}", held("n1"), held("n2"));
 }
 
+/// Each of the two would count on the other, and together they are the majority. They are replaced one after the other.
+#[test]
+fn two_nodes_whose_segments_rot_at_once_are_both_healed() {
+    for seed in seeds([14, 15, 16]) {
+        let rot = |node| (ms(3_000), Fault::RottenSegments { node, seed });
+        let verdict = sound(Plan { heals: true, producers: 1, ..plan(seed, ms(10_000), vec![rot(0), rot(1)]) });
+        assert!(noted(&verdict, "has flipped").is_some(), "the nodes had segments");
+    }
+}
+
 /// Time decides when, never who: neither the order of events, nor ownership, nor a group's ack deadlines look at a wall
 /// clock.
 #[test]
