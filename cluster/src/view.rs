@@ -181,6 +181,16 @@ impl ClusterView {
         self.registry.shard(shard).into_iter().flat_map(|row| &row.replicas).map(|replica| NodeId(replica.node))
     }
 
+    /// The one of them whose replica has failed, while its successor there is being filled. It counts for no majority until then.
+    pub fn refilled(&self, shard: ShardId) -> Option<NodeId> {
+        let row = self.registry.shard(shard)?;
+        let failed = row
+            .replicas
+            .iter()
+            .find(|old| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id));
+        failed.map(|replica| NodeId(replica.node))
+    }
+
     /// The name of a node, or its id in hex if it has none here.
     pub fn name_of(&self, node: NodeId) -> String {
         self.members
@@ -197,6 +207,7 @@ mod tests {
 
     use super::*;
     use crate::ids::TopicId;
+    use crate::operate::{nodes, status};
 
     fn view() -> ClusterView {
         let node = |id, name: &str, registry_replica_id| NodeRecord {
@@ -295,6 +306,31 @@ mod tests {
         assert!(view.majority_has_room(ShardId(0)) && view.majority_has_room(ShardId(9)));
         view.members.get_mut(&NodeId(2)).expect("it is there").disk_full = true;
         assert!(!view.majority_has_room(ShardId(0)));
+    }
+
+    #[test]
+    fn a_replica_that_is_filled_anew_counts_for_no_majority() {
+        let with = |target: &[(u64, u64)], n2| {
+            let replica = |&(replica_id, node): &(u64, u64)| ReplicaRecord { replica_id, node };
+            let row = ShardRecord {
+                replicas: [(1, 1), (2, 2), (3, 3)].iter().map(replica).collect(),
+                target: target.iter().map(replica).collect(),
+                ..Default::default()
+            };
+            let nodes = (1..=3).map(|id| NodeRecord { id, name: format!("n{id}"), ..Default::default() }).collect();
+            let record =
+                RegistryState { cluster_id: 1, shards_total: 1, nodes, shards: vec![row], ..Default::default() };
+            let mut view =
+                ClusterView { registry: Arc::new(State::from_proto(record).expect("a good state")), ..view() };
+            view.members.values_mut().for_each(|it| it.state = if it.id.0 == 2 { n2 } else { MemberState::Alive });
+            view
+        };
+        let bears = |view| status::summary(&view, &[], &|_| status::Leader::NotHere).shards_failures_max;
+        let healing = [(1, 1), (2, 2), (13, 3)];
+        assert_eq!([&[][..], &healing].map(|target| bears(with(target, MemberState::Alive))), [1, 0]);
+        assert_eq!(nodes::may_remove(&with(&[], MemberState::Down), "n2"), Ok(NodeId(2)));
+        let refused = nodes::may_remove(&with(&healing, MemberState::Down), "n2").expect_err("n1 would be alone");
+        assert!(refused.message.contains("shard 0") && refused.message.contains("n3"), "{}", refused.message);
     }
 
     #[test]

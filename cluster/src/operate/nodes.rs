@@ -59,7 +59,7 @@ pub fn may_drain(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
 /// The node of this name, if the cluster may forget it.
 ///
 /// # Errors
-/// There is no such node, it is alive and holds something, or it may have the last copy of a shard.
+/// There is no such node, it is alive and holds something, it may have the last copy of a shard, or a shard needs it to fill a replica anew.
 pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     let node = named(view, name)?;
     if view.registry.node(node).is_none() {
@@ -75,6 +75,7 @@ pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
         }
     }
     refuse_last_copies(view, node, name)?;
+    refuse_while_refilled(view, node, name)?;
     Ok(node)
 }
 
@@ -148,6 +149,24 @@ fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<()
         last.join(", ")
     );
     Err(error(ErrorCode::FailedPrecondition, message))
+}
+
+/// Refuses to give up a node without which a shard has no majority, because another of its replicas has failed and is not replaced yet.
+fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
+    for shard in (0..view.registry.shards_total()).map(ShardId) {
+        let Some(refilled) = view.refilled(shard).filter(|refilled| *refilled != node) else { continue };
+        let all = view.replicas_of(shard).count();
+        if view.replicas_of(shard).any(|holder| holder == node) && (all - 2) * 2 <= all {
+            let message = format!(
+                "without node {name:?}, shard {} would never have a majority again, for its replica on {} has failed: start {name:?} with \
+                 its data folder, until that one is filled anew",
+                shard.0,
+                view.name_of(refilled)
+            );
+            return Err(error(ErrorCode::FailedPrecondition, message));
+        }
+    }
+    Ok(())
 }
 
 /// What the cluster loses with the nodes that are drained, for a person.

@@ -130,7 +130,11 @@ pub fn summary(
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(view, voters.iter().copied());
     let leader = view.registry_leader.filter(leads);
     let registry_bears = bears(view, voters.iter().copied());
-    let shards_bear = shards().map(|shard| bears(view, view.replicas_of(shard))).min().unwrap_or(0);
+    let shard_bears = |shard| {
+        let is_one_less = view.refilled(shard).is_some_and(|node| view.usable(node));
+        bears(view, view.replicas_of(shard)).saturating_sub(is_one_less.into())
+    };
+    let shards_bear = shards().map(shard_bears).min().unwrap_or(0);
 
     let mut problems = Vec::new();
     let mut problem = |holds: bool, what: &dyn Fn() -> String| {
