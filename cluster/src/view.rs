@@ -207,7 +207,7 @@ mod tests {
 
     use super::*;
     use crate::ids::TopicId;
-    use crate::operate::{nodes, status};
+    use crate::operate::{Leader, may_remove, summary};
 
     fn view() -> ClusterView {
         let node = |id, name: &str, registry_replica_id| NodeRecord {
@@ -325,11 +325,11 @@ mod tests {
             view.members.values_mut().for_each(|it| it.state = if it.id.0 == 2 { n2 } else { MemberState::Alive });
             view
         };
-        let bears = |view| status::summary(&view, &[], &|_| status::Leader::NotHere).shards_failures_max;
+        let bears = |view| summary(&view, &[], &|_| Leader::NotHere).shards_failures_max;
         let healing = [(1, 1), (2, 2), (13, 3)];
         assert_eq!([&[][..], &healing].map(|target| bears(with(target, MemberState::Alive))), [1, 0]);
-        assert_eq!(nodes::may_remove(&with(&[], MemberState::Down), "n2"), Ok(NodeId(2)));
-        let refused = nodes::may_remove(&with(&healing, MemberState::Down), "n2").expect_err("n1 would be alone");
+        assert_eq!(may_remove(&with(&[], MemberState::Down), "n2"), Ok(NodeId(2)));
+        let refused = may_remove(&with(&healing, MemberState::Down), "n2").expect_err("n1 would be alone");
         assert!(refused.message.contains("shard 0") && refused.message.contains("n3"), "{}", refused.message);
     }
 

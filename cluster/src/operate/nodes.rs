@@ -159,7 +159,7 @@ fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result
         if view.replicas_of(shard).any(|holder| holder == node) && (all - 2) * 2 <= all {
             let message = format!(
                 "without node {name:?}, shard {} would never have a majority again, for its replica on {} has failed: start {name:?} with \
-                 its data folder, until that one is filled anew",
+                 its data folder, until that one is filled anew. If that folder is lost, `weft recover` goes on with what is left",
                 shard.0,
                 view.name_of(refilled)
             );

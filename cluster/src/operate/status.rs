@@ -122,19 +122,15 @@ pub fn summary(
         Leader::Known(leader) => view.usable(leader),
     };
     let is_owned = |shard: &ShardId| {
-        view.owner_of_shard(*shard).is_some() && has_majority(view, view.replicas_of(*shard)) && is_led(*shard)
+        view.owner_of_shard(*shard).is_some() && has_majority(replicas_alive(view, *shard)) && is_led(*shard)
     };
     let owned = count(shards().filter(is_owned).count());
     let underreplicated = count(shards().filter(|shard| underreplicated(view, *shard)).count());
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
-    let leads = |leader: &NodeId| view.usable(*leader) && has_majority(view, voters.iter().copied());
+    let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);
-    let registry_bears = bears(view, voters.iter().copied());
-    let shard_bears = |shard| {
-        let is_one_less = view.refilled(shard).is_some_and(|node| view.usable(node));
-        bears(view, view.replicas_of(shard)).saturating_sub(is_one_less.into())
-    };
-    let shards_bear = shards().map(shard_bears).min().unwrap_or(0);
+    let registry_bears = bears(alive(view, voters.iter().copied()));
+    let shards_bear = shards().map(|shard| bears(replicas_alive(view, shard))).min().unwrap_or(0);
 
     let mut problems = Vec::new();
     let mut problem = |holds: bool, what: &dyn Fn() -> String| {
@@ -201,20 +197,24 @@ fn names(names: impl Iterator<Item = String>) -> String {
 }
 
 /// How many more of these voters may fail while a majority of them stays.
-fn bears(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> u32 {
-    let (all, alive) = alive(view, voters);
+fn bears((all, alive): (usize, usize)) -> u32 {
     count(alive.saturating_sub(all / 2 + 1))
 }
 
 /// Whether a majority of these voters is alive. Of none, nothing is known that speaks against it.
-fn has_majority(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> bool {
-    let (all, alive) = alive(view, voters);
+fn has_majority((all, alive): (usize, usize)) -> bool {
     all == 0 || alive > all / 2
 }
 
 /// How many these are, and how many of them are alive.
 fn alive(view: &ClusterView, voters: impl Iterator<Item = NodeId>) -> (usize, usize) {
     voters.fold((0, 0), |(all, alive), node| (all + 1, alive + usize::from(view.usable(node))))
+}
+
+/// The same of a shard's replicas. One that has failed is not alive, however well its node is.
+fn replicas_alive(view: &ClusterView, shard: ShardId) -> (usize, usize) {
+    let (all, alive) = alive(view, view.replicas_of(shard));
+    (all, alive - usize::from(view.refilled(shard).is_some_and(|node| view.usable(node))))
 }
 
 /// Too few replicas for the nodes there are, one on a node that does not answer or whose disk is full, or one that is

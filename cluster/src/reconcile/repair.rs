@@ -36,8 +36,8 @@ pub struct Repairs {
 
 impl Repairs {
     /// What is to be done about a group's replica here. `given`: the one that the table gives this node. `had`: the one that
-    /// failed, if its journal still tells. `is_led`: another node is known to lead the group without it.
-    pub fn next(&mut self, now: Instant, group: RaftGroup, given: u64, had: Option<u64>, is_led: bool) -> Repair {
+    /// failed, if its journal still tells. `is_spared`: the group is known to go on without it.
+    pub fn next(&mut self, now: Instant, group: RaftGroup, given: u64, had: Option<u64>, is_spared: bool) -> Repair {
         let asked = self.asked.get(&group).copied();
         // Ids are given in order. A copy of the registry that is behind may still name one that was replaced before.
         match had.or(asked.map(|(replica, _)| replica)) {
@@ -45,7 +45,7 @@ impl Repairs {
             Some(failed) if given < failed => return Repair::Wait,
             _ => {}
         }
-        if !is_led || asked.is_some_and(|(replica, again)| replica == given && again > now) {
+        if !is_spared || asked.is_some_and(|(replica, again)| replica == given && again > now) {
             return Repair::Wait;
         }
         self.asked.insert(group, (given, now + AGAIN_AFTER));

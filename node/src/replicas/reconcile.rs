@@ -79,7 +79,7 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
     let draining = *context.draining.borrow();
     context.tell_starts(state);
     context.groups.fence_forgetful().await;
-    fence(context, &view, &mut memory.successions).await;
+    fence(context, state, &view, memory).await;
     heal(context, state, &view, memory).await?;
     create(context, state, memory).await?;
     initialize(context, state, memory).await;
@@ -99,23 +99,36 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
 /// go on without this one and fill its successor. Until then what is damaged is an error for its readers.
 ///
 /// The registry is asked first, and replaces one replica of a group at a time: two that each count on the other must not both go.
-async fn fence(context: &Arc<Context>, view: &ClusterView, successions: &mut Successions) {
+async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
     for group in context.groups.all() {
-        let id = group.id();
+        let (id, now) = (group.id(), Instant::now());
         let Some(reason) = context.storage.damage(id) else { continue };
-        let is_spared = spares(context.me, &group.members(), |node| view.usable(node));
-        let may_go = is_spared && view.registry.is_settled(id);
-        // Also one that stays cannot fill others. The next leader's data may be no better, so it is not handed on at once.
-        if group.leadership().borrow().acting && (may_go || successions.may(id)) {
-            successions.handed(Instant::now().into_std(), id);
-            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the data of this replica is damaged")
-                .await;
-        }
-        let replace = ReplaceReplica { group: id.0, replica_id: group.replica().0 };
-        if may_go && context.registry.leader().is_some() && propose(context, Command::ReplaceReplica(replace)).await {
-            context.groups.fence(id, reason).await;
+        let Some(given) = replica_on(state, id, context.me) else { continue };
+        let is_settled = state.is_settled(id);
+        let may_go = is_settled && spares(context.me, &group.members(), |node| view.usable(node));
+        let leave = || hand_over(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is damaged");
+        match memory.repairs.next(now.into_std(), id, given, Some(group.replica().0), may_go) {
+            Repair::Ask(failed) => ask_for_successor(context, id, failed),
+            Repair::Renew(_) => {
+                leave().await;
+                context.groups.fence(id, reason).await;
+            }
+            // It cannot fill others. The next leader's data may be no better, so the group is not handed on again and again.
+            Repair::Wait if !is_settled && group.leadership().borrow().acting && memory.successions.may(id) => {
+                memory.successions.handed(now.into_std(), id);
+                leave().await;
+            }
+            Repair::Wait => {}
         }
     }
+}
+
+/// Asks the registry for a new replica in place of one here that has failed. The answer comes with the table.
+fn ask_for_successor(context: &Arc<Context>, id: RaftGroup, failed: u64) {
+    let context = context.clone();
+    context.tasks.clone().spawn("replica replacement", async move {
+        propose(&context, Command::ReplaceReplica(ReplaceReplica { group: id.0, replica_id: failed })).await;
+    });
 }
 
 /// Has replicas here that failed a check come back under a new id, empty, to be filled by the others.
@@ -131,13 +144,7 @@ async fn heal(context: &Arc<Context>, state: &State, view: &ClusterView, memory:
         let is_led = leader.is_some_and(|leader| leader != context.me && view.usable(leader));
         match memory.repairs.next(Instant::now().into_std(), id, given, had, is_led) {
             Repair::Wait => {}
-            Repair::Ask(failed) => {
-                let context = context.clone();
-                context.tasks.clone().spawn("replica replacement", async move {
-                    propose(&context, Command::ReplaceReplica(ReplaceReplica { group: id.0, replica_id: failed }))
-                        .await;
-                });
-            }
+            Repair::Ask(failed) => ask_for_successor(context, id, failed),
             Repair::Renew(replica) => {
                 tracing::info!(group = %id, replica, "a new replica takes the place of the one that failed");
                 context.decisions.of_group(id, "fills its replica anew: the last one failed a check");
@@ -272,15 +279,11 @@ async fn step(
     }
 }
 
-/// Returns whether the registry is known to have taken it.
-async fn propose(context: &Context, command: Command) -> bool {
+async fn propose(context: &Context, command: Command) {
     let caller = context.registry.own();
-    let outcome = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await;
-    outcome
-        .inspect_err(|refused| {
-            tracing::info!(reason = refused.message, "the registry did not take a change of the shard table")
-        })
-        .is_ok()
+    if let Err(refused) = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await {
+        tracing::info!(reason = refused.message, "the registry did not take a change of the shard table");
+    }
 }
 
 /// At the registry's leader: changes the registry's voters and the shard table, one plan of each at a time.

@@ -255,7 +255,10 @@ fn two_nodes_whose_segments_rot_at_once_are_both_healed() {
     for seed in seeds([14, 15, 16]) {
         let rot = |node| (ms(3_000), Fault::RottenSegments { node, seed });
         let verdict = sound(Plan { heals: true, producers: 1, ..plan(seed, ms(10_000), vec![rot(0), rot(1)]) });
-        assert!(noted(&verdict, "has flipped").is_some(), "the nodes had segments");
+        assert!(
+            ["n1: a bit of", "n2: a bit of"].iter().all(|flip| noted(&verdict, flip).is_some()),
+            "both had segments"
+        );
     }
 }
 
