@@ -80,8 +80,6 @@ pub fn next_cluster(cluster: u64, starts: impl IntoIterator<Item = (NodeId, Gene
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn survivor(group: u64, replica: u64, last: (u64, u64), voters: &[&[u64]]) -> Survivor {
