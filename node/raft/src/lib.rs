@@ -20,6 +20,7 @@ mod metrics;
 mod network;
 pub mod offline;
 mod pipeline;
+mod probe;
 mod quiescence;
 mod serve;
 pub mod testing;

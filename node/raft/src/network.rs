@@ -28,8 +28,13 @@ use super::commits::Commits;
 use super::convert;
 use super::machine::Snapshot;
 use super::pipeline::pipeline;
+use super::probe::Probes;
 use super::types::{Append, Committed, LogId, Place, TypeConfig, Vote};
 use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
+
+/// How long the answer to entries may take. A link loses nothing, and says when it has ended: to send them again on the same one only
+/// puts them behind themselves, and on a slow one nothing would ever be answered in time again.
+const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The last index that each replica has acknowledged to this one as the leader of a term. Only within the term: a leader
 /// in between may have cut what was not committed.
@@ -111,11 +116,12 @@ pub(super) struct Client {
     network: Network,
     to: u64,
     node: NodeId,
+    probes: Probes,
 }
 
 impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
-        Client { network: self.clone(), to, node }
+        Client { network: self.clone(), to, node, probes: Probes::new() }
     }
 }
 
@@ -224,7 +230,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         let appends = Commits::new(input, self.network.commit_linger);
         let (client, timeout) = (&*self, option.soft_ttl());
-        let results = pipeline(appends, self.network.in_flight_max, move |append| client.append(append, timeout));
+        let send = move |append: Append| {
+            let timeout = if append.entries.is_empty() { timeout } else { ENTRIES_TIMEOUT };
+            client.probes.append(append, move |append| client.append(append, timeout))
+        };
+        let results = pipeline(appends, self.network.in_flight_max, send);
         Box::pin(std::future::ready(Ok(results.boxed())))
     }
 

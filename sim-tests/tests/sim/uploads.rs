@@ -145,9 +145,29 @@ async fn two_clients(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
+/// Uploads all of it while n3 is away, and reads it back once n3 is needed for a majority.
+async fn needs_the_one_that_was_away(shared: Shared) -> turmoil::Result {
+    let (file, servers, upload) = begin(&shared).await?;
+    shared.phase.send_replace(Phase::Storm);
+    tokio::join!(finish(servers.clone(), upload.clone(), file.clone()), sleep(ms(17_000)));
+    Ok(timeout(ms(40_000), comes_back(&servers, &upload, &file)).await?)
+}
+
+/// On these links an append of some megabytes takes longer than a heartbeat may. Sent again for that, each would wait behind the one before.
+#[test]
+fn a_replica_catches_up_over_a_link_on_which_an_append_takes_seconds() {
+    for seed in seeds([175, 176]) {
+        let faults = vec![
+            (ms(100), Fault::Kill { node: 2, away: ms(14_000) }),
+            (ms(16_000), Fault::Kill { node: 0, away: ms(60_000) }),
+        ];
+        conduct(plan(seed, ms(60_000), faults), needs_the_one_that_was_away);
+    }
+}
+
 #[test]
 fn an_upload_goes_on_through_the_death_of_each_node() {
-    for seed in seeds([171, 172]) {
+    for seed in seeds([172, 171]) {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_000, 1), kill(4_000, 2), kill(7_000, 0)];
         conduct(plan(seed, ms(12_000), faults), client);
