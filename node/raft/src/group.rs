@@ -100,6 +100,7 @@ impl RaftReplica {
             group: id.0,
             from: replica.0,
             acked: Acked::default(),
+            kept_from: Arc::default(),
             commit_linger: config.commit_linger,
             in_flight_max: config.in_flight_max,
         };
@@ -500,9 +501,13 @@ impl RaftReplica {
             }
             assert!(upto <= covered, "only what a durable checkpoint has is purged");
             let marked = data.borrow_watched().snapshot.as_ref().is_some_and(|id| id.index >= upto);
-            if marked && raft.trigger().purge_log(upto).await.is_err() {
+            if !marked {
+                continue;
+            }
+            if raft.trigger().purge_log(upto).await.is_err() {
                 return;
             }
+            self.inner.network.kept_from.fetch_max(upto + 1, Ordering::Relaxed);
         }
     }
 

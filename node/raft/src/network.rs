@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -107,6 +108,8 @@ pub(super) struct Network {
     pub(super) group: u64,
     pub(super) from: u64,
     pub(super) acked: Acked,
+    /// The first index that the log is to keep.
+    pub(super) kept_from: Arc<AtomicU64>,
     pub(super) commit_linger: Duration,
     pub(super) in_flight_max: usize,
 }
@@ -151,6 +154,14 @@ impl Client {
     }
 
     async fn append(&self, request: Append, timeout: Duration) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+        // openraft purges nothing that a follower is being sent, however far it lags. After a failure it does, and sends a snapshot.
+        if request
+            .entries
+            .first()
+            .is_some_and(|first| first.log_id.index < self.network.kept_from.load(Ordering::Relaxed))
+        {
+            return Err(unexpected("the follower lags by more than the log keeps"));
+        }
         let term = request.vote.leader_id.term;
         let envelope = wire::RaftRequest { acked: self.network.acked.of(self.to, term), ..self.envelope() };
         let parts = convert::append_to_parts(&envelope, &request);
