@@ -31,7 +31,9 @@ use weft_host::Tasks;
 use weft_storage::GroupLog;
 
 /// How long a commit waits for the replication's figures to name the majority that has it.
-const FIGURES_TIMEOUT: Duration = Duration::from_millis(50);
+pub(super) const FIGURES_TIMEOUT: Duration = Duration::from_millis(50);
+/// The same while the figures are those of a leader: its core tells nothing new while it waits for the disk, as for a purge.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the next leader may take to say who has an entry.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a purge waits for openraft to note that a checkpoint covers more.
@@ -347,7 +349,7 @@ impl RaftReplica {
 
     /// Nodes known to have a committed entry fsynced. If another has come to lead meanwhile, it is asked.
     async fn witnesses(&self, id: &LogId) -> Vec<NodeId> {
-        let nodes = self.fsynced(id).await;
+        let nodes = self.fsynced(id, BUSY_TIMEOUT).await;
         if !nodes.is_empty() {
             return nodes;
         }
@@ -356,13 +358,14 @@ impl RaftReplica {
         self.inner.network.client(replica, node).fsynced(id, WITNESS_TIMEOUT).await.unwrap_or_default()
     }
 
-    /// At the leader: nodes known to have `id` fsynced. The figures may lag behind the commit by a turn of openraft's loop.
-    pub(super) async fn fsynced(&self, id: &LogId) -> Vec<NodeId> {
-        let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+    /// At the leader: nodes known to have `id` fsynced. The figures may lag behind the commit by a turn of openraft's loop: a leader waits
+    /// up to `patience` for them.
+    pub(super) async fn fsynced(&self, id: &LogId, patience: Duration) -> Vec<NodeId> {
         let mut figures = self.inner.raft.data_metrics();
-        let deadline = Instant::now() + FIGURES_TIMEOUT;
+        let begun = Instant::now();
         loop {
-            let (nodes, are_enough) = {
+            let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+            let (nodes, are_enough, leads) = {
                 let data = figures.borrow_watched();
                 let has = |replica: u64| {
                     let matched = data.replication.as_ref().and_then(|map| map.get(&replica));
@@ -371,11 +374,12 @@ impl RaftReplica {
                 let sets = members.get_joint_config();
                 let votes = |replica: &u64| sets.iter().any(|set| set.contains(replica));
                 let nodes = members.nodes().filter(|(replica, _)| votes(replica) && has(**replica));
-                (nodes.map(|(_, place)| place.node).collect(), is_quorum(sets, has))
+                (nodes.map(|(_, place)| place.node).collect(), is_quorum(sets, has), data.replication.is_some())
             };
             if are_enough {
                 return nodes;
             }
+            let deadline = begun + if leads { patience } else { FIGURES_TIMEOUT };
             match timeout_at(deadline, figures.changed()).await {
                 Ok(Ok(())) => {}
                 _ => return nodes,
