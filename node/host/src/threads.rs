@@ -6,10 +6,15 @@ use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::Workers;
+
+/// A new runtime waits for its workers so many times so long, 5 s or more. Only their names are at stake.
+const WORKERS_LOOKS_MAX: u32 = 50_000;
+const WORKERS_PAUSE: Duration = Duration::from_micros(100);
 
 /// How many threads a node has of each kind, beside those that wait for files. 0: as many as suit this machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +66,15 @@ fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
         name.to_owned()
     };
     let runtime = Builder::new_multi_thread().worker_threads(count).thread_name_fn(name).enable_all().build()?;
-    // Workers begin with their runtime; those that come later do blocking work.
+    // tokio queues its workers' loops like any blocking work, for whichever thread comes first. So no other thread may begin until
+    // each worker runs, which it shows by looking for work and finding none.
+    let metrics = runtime.metrics();
+    for _ in 0..WORKERS_LOOKS_MAX {
+        if (0..count).all(|worker| metrics.worker_park_count(worker) > 0) {
+            break;
+        }
+        std::thread::sleep(WORKERS_PAUSE);
+    }
     built.store(true, Ordering::Relaxed);
     Ok(runtime)
 }
@@ -107,11 +120,14 @@ mod tests {
 
     #[test]
     fn threads_say_what_they_do() {
-        let runtime = runtime("weft-some", 1).expect("there are threads");
-        let name = || std::thread::current().name().map(str::to_owned);
-        let (worker, blocking) = (runtime.spawn(async move { name() }), runtime.spawn_blocking(name));
-        assert_eq!(runtime.block_on(worker).expect("it ends").as_deref(), Some("weft-some"));
-        assert_eq!(runtime.block_on(blocking).expect("it ends").as_deref(), Some("weft-blocking"));
+        // Which thread comes first is chance.
+        for workers in [1, 3].repeat(100) {
+            let runtime = runtime("weft-some", workers).expect("there are threads");
+            let name = || std::thread::current().name().map(str::to_owned);
+            let (worker, blocking) = (runtime.spawn(async move { name() }), runtime.spawn_blocking(name));
+            assert_eq!(runtime.block_on(worker).expect("it ends").as_deref(), Some("weft-some"));
+            assert_eq!(runtime.block_on(blocking).expect("it ends").as_deref(), Some("weft-blocking"));
+        }
     }
 
     #[test]
