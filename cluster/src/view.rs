@@ -183,12 +183,7 @@ impl ClusterView {
 
     /// The one of them whose replica has failed, while its successor there is being filled. It counts for no majority until then.
     pub fn refilled(&self, shard: ShardId) -> Option<NodeId> {
-        let row = self.registry.shard(shard)?;
-        let failed = row
-            .replicas
-            .iter()
-            .find(|old| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id));
-        failed.map(|replica| NodeId(replica.node))
+        crate::registry::refilled(self.registry.shard(shard)?)
     }
 
     /// The name of a node, or its id in hex if it has none here.

@@ -155,8 +155,7 @@ fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<()
 fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result<(), Error> {
     for shard in (0..view.registry.shards_total()).map(ShardId) {
         let Some(refilled) = view.refilled(shard).filter(|refilled| *refilled != node) else { continue };
-        let all = view.replicas_of(shard).count();
-        if view.replicas_of(shard).any(|holder| holder == node) && (all - 2) * 2 <= all {
+        if view.registry.shard(shard).is_some_and(|row| view.registry.strands(row, node, Some(refilled))) {
             let message = format!(
                 "without node {name:?}, shard {} would never have a majority again, for its replica on {} has failed: start {name:?} with \
                  its data folder, until that one is filled anew. If that folder is lost, `weft recover` goes on with what is left",

@@ -38,6 +38,7 @@ pub use level::{COMPRESSION, IDS, command};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use schedules::place_of;
 pub use services::{HttpKey, Service, check_put};
+pub(crate) use shards::refilled;
 pub use webhook::Webhook;
 
 use crate::ids::{

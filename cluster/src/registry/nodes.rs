@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weft_proto::internal::v1::{
-    Bootstrap, EdgesLost, NodeRecord, PlanSeats, RegisterNode, RemoveNode, SeatsTaken, SetFeatureLevel, ShardRecord,
+    Bootstrap, EdgesLost, NodeRecord, PlanSeats, RegisterNode, RemoveNode, SeatsTaken, SetFeatureLevel,
 };
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -80,13 +80,8 @@ impl State {
         if node.registry_replica_id != 0 && self.registry_seats().count() == 1 {
             return Err(not_now(format!("node {:?} is the registry's only voter", node.name)));
         }
-        // Those that are known may come back. Without a majority of its replicas a shard can never be given to others.
-        let stranded = |row: &&ShardRecord| {
-            let holds = row.replicas.iter().any(|replica| replica.node == id.0);
-            let known = |node| node != id.0 && self.node(NodeId(node)).is_some();
-            holds && row.replicas.iter().filter(|replica| known(replica.node)).count() * 2 <= row.replicas.len()
-        };
-        let stranded = self.shards().filter(stranded).count();
+        // Without a majority of its replicas a shard can never be given to others.
+        let stranded = self.shards().filter(|row| self.strands(row, id, None)).count();
         if stranded > 0 {
             return Err(not_now(format!(
                 "without node {:?}, {stranded} shards would never have a majority of their replicas again: start it with \

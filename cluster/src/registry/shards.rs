@@ -14,7 +14,22 @@ use super::limits::REPLICATION_MAX;
 use crate::errors::error;
 use crate::ids::{NodeId, RaftGroup, ShardId};
 
+/// The node of a shard whose replica has failed, while its successor there is being filled.
+pub(crate) fn refilled(row: &ShardRecord) -> Option<NodeId> {
+    let has_successor =
+        |old: &&ReplicaRecord| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id);
+    row.replicas.iter().find(has_successor).map(|failed| NodeId(failed.node))
+}
+
 impl State {
+    /// Whether a shard has a replica on `node`, and no majority without those on it and on `failed`. Nodes that are known may come back,
+    /// and count.
+    pub(crate) fn strands(&self, row: &ShardRecord, node: NodeId, failed: Option<NodeId>) -> bool {
+        let mut holders = row.replicas.iter().map(|replica| NodeId(replica.node));
+        let counts = |holder: &NodeId| *holder != node && Some(*holder) != failed && self.node(*holder).is_some();
+        holders.clone().filter(counts).count() * 2 <= row.replicas.len() && holders.any(|holder| holder == node)
+    }
+
     /// Takes new rows, all or none. A shard without replicas gets them; one that has some gets a target, which
     /// replaces the target of a move that is under way.
     pub(super) fn plan_shards(&mut self, command: &PlanShards) -> Answer {
@@ -93,11 +108,8 @@ impl State {
         if row.replicas.len() == 1 {
             return Err(not_now(format!("replica {failed} is the only one of shard {shard}")));
         }
-        let stands_in = |new: &ReplicaRecord| {
-            row.replicas.iter().any(|old| old.node == new.node && old.replica_id != new.replica_id)
-        };
         let present = row.replicas.iter().any(|replica| replica.replica_id == failed);
-        if present && row.target.iter().any(stands_in) {
+        if present && refilled(&row).is_some() {
             return Err(not_now(format!("another replica of shard {shard} is being replaced")));
         }
         let mut target = wanted.clone();
