@@ -1,10 +1,10 @@
 //! `weft token`, `weft role` and `weft grant`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use weft_cluster::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
@@ -23,12 +23,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
     let access = target.connect().await?.access();
     match command {
         TokenCommand::Create { name, groups, roles, expires } => {
-            // Roles can be granted to names that no token may have, as `anonymous`: they would stay granted.
-            check_principal(&name).map_err(|wrong| Failure::invalid(wrong.message))?;
-            for role in &roles {
-                access.grant(role, &name).await?;
-            }
-            let made = access.create_token(&name, groups, expires).await?;
+            let made = create_with_roles(&access, &name, groups, roles, expires).await?;
             let weft_proto::v1::Token { id, expires_ms, .. } = made.token.unwrap_or_default();
             // The token alone goes to stdout, so that it can go to a file.
             if !output.json {
@@ -61,6 +56,34 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
         }
         TokenCommand::Generate => Ok(()),
     }
+}
+
+/// Makes a token, and grants roles to its name. Without all of them there is no token.
+async fn create_with_roles(
+    access: &weft_sdk::Access,
+    name: &str,
+    groups: Vec<String>,
+    mut roles: Vec<String>,
+    expires: Option<Duration>,
+) -> Result<weft_proto::v1::CreateTokenResponse, Failure> {
+    if roles.len() > 1 {
+        // One that does not exist is refused before any other is granted.
+        let known = access.roles().await?;
+        roles.sort_by_key(|role| known.iter().any(|known| known.name == *role));
+    }
+    let made = access.create_token(name, groups, expires).await?;
+    for (granted, role) in roles.iter().enumerate() {
+        let Err(refusal) = access.grant(role, name).await else { continue };
+        if granted > 0 {
+            eprintln!("{name} has been granted {}, which `weft grant remove` takes away", roles[..granted].join(", "));
+        }
+        let id = made.token.unwrap_or_default().id;
+        if let Err(error) = access.revoke_token(&id, false).await {
+            eprintln!("nobody has seen the token {id}, which `weft token revoke` ends: {error}");
+        }
+        return Err(refusal.into());
+    }
+    Ok(made)
 }
 
 pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {

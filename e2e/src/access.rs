@@ -77,6 +77,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         }
         ask(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
         let token = ask(&["token", "create", "cart", "--role", "reader"])?.trim().to_owned();
+        refused_tokens_change_nothing(&ask, report)?;
         known_everywhere(&nodes, &token).await?;
         by_command_line(&nodes[1], &token, report);
         login::check(&nodes[1], &token)?;
@@ -148,6 +149,18 @@ async fn known_everywhere(nodes: &[String], token: &str) -> Result<()> {
 fn refused(report: &mut Report, what: &str, outcome: Result<String>, words: &str) {
     let said = outcome.err().map(|error| format!("{error:#}"));
     report.check(said.as_ref().is_some_and(|said| said.contains(words)), || format!("{what}: {said:?}"));
+}
+
+fn refused_tokens_change_nothing(ask: &impl Fn(&[&str]) -> Result<String>, report: &mut Report) -> Result<()> {
+    let lists = || anyhow::Ok((ask(&["grant", "list"])?, ask(&["token", "list"])?));
+    let before = lists()?;
+    let create = ["token", "create", "cart", "--role", "reader", "--role", "admin"];
+    for (wrong, words) in [(["--role", "nosuch"], "there is no role"), (["--group", "no such"], "is not allowed")] {
+        refused(report, "a token with a wrong name in it", ask(&[&create[..], &wrong].concat()), words);
+        let after = lists()?;
+        report.check(after == before, || format!("a token with {wrong:?} has left {after:?}"));
+    }
+    Ok(())
 }
 
 fn by_command_line(node: &str, token: &str, report: &mut Report) {
