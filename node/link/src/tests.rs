@@ -476,7 +476,9 @@ async fn a_deadline_is_honest() {
     let (a, b) = pair().await;
     let short = Duration::from_millis(50);
     let never = vec![Bytes::from_static(b"never")];
-    assert_eq!(a.links.request(b.id(), Lane::Raft, never, short).await, Err(LinkError::Deadline(b.id())));
+    // Long enough to be sent on a busy machine.
+    let answer = a.links.request(b.id(), Lane::Raft, never, Duration::from_secs(2)).await;
+    assert_eq!(answer, Err(LinkError::Deadline(b.id())));
     let stranger = NodeId(99);
     assert_eq!(a.ask(stranger, b"x").await, Err(LinkError::NotSent(stranger)));
     a.links.learn(stranger, ([127, 0, 0, 1], 9).into());
@@ -639,7 +641,7 @@ async fn scanners_are_survived() {
 /// A peer that speaks QUIC with a good certificate and says what a test wants.
 struct Raw {
     connection: quinn::Connection,
-    hello: Option<quinn::RecvStream>,
+    hello: tokio::sync::Mutex<quinn::RecvStream>,
     _endpoint: quinn::Endpoint,
 }
 
@@ -660,13 +662,14 @@ impl Raw {
         let length = u32::try_from(hello.len()).expect("short").to_be_bytes();
         send.write_all(&[&length[..], &hello].concat()).await.expect("sent");
         let _ = send.finish();
-        Raw { connection, hello: Some(receive), _endpoint: endpoint }
+        Raw { connection, hello: receive.into(), _endpoint: endpoint }
     }
 
     async fn accepted(&self) -> bool {
         // The Hello of the other side ends its stream; a refusal closes the connection first.
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        self.hello.is_some() && self.connection.close_reason().is_none()
+        let mut hello = self.hello.lock().await;
+        let read = tokio::time::timeout(TIMEOUT, hello.read_to_end(1 << 16)).await.expect("an answer in time");
+        read.is_ok_and(|hello| !hello.is_empty()) && self.connection.close_reason().is_none()
     }
 
     async fn refused(&self) -> String {

@@ -10,6 +10,11 @@ pub async fn propose_slowly(group: &RaftReplica) -> RwLockReadGuard<'_, ()> {
     group.inner.gate.read().await
 }
 
+/// Whether a hand-over lets no more proposals begin.
+pub fn is_gate_closed(group: &RaftReplica) -> bool {
+    group.inner.gate.try_read().is_err()
+}
+
 /// A proposal that has no end.
 pub async fn propose_for_good(group: &RaftReplica) {
     group.through_gate(std::pin::pin!(std::future::pending())).await

@@ -324,6 +324,15 @@ fn block<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
+/// Asks again and again, until it is so.
+fn eventually(what: &str, mut so: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !so() {
+        assert!(start.elapsed() < TIMEOUT, "never came: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 impl Node {
     /// Waits until the view says so.
     fn until(&self, what: &str, mut so: impl FnMut(&ClusterView) -> bool) -> Arc<ClusterView> {
@@ -375,6 +384,12 @@ fn found(mut cluster: Cluster) -> Cluster {
         let node = cluster.node(which);
         block(async { tokio::time::timeout(TIMEOUT, node.registry.ready()).await }).expect("the node is ready");
         node.all_owned();
+        // A leader needs only a majority: its first word to this node may be yet to come.
+        let follows = |id| {
+            node.replicas.group(id).is_some_and(|group| group.votes() && group.leadership().borrow().leader.is_some())
+        };
+        let groups = || (0..4).map(|shard| RaftGroup::of(ShardId(shard))).chain([RaftGroup::REGISTRY]);
+        eventually("each replica of a founder knows its leader", || groups().all(follows));
     }
     cluster
 }
@@ -457,6 +472,12 @@ fn a_fourth_node_joins_and_follows_and_a_drained_one_leads_nothing() {
         rows().all(|row| row.target.is_empty()) && rows().any(|row| row.replicas.iter().any(|r| r.node == view.me.0))
     };
     cluster.node(fourth).until("replicas on the new node", moved);
+    // A hand-over to the node that is under way when it is drained would end after that.
+    let is_balanced = |view: &ClusterView| {
+        let owner = |shard| view.owners.get(&ShardId(shard)).map(|owner| owner.node.0);
+        view.registry.shards().all(|row| owner(row.shard) == Some(row.preferred))
+    };
+    cluster.node(fourth).until("each shard at the node that should lead it", is_balanced);
 
     let drained = cluster.node(0);
     drained.runtime.as_ref().unwrap().block_on(drained.replicas.drain(Duration::from_secs(10)));
@@ -490,11 +511,7 @@ fn catches_up_by_a_snapshot(mut cluster: Cluster) {
     (0..150).for_each(|i| cluster.node(at).create_topic(&format!("t{i}")));
     let purged = |node: &Node| {
         let log = || node.storage.log(RaftGroup::REGISTRY).unwrap().state();
-        let start = Instant::now();
-        while log().purged.is_none_or(|purged| purged.index < 60) {
-            assert!(start.elapsed() < TIMEOUT, "never purged: {:?}", log());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        eventually("a purge", || log().purged.is_some_and(|purged| purged.index >= 60));
     };
     purged(cluster.node(at));
     cluster.start(away);

@@ -38,8 +38,12 @@ fn proposals_wait_for_the_end_of_a_hand_over() {
     block(async {
         let under_way = testing::propose_slowly(&group).await;
         let mut handed = std::pin::pin!(group.transfer(successor));
-        let waits = tokio::time::timeout(Duration::from_millis(300), handed.as_mut()).await;
-        assert!(waits.is_err(), "a proposal is under way: {waits:?}");
+        while !testing::is_gate_closed(&group) {
+            let waits = tokio::time::timeout(Duration::from_millis(10), handed.as_mut()).await;
+            assert!(waits.is_err(), "a proposal is under way: {waits:?}");
+        }
+        let waits = tokio::time::timeout(Duration::from_millis(100), handed.as_mut()).await;
+        assert!(waits.is_err(), "a proposal is under way still: {waits:?}");
         assert!(group.leadership().borrow().acting, "and its leader acts");
         let mut late = std::pin::pin!(group.propose::<RegistryOutcome>(entry));
         assert!(futures::poll!(late.as_mut()).is_pending());

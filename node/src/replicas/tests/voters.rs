@@ -99,12 +99,16 @@ fn nodes_that_join_one_after_the_other_cost_no_shard_its_majority() {
         for which in 0..5 {
             cluster.node(which).until("the end of all moves", settled);
         }
-        let view = cluster.node(4).all_owned();
-        for (shard, owner) in &view.owners {
-            let group = cluster.node(cluster.which(owner.node)).replicas.group(RaftGroup::of(*shard)).unwrap();
-            block(async { tokio::time::timeout(TIMEOUT, group.read_index()).await })
-                .expect("in time")
-                .expect("a majority");
+        // Shards are being handed to the nodes that should lead them.
+        for shard in (0..4).map(ShardId) {
+            eventually("an owner that a majority follows", || {
+                let owner = cluster.node(4).all_owned().owners[&shard].node;
+                let group = cluster.node(cluster.which(owner)).replicas.group(RaftGroup::of(shard));
+                let is_followed = |group: RaftReplica| {
+                    block(async { tokio::time::timeout(TIMEOUT, group.read_index()).await }).expect("in time").is_ok()
+                };
+                group.is_some_and(is_followed)
+            });
         }
     }
 }

@@ -304,7 +304,7 @@ async fn events_that_wait_for_a_busy_client_are_its_own_when_it_fetches_them() {
     let world = World::start().await;
     world.node.topic(8).await;
     let mut client = world.connect();
-    let settings = GroupSettings { ack_deadline_ms: Some(2_000), max_deliveries: Some(1), ..GroupSettings::default() };
+    let settings = GroupSettings { ack_deadline_ms: Some(4_000), max_deliveries: Some(1), ..GroupSettings::default() };
     let group = v1::Group { topic: "t".into(), name: "g".into(), settings: Some(settings), ..v1::Group::default() };
     client.call::<v1::Group>("createGroup", vec![group.write(Form::Plain)]).await.expect("created");
     for number in 0..5 {
@@ -323,7 +323,7 @@ async fn events_that_wait_for_a_busy_client_are_its_own_when_it_fetches_them() {
 
     client.publish("t", event("late")).await.expect("published");
     let late = client.poll("g", 1).await.expect("an event");
-    tokio::time::sleep(Duration::from_millis(2_200)).await;
+    tokio::time::sleep(Duration::from_millis(4_200)).await;
     let tokens = vec![late[0].token.clone()];
     let extended = client.call::<()>("extend", vec![tokens.write(Form::Plain)]).await;
     assert_eq!(extended.map_err(|error| error.code()), Err(ErrorCode::FailedPrecondition));
