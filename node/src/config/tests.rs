@@ -33,6 +33,7 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
         ("[node]\nweight = 0", vec!["node.weight:", "1 to 10,000"]),
         ("[raft]\nshards = 48", vec!["raft.shards:", "power of two", "64"]),
         ("[raft]\nreplication = 2", vec!["raft.replication:", "1, 3, 5 or 7"]),
+        ("[raft]\naccept_timeout = \"0s\"", vec!["raft.accept_timeout", "at least 100ms"]),
         ("[log]\nformat = \"xml\"", vec!["weft.toml: log.format:", "`xml`", "`text`", "`json`"]),
         ("[api]\nmessage_bytes_max = \"1 KiB\"", vec!["api.message_bytes_max", "1.0 KiB", "9.0 MiB"]),
         ("[[services]]\nname = \"shop.Cart\"", vec!["services[0]:", "host:port"]),

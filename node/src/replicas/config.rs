@@ -30,6 +30,7 @@ pub struct RaftConfig {
     #[serde(with = "humantime_serde")]
     pub shard_election: Duration,
     /// The replicas of a node that has started take part once all their peers have accepted that start, or this long after its first link.
+    /// At least 100 ms.
     #[serde(with = "humantime_serde")]
     pub accept_timeout: Duration,
     /// A node that is down for longer than this is replaced in the shard table.
@@ -92,6 +93,11 @@ impl RaftConfig {
         if !(1..=IN_FLIGHT_MAX).contains(&self.in_flight_max) {
             return Err(format!("raft.in_flight_max is {}: use 1 to {IN_FLIGHT_MAX}", self.in_flight_max));
         }
+        if self.accept_timeout < ACCEPT_TIMEOUT_MIN {
+            return Err(format!(
+                "raft.accept_timeout must be at least {ACCEPT_TIMEOUT_MIN:?}, for peers to refuse an old copy of a data folder"
+            ));
+        }
         for (group, key) in [(RaftGroup::REGISTRY, "registry"), (RaftGroup(1), "shard")] {
             let fits = self.of_group(group).check();
             fits.map_err(|error| format!("raft.{key}_heartbeat and raft.{key}_election do not fit: {error}"))?;
@@ -124,6 +130,8 @@ impl RaftConfig {
 
 /// Of shards nobody reads a follower's state, and a new owner applies what it lacks before it acts.
 const COMMIT_LINGER: Duration = Duration::from_millis(50);
+/// A few round trips between zones.
+const ACCEPT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// More would not shorten the wait for a proposal much.
 const IN_FLIGHT_MAX: usize = 8;
 /// The raft lane carries frames of 16 MiB.
