@@ -106,6 +106,7 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.storage.journal_slots = 3;
     config.storage.checkpoint_bytes = ByteSize::kib(512);
     config.storage.checkpoint_interval = Duration::from_secs(3);
+    config.storage.log_cache_bytes = ByteSize::kib(256);
     config.storage.segment_bytes = ByteSize::kib(64);
     config.storage.free_bytes_min = ByteSize::mib(1);
     config.storage.ballast_bytes = ByteSize::b(0);

@@ -17,23 +17,19 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use weft_cluster::ids::{Epoch, LogPosition, NodeId, RaftGroup, ReplicaId};
 use weft_cluster::quiescence::Quiescence;
-use weft_cluster::quorum::is_quorum;
 
+use super::acked::Acked;
 use super::convert::position;
 use super::groups;
 use super::log::Log;
 use super::machine::Machine;
 use super::metrics::Fenced;
-use super::network::{Acked, Network};
+use super::network::Network;
 use super::types::{Command, LogId, Raft, TypeConfig};
 use super::{AnyMachine, Committed, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::Tasks;
 use weft_storage::GroupLog;
 
-/// How long a commit waits for the replication's figures to name the majority that has it.
-pub(super) const FIGURES_TIMEOUT: Duration = Duration::from_millis(50);
-/// The same while the figures are those of a leader: its core tells nothing new while it waits for the disk, as for a purge.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the next leader may take to say who has an entry.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a purge waits for openraft to note that a checkpoint covers more.
@@ -106,7 +102,7 @@ impl RaftReplica {
             commit_linger: config.commit_linger,
             in_flight_max: config.in_flight_max,
         };
-        let entries = Log::new(log.clone(), config.append_bytes);
+        let entries = Log::new(log.clone(), network.acked.clone(), config.append_bytes);
         let built = Raft::build(replica.0, of_openraft, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
         machine.started();
@@ -185,6 +181,8 @@ impl RaftReplica {
                 let fsynced = self.witnesses(&response.log_id).await;
                 let lag_max = self.inner.config.entries_kept.saturating_mul(LAG_IN_TAILS);
                 self.inner.log.release(self.slowest(at.index, lag_max).min(at.index));
+                // Its followers are a majority without a leader whose disk is slower than theirs.
+                self.inner.log.keep_pace().await;
                 Ok(Committed { at, applied: response.data.take(), fsynced })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),
@@ -347,44 +345,34 @@ impl RaftReplica {
         ProposeError::NotLeader(forward.leader_node.map(|place| place.node))
     }
 
-    /// Nodes known to have a committed entry fsynced. If another has come to lead meanwhile, it is asked.
+    /// Nodes known to have a committed entry fsynced; none if that cannot be found out.
     async fn witnesses(&self, id: &LogId) -> Vec<NodeId> {
-        let nodes = self.fsynced(id, BUSY_TIMEOUT).await;
+        let nodes = self.fsynced(id.leader_id.term, id.index);
         if !nodes.is_empty() {
             return nodes;
         }
-        let leader = self.inner.leadership.borrow().leader.filter(|leader| *leader != self.inner.me);
-        let Some((replica, node)) = leader.and_then(|node| Some((self.voter_on(node)?, node))) else { return nodes };
-        self.inner.network.client(replica, node).fsynced(id, WITNESS_TIMEOUT).await.unwrap_or_default()
+        // Boxed: each proposal would have room for it otherwise.
+        timeout(WITNESS_TIMEOUT, Box::pin(self.ask_later_leader(id))).await.ok().flatten().unwrap_or_default()
     }
 
-    /// At the leader: nodes known to have `id` fsynced. The figures may lag behind the commit by a turn of openraft's loop: a leader waits
-    /// up to `patience` for them.
-    pub(super) async fn fsynced(&self, id: &LogId, patience: Duration) -> Vec<NodeId> {
-        let mut figures = self.inner.raft.data_metrics();
-        let begun = Instant::now();
-        loop {
-            let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
-            let (nodes, are_enough, leads) = {
-                let data = figures.borrow_watched();
-                let has = |replica: u64| {
-                    let matched = data.replication.as_ref().and_then(|map| map.get(&replica));
-                    matched.is_some_and(|matched| matched.as_ref() >= Some(id))
-                };
-                let sets = members.get_joint_config();
-                let votes = |replica: &u64| sets.iter().any(|set| set.contains(replica));
-                let nodes = members.nodes().filter(|(replica, _)| votes(replica) && has(**replica));
-                (nodes.map(|(_, place)| place.node).collect(), is_quorum(sets, has), data.replication.is_some())
-            };
-            if are_enough {
-                return nodes;
-            }
-            let deadline = begun + if leads { patience } else { FIGURES_TIMEOUT };
-            match timeout_at(deadline, figures.changed()).await {
-                Ok(Ok(())) => {}
-                _ => return nodes,
-            }
+    /// A leader of a later term has committed the entry, and may do so before it is known here as the leader.
+    async fn ask_later_leader(&self, id: &LogId) -> Option<Vec<NodeId>> {
+        let is_later = |now: &Leadership| now.epoch.0 > id.leader_id.term && now.leader.is_some();
+        let leader = self.leadership().wait_for(is_later).await.ok()?.leader?;
+        if leader == self.inner.me {
+            return Some(self.witnesses_as_leader(id));
         }
+        self.inner.network.client(self.voter_on(leader)?, leader).fsynced(id, WITNESS_TIMEOUT).await.ok()
+    }
+
+    /// At a leader: nodes known to have a committed entry fsynced, which may be of an earlier term.
+    pub(super) fn witnesses_as_leader(&self, id: &LogId) -> Vec<NodeId> {
+        self.inner.log.state().vote.map(|vote| self.fsynced(vote.term, id.index)).unwrap_or_default()
+    }
+
+    fn fsynced(&self, term: u64, index: u64) -> Vec<NodeId> {
+        let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
+        self.inner.network.acked.witnesses(members.membership(), term, index)
     }
 
     /// Publishes the leadership until the replica stops or fails.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use weft_cluster::ids::{Epoch, LogPosition, NodeId};
 use weft_host::BoxFuture;
 
+mod acked;
 mod any;
 mod commits;
 mod config;
@@ -115,6 +116,6 @@ pub struct Committed<A> {
     pub at: LogPosition,
     /// What the state machine returned; `None` if it came here as a part of a snapshot.
     pub applied: Option<A>,
-    /// Nodes known to have it fsynced: at least a majority.
+    /// Nodes known to have it fsynced: at least a majority. Empty if another leader has committed it, and could not be asked.
     pub fsynced: Vec<NodeId>,
 }

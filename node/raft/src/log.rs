@@ -8,6 +8,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
+use super::acked::Acked;
 use super::convert::{entry_from_log, entry_to_log, log_id, position, vote_from_stored, vote_to_stored};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use weft_storage::{Done, GroupLog, LogEntry};
@@ -16,13 +17,14 @@ use weft_storage::{Done, GroupLog, LogEntry};
 #[derive(Clone)]
 pub(super) struct Log {
     log: GroupLog,
+    acked: Acked,
     append_bytes: usize,
 }
 
 impl Log {
     /// `append_bytes`: how much one read for a peer returns at most (at least one entry).
-    pub(super) fn new(log: GroupLog, append_bytes: usize) -> Log {
-        Log { log, append_bytes }
+    pub(super) fn new(log: GroupLog, acked: Acked, append_bytes: usize) -> Log {
+        Log { log, acked, append_bytes }
     }
 
     async fn read_all(&self, mut from: u64, to: u64) -> io::Result<Vec<Entry>> {
@@ -114,7 +116,14 @@ impl RaftLogStorage<TypeConfig> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().map(|entry| entry_to_log(&entry)).collect();
-        self.log.append(entries, Box::new(move |result| callback.io_completed(result)));
+        let (acked, replica, last) = (self.acked.clone(), self.log.replica(), entries.last().map(|entry| entry.at));
+        let done = move |result: io::Result<()>| {
+            if let (Ok(()), Some(last)) = (&result, last) {
+                acked.note(replica, last.term, last.index);
+            }
+            callback.io_completed(result);
+        };
+        self.log.append(entries, Box::new(done));
         Ok(())
     }
 
@@ -131,8 +140,30 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn purge(&mut self, id: LogId) -> io::Result<()> {
-        let (done, durable) = wait();
-        self.log.purge(position(&id), done);
-        durable.await
+        // openraft's core stands still until this returns, and nothing needs the purge to be durable: after a crash the entries are
+        // there again. If the journal fails, the next append says so.
+        self.log.purge(position(&id), Box::new(drop));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use weft_cluster::ids::{LogPosition, RaftGroup};
+    use weft_host::Tasks;
+    use weft_host::testing::{MemoryDisk, TestHost};
+    use weft_storage::{Storage, StorageConfig};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_purge_does_not_wait_for_the_journal() {
+        let host = TestHost::new(MemoryDisk::default(), 1);
+        let config = StorageConfig { ballast_bytes: Default::default(), ..StorageConfig::default() };
+        let (storage, _) = Storage::open(host.clone(), "/data".into(), config, &Tasks::new(host)).await.unwrap();
+        let mut log = Log::new(storage.create_group(RaftGroup(1), 1).await.unwrap(), Acked::default(), 1 << 10);
+        // The journal's task has this thread only when the test waits.
+        log.purge(log_id(LogPosition::default())).now_or_never().expect("it does not wait").unwrap();
     }
 }

@@ -1,8 +1,6 @@
 //! openraft's network over the links: one request per message on `Lane::Raft`. The link coalesces what is
 //! queued at one wake-up, so the messages of all groups to one peer leave in one flush.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +23,7 @@ use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
 use super::Metrics;
+use super::acked::Acked;
 use super::commits::Commits;
 use super::convert;
 use super::machine::Snapshot;
@@ -36,25 +35,6 @@ use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
 /// How long the answer to entries may take. A link loses nothing, and says when it has ended: to send them again on the same one only
 /// puts them behind themselves, and on a slow one nothing would ever be answered in time again.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The last index that each replica has acknowledged to this one as the leader of a term. Only within the term: a leader
-/// in between may have cut what was not committed.
-#[derive(Clone, Default)]
-pub(super) struct Acked(Arc<Mutex<BTreeMap<u64, (u64, u64)>>>);
-
-impl Acked {
-    fn of(&self, replica: u64, term: u64) -> Option<u64> {
-        let acked = self.0.lock();
-        acked.get(&replica).filter(|(of, _)| *of == term).map(|(_, index)| *index)
-    }
-
-    fn note(&self, replica: u64, term: u64, index: u64) {
-        let mut acked = self.0.lock();
-        let known = acked.entry(replica).or_insert((term, index));
-        // Answers may come in any order.
-        *known = (*known).max((term, index));
-    }
-}
 
 /// The Raft lane to all peers. Nothing passes it, in either direction, until this node takes part. Cheap to clone.
 #[derive(Clone)]

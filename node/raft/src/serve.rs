@@ -12,7 +12,6 @@ use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
-use super::group::FIGURES_TIMEOUT;
 use super::types::{LogId, TypeConfig};
 use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::Parts;
@@ -96,7 +95,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             Ok(Response::Transfer(wire::TransferResponse { accepted: outcome.is_ok(), reason }))
         }
         Request::Fsynced(entry) => {
-            let nodes = group.fsynced(&convert::log_id_from_wire(&entry), FIGURES_TIMEOUT).await;
+            let nodes = group.witnesses_as_leader(&convert::log_id_from_wire(&entry));
             Ok(Response::Fsynced(wire::Fsynced { nodes: nodes.into_iter().map(|node| node.0).collect() }))
         }
         Request::Snapshot(snapshot) => {

@@ -220,11 +220,7 @@ impl Owner {
             let deadline = Instant::now() + OUTCOME_TIMEOUT;
             let answer = |round: Round, proposed| round.answer(&replica, &view.borrow().clone(), proposed);
             while let Ok(Some((round, proposed))) = tokio::time::timeout_at(deadline, open.next()).await {
-                match proposed {
-                    // A receipt says who has it.
-                    Ok(committed) if committed.fsynced.is_empty() => answer(round, Err(ProposeError::Unknown)),
-                    proposed => answer(round, proposed),
-                }
+                answer(round, proposed);
             }
             open.0.into_iter().for_each(|proposal| answer(proposal.round, Err(ProposeError::Unknown)));
         });
@@ -283,10 +279,11 @@ impl Round {
     /// Tells everybody what came of it.
     fn answer(self, replica: &ShardReplica, view: &ClusterView, proposed: Proposed) {
         let error = match proposed {
-            Ok(committed) => return self.committed(replica, view, committed),
+            // A receipt says who has it.
+            Ok(committed) if !committed.fsynced.is_empty() => return self.committed(replica, view, committed),
             Err(ProposeError::NotLeader(hint)) => refusal::elsewhere(hint),
             Err(ProposeError::Stopped(_)) => refusal::elsewhere(None),
-            Err(ProposeError::Unknown) => {
+            Ok(_) | Err(ProposeError::Unknown) => {
                 replica.shared.metrics.unknown.inc_by(self.works.len() as u64);
                 refusal::outcome_unknown("the owner lost its leadership before the commit was known")
             }

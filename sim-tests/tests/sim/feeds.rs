@@ -4,11 +4,11 @@
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use weft_sdk::{Client, StartAt};
+use weft_sdk::StartAt;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared};
 
-use super::scenarios::{conduct, ms, plan, seeds};
+use super::scenarios::{conduct, hand_over, ms, plan, seeds};
 
 const TOPIC: &str = "board";
 const EVENTS: u64 = 360;
@@ -42,25 +42,12 @@ async fn observe(shared: Shared, count: u64, mut waits: Option<watch::Receiver<b
     Ok(epochs.len())
 }
 
-/// Has the partition owned by a node that dies soon.
-async fn hand_over(client: &Client, node: &str) {
-    loop {
-        if let Ok(topic) = client.topics().describe(TOPIC).await {
-            let partition = &topic.partitions[0];
-            if partition.owner == node || client.cluster().transfer(partition.shard, node).await.is_ok() {
-                return;
-            }
-        }
-        sleep(ms(100)).await;
-    }
-}
-
 async fn client(shared: Shared) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     while client.topics().create(TOPIC, 1).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
     }
-    hand_over(&client, "n2").await;
+    hand_over(&client, TOPIC, "n2").await;
     let (stored, all_stored) = watch::channel(false);
     let mut observers: Vec<JoinHandle<anyhow::Result<usize>>> = Vec::new();
     for _ in 0..3 {

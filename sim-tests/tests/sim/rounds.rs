@@ -1,4 +1,5 @@
-//! Rounds of shards: none while nothing happens, several at a time where the network is slow, and many small batches in each.
+//! Rounds of shards: none while nothing happens, several at a time where the network is slow, many small batches in each, and no more
+//! than the owner's disk takes.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared};
 
 use crate::instances::{Answer, channel};
-use crate::scenarios::{conduct, ms, plan};
+use crate::scenarios::{conduct, hand_over, ms, plan};
 
 const TOPIC: &str = "rare";
 const SHARDS: i64 = 4;
@@ -187,4 +188,32 @@ async fn small_publishers(shared: Shared) -> turmoil::Result {
 fn small_batches_share_frames_and_each_has_its_own_receipt_through_failover() {
     let kills = (0..3).map(|node| (ms(403 + 2_000 * node as u64), Fault::Kill { node, away: ms(500) })).collect();
     conduct(Plan { gauges: true, ..plan(174, TIMEOUT, kills) }, small_publishers);
+}
+
+/// What `storage.log_cache_bytes` is in the simulator.
+const LOG_CACHE_BYTES: i64 = 256 << 10;
+const LARGE_BYTES: usize = 32 << 10;
+
+/// Publishes 4 MiB to a partition of the first node, as fast as receipts come.
+async fn outrun(shared: Shared) -> turmoil::Result {
+    create(&shared, 1).await;
+    let client = shared.connect_surely(0).await;
+    let producer = client.producer(TOPIC).open().await?;
+    hand_over(&client, TOPIC, "n1").await;
+    shared.phase.send_replace(Phase::Storm);
+    let mut most = 0;
+    for _ in 0..128 {
+        producer.send(weft_sdk::event("key", vec![b'x'; LARGE_BYTES])).await?.await?;
+        most = most.max(shared.gauge(0, "weft_storage_queue_bytes").await?);
+    }
+    assert!(most > LOG_CACHE_BYTES / 2, "the disk keeps up: at most {most} bytes waited for it");
+    assert!(most < LOG_CACHE_BYTES + 2 * LARGE_BYTES as i64, "{most} bytes waited for the disk");
+    Ok(())
+}
+
+/// Its followers are a majority, so no commit needs its disk.
+#[test]
+fn an_owner_does_not_outrun_its_own_disk() {
+    let slow = vec![(ms(0), Fault::SlowDisk { node: 0, by: ms(200), lasts: 4 * TIMEOUT })];
+    conduct(Plan { gauges: true, ..plan(175, 4 * TIMEOUT, slow) }, outrun);
 }

@@ -45,6 +45,19 @@ pub(crate) fn sound(plan: Plan) -> Verdict {
     verdict
 }
 
+/// Has a topic's first partition owned by a node.
+pub(crate) async fn hand_over(client: &weft_sdk::Client, topic: &str, node: &str) {
+    loop {
+        if let Ok(topic) = client.topics().describe(topic).await {
+            let partition = &topic.partitions[0];
+            if partition.owner == node || client.cluster().transfer(partition.shard, node).await.is_ok() {
+                return;
+            }
+        }
+        tokio::time::sleep(ms(100)).await;
+    }
+}
+
 /// Runs a client that checks for itself what it sees. The plan's faults begin once it has set the phase to `Storm`.
 pub(crate) fn conduct<F>(plan: Plan, client: fn(Shared) -> F)
 where
