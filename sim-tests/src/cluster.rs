@@ -278,7 +278,9 @@ impl<'a> Cluster<'a> {
             }
             Due::Calm => self.set_loss(0, 0),
             Due::Latency(node) => self.set_latency(node, LATENCY.1),
-            Due::Unslow(node) => self.controls[node].disk.set_faults(|faults| faults.slow = Duration::ZERO),
+            Due::Unslow(node) => self.controls[node]
+                .disk
+                .set_faults(|faults| (faults.slow, faults.slow_sync) = (Duration::ZERO, Duration::ZERO)),
             Due::Bounce(instance) => self.sim.bounce(self.instances[instance]),
             Due::Restore { node, copy, away, forged } => self.restore(node, &copy, away, forged),
             Due::Strike { begun, after, fault } => match begun.load(Ordering::Acquire) {
@@ -359,6 +361,10 @@ impl<'a> Cluster<'a> {
             }
             Fault::SlowDisk { node, by, lasts } => {
                 self.controls[node].disk.set_faults(|faults| faults.slow = by);
+                self.later(lasts, Due::Unslow(node));
+            }
+            Fault::SlowSyncs { node, by, lasts } => {
+                self.controls[node].disk.set_faults(|faults| faults.slow_sync = by);
                 self.later(lasts, Due::Unslow(node));
             }
             Fault::SlowLinks { node, up_to, lasts } => {

@@ -50,6 +50,8 @@ pub struct Faults {
     pub hangs: bool,
     /// Each call takes so long.
     pub slow: Duration,
+    /// Each sync takes so much longer.
+    pub slow_sync: Duration,
     /// Writes and syncs fail.
     pub fails: bool,
     /// Bytes that fit.
@@ -58,7 +60,14 @@ pub struct Faults {
 
 impl Default for Faults {
     fn default() -> Self {
-        Faults { lies: false, hangs: false, slow: Duration::ZERO, fails: false, capacity: 8 << 30 }
+        Faults {
+            lies: false,
+            hangs: false,
+            slow: Duration::ZERO,
+            slow_sync: Duration::ZERO,
+            fails: false,
+            capacity: 8 << 30,
+        }
     }
 }
 

@@ -193,8 +193,9 @@ impl Host for SimHost {
             let (delay, slow) = (control.disk_delay(), control.disk.faults().slow);
             // A part of the wait before the work and the rest after it: a crash may find it done and unanswered.
             tokio::time::sleep(delay / 2 + slow).await;
-            let before = control.disk.calls();
+            let (before, syncs) = (control.disk.calls(), control.disk.syncs());
             work();
+            let syncing = control.disk.faults().slow_sync * control.disk.syncs().saturating_sub(syncs) as u32;
             // Each call costs its time, until the disk is well again.
             for _ in 1..control.disk.calls().wrapping_sub(before) {
                 match control.disk.faults().slow {
@@ -202,7 +203,7 @@ impl Host for SimHost {
                     slow => tokio::time::sleep(slow).await,
                 }
             }
-            tokio::time::sleep(delay - delay / 2).await;
+            tokio::time::sleep(delay - delay / 2 + syncing).await;
         })
     }
 

@@ -134,6 +134,8 @@ pub enum Fault {
     HungDisk { node: usize, lasts: Duration },
     /// Each call to a disk takes so long.
     SlowDisk { node: usize, by: Duration, lasts: Duration },
+    /// Each sync of a disk takes so long, while the page cache takes writes at once.
+    SlowSyncs { node: usize, by: Duration, lasts: Duration },
     /// Messages from and to a node take up to this long.
     SlowLinks { node: usize, up_to: Duration, lasts: Duration },
     /// A node's disk is copied, and `later` the copy takes the disk's place, while the process is down for `away`. With
@@ -168,6 +170,7 @@ impl Fault {
             | Fault::FailingDisk { lasts, .. }
             | Fault::FullDisk { lasts, .. }
             | Fault::SlowDisk { lasts, .. }
+            | Fault::SlowSyncs { lasts, .. }
             | Fault::SlowLinks { lasts, .. }
             | Fault::HungDisk { lasts, .. } => *lasts,
             Fault::BitFlip { .. }

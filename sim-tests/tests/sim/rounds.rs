@@ -200,20 +200,24 @@ async fn outrun(shared: Shared) -> turmoil::Result {
     let client = shared.connect_surely(0).await;
     let producer = client.producer(TOPIC).open().await?;
     hand_over(&client, TOPIC, "n1").await;
+    let written = async || shared.gauge(0, "weft_storage_frame_bytes_total").await;
+    let before = written().await?;
     shared.phase.send_replace(Phase::Storm);
-    let mut most = 0;
-    for _ in 0..128 {
+    let mut ahead = 0;
+    for count in 1..=128 {
         producer.send(weft_sdk::event("key", vec![b'x'; LARGE_BYTES])).await?.await?;
-        most = most.max(shared.gauge(0, "weft_storage_queue_bytes").await?);
+        ahead = ahead.max(count * LARGE_BYTES as i64 - (written().await? - before));
     }
-    assert!(most > LOG_CACHE_BYTES / 2, "the disk keeps up: at most {most} bytes waited for it");
-    assert!(most < LOG_CACHE_BYTES + 2 * LARGE_BYTES as i64, "{most} bytes waited for the disk");
+    println!("receipts were at most {ahead} bytes ahead of the journal");
+    assert!(ahead > LOG_CACHE_BYTES / 2, "the disk does not keep up");
+    // What waits, and the frame that is being written.
+    assert!(ahead < 2 * LOG_CACHE_BYTES, "receipts wait for it");
     Ok(())
 }
 
 /// Its followers are a majority, so no commit needs its disk.
 #[test]
 fn an_owner_does_not_outrun_its_own_disk() {
-    let slow = vec![(ms(0), Fault::SlowDisk { node: 0, by: ms(200), lasts: 4 * TIMEOUT })];
+    let slow = vec![(ms(0), Fault::SlowSyncs { node: 0, by: ms(300), lasts: 4 * TIMEOUT })];
     conduct(Plan { gauges: true, ..plan(175, 4 * TIMEOUT, slow) }, outrun);
 }
