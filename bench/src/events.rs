@@ -21,12 +21,8 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A new cluster that has pre-written its journal: for some seconds, that would be in the first figure.
 pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
     let (cluster, began) = (Cluster::start_with(nodes, variables).await?, Instant::now());
-    let files = |metrics: String| {
-        let line = metrics.lines().find(|line| line.split(['{', ' ']).next() == Some("weft_storage_slots"))?;
-        line.rsplit(' ').next()?.parse::<u32>().ok()
-    };
     for node in 0..nodes {
-        while files(cluster.metrics(node).await?) < Some(JOURNAL_FILES) {
+        while cluster.metric(node, "weft_storage_slots").await? < f64::from(JOURNAL_FILES) {
             ensure!(began.elapsed() < JOURNAL_TIMEOUT, "the journal is not pre-written after {JOURNAL_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

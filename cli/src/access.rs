@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
+use weft_cluster::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
@@ -58,7 +59,7 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
     }
 }
 
-/// Makes a token, and grants roles to its name. Without all of them there is no token.
+/// Grants roles to a name, and then makes its token: a node that knows the token knows its roles.
 async fn create_with_roles(
     access: &weft_sdk::Access,
     name: &str,
@@ -66,24 +67,29 @@ async fn create_with_roles(
     mut roles: Vec<String>,
     expires: Option<Duration>,
 ) -> Result<weft_proto::v1::CreateTokenResponse, Failure> {
+    // What is granted stays granted, so all that can be checked is checked before. Roles can be granted to names that no token may have,
+    // as `anonymous`.
+    for name in std::iter::once(name).chain(groups.iter().map(String::as_str)) {
+        check_principal(name).map_err(|wrong| Failure::invalid(wrong.message))?;
+    }
     if roles.len() > 1 {
         // One that does not exist is refused before any other is granted.
         let known = access.roles().await?;
         roles.sort_by_key(|role| known.iter().any(|known| known.name == *role));
     }
-    let made = access.create_token(name, groups, expires).await?;
-    for (granted, role) in roles.iter().enumerate() {
-        let Err(refusal) = access.grant(role, name).await else { continue };
-        if granted > 0 {
-            eprintln!("{name} has been granted {}, which `weft grant remove` takes away", roles[..granted].join(", "));
+    let mut granted = 0;
+    let made = async {
+        for role in &roles {
+            access.grant(role, name).await?;
+            granted += 1;
         }
-        let id = made.token.unwrap_or_default().id;
-        if let Err(error) = access.revoke_token(&id, false).await {
-            eprintln!("nobody has seen the token {id}, which `weft token revoke` ends: {error}");
-        }
-        return Err(refusal.into());
+        access.create_token(name, groups, expires).await
+    };
+    let made = made.await;
+    if made.is_err() && granted > 0 {
+        eprintln!("{name} has been granted {}, which `weft grant remove` takes away", roles[..granted].join(", "));
     }
-    Ok(made)
+    Ok(made?)
 }
 
 pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {

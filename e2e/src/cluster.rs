@@ -275,6 +275,17 @@ impl Cluster {
         Ok(text)
     }
 
+    /// One metric of a node: the sum over its labels.
+    ///
+    /// # Errors
+    /// The node does not answer, or has no such metric.
+    pub async fn metric(&self, index: usize, name: &str) -> Result<f64> {
+        let page = self.metrics(index).await?;
+        let lines = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).with_context(|| format!("node {index} has no {name}"))
+    }
+
     /// Waits until a live node says that every shard has an owner and every replica is caught up.
     pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, StartAt};
@@ -62,11 +62,7 @@ async fn sent_bytes(cluster: &Cluster) -> Result<f64> {
     tokio::time::sleep(COUNTED_AFTER).await;
     let mut sum = 0.0;
     for index in 0..cluster.addresses().len() {
-        let text = cluster.metrics(index).await?;
-        let lines = text.lines().filter(|line| line.starts_with(SENT_BYTES));
-        let values: Vec<f64> = lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-        ensure!(!values.is_empty(), "node {index} has no {SENT_BYTES}");
-        sum += values.iter().sum::<f64>();
+        sum += cluster.metric(index, SENT_BYTES).await?;
     }
     Ok(sum)
 }

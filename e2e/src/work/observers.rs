@@ -40,7 +40,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     };
     until("all observers are listed", &all_connected).await?;
 
-    let before = received(cluster, 2).await?;
+    let received = async || cluster.metric(2, "weft_link_received_bytes_total").await;
+    let before = received().await?;
     let producer = client.producer(TOPIC).open().await?;
     for first in (0..EVENTS).step_by(ROUND) {
         publish(&producer, first..first + ROUND).await?;
@@ -48,7 +49,7 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
             sees(observer, first..first + ROUND).await?;
         }
     }
-    let ratio = (received(cluster, 2).await? - before) / (EVENTS * EVENT_BYTES) as f64;
+    let ratio = (received().await? - before) / (EVENTS * EVENT_BYTES) as f64;
     // Once as a replica, once for the observers, and what goes with it.
     ensure!(ratio < 4.0, "{OBSERVERS} observers cost {ratio:.1} times the events on the links");
 
@@ -87,11 +88,4 @@ async fn sees(observer: &mut Observer, numbers: Range<usize>) -> Result<()> {
         ensure!(missing.remove(&number), "an observer sees event {number} twice");
     }
     Ok(())
-}
-
-/// Bytes that a node has received from others.
-async fn received(cluster: &Cluster, node: usize) -> Result<f64> {
-    let metrics = cluster.metrics(node).await?;
-    let lines = metrics.lines().filter(|line| line.starts_with("weft_link_received_bytes_total"));
-    Ok(lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
 }

@@ -21,7 +21,7 @@ use weft_cluster::quiescence::Quiescence;
 use super::acked::Acked;
 use super::convert::position;
 use super::groups;
-use super::log::Log;
+use super::log::{Log, Unwritten};
 use super::machine::Machine;
 use super::metrics::Fenced;
 use super::network::Network;
@@ -52,6 +52,7 @@ pub(super) struct Inner {
     pub(super) raft: Raft,
     pub(super) machine: Machine,
     pub(super) log: GroupLog,
+    unwritten: Unwritten,
     pub(super) config: RaftGroupConfig,
     pub(super) leadership: watch::Sender<Leadership>,
     pub(super) quiescence: Mutex<Quiescence>,
@@ -103,6 +104,7 @@ impl RaftReplica {
             in_flight_max: config.in_flight_max,
         };
         let entries = Log::new(log.clone(), network.acked.clone(), config.append_bytes);
+        let unwritten = entries.unwritten.clone();
         let built = Raft::build(replica.0, of_openraft, network.clone(), entries, machine.clone()).await;
         let raft = built.map_err(io::Error::other)?;
         machine.started();
@@ -114,6 +116,7 @@ impl RaftReplica {
                 raft,
                 machine,
                 log,
+                unwritten,
                 leadership: watch::Sender::default(),
                 checkpointed: watch::Sender::default(),
                 // As long as openraft's lease after a heartbeat.
@@ -158,6 +161,17 @@ impl RaftReplica {
         self.inner.config.in_flight_max
     }
 
+    /// Whether more than `append_bytes` of this replica's entries wait for its journal. A leader's followers are a majority without it,
+    /// and what is not written stays in memory: whoever proposes much waits for [`RaftReplica::disk_caught_up`] then.
+    pub fn is_ahead_of_disk(&self) -> bool {
+        self.inner.unwritten.is_over()
+    }
+
+    /// Resolves when it is not [ahead of its disk](RaftReplica::is_ahead_of_disk). Cancel-safe.
+    pub async fn disk_caught_up(&self) {
+        self.inner.unwritten.within().await;
+    }
+
     /// Proposes a command and waits until it is applied here. While leadership is handed over it waits, to be proposed if
     /// this replica leads on. Where a group may sleep, [`RaftReplica::wake`] comes first. `A`: what the group's state machine returns.
     ///
@@ -181,8 +195,6 @@ impl RaftReplica {
                 let fsynced = self.witnesses(&response.log_id).await;
                 let lag_max = self.inner.config.entries_kept.saturating_mul(LAG_IN_TAILS);
                 self.inner.log.release(self.slowest(at.index, lag_max).min(at.index));
-                // Its followers are a majority without a leader whose disk is slower than theirs.
-                self.inner.log.keep_pace().await;
                 Ok(Committed { at, applied: response.data.take(), fsynced })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(self.not_leader(forward).await),

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds};
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::acked::Acked;
 use super::convert::{entry_from_log, entry_to_log, log_id, position, vote_from_stored, vote_to_stored};
@@ -18,13 +18,19 @@ use weft_storage::{Done, GroupLog, LogEntry};
 pub(super) struct Log {
     log: GroupLog,
     acked: Acked,
+    pub(super) unwritten: Unwritten,
     append_bytes: usize,
 }
 
 impl Log {
     /// `append_bytes`: how much one read for a peer returns at most (at least one entry).
     pub(super) fn new(log: GroupLog, acked: Acked, append_bytes: usize) -> Log {
-        Log { log, acked, append_bytes }
+        Log {
+            log,
+            acked,
+            unwritten: Unwritten { bytes: watch::Sender::default(), bytes_max: append_bytes },
+            append_bytes,
+        }
     }
 
     async fn read_all(&self, mut from: u64, to: u64) -> io::Result<Vec<Entry>> {
@@ -39,6 +45,29 @@ impl Log {
             }
         }
         Ok(entries)
+    }
+}
+
+/// Bytes of a group's entries that the journal has taken and not synced yet.
+#[derive(Clone)]
+pub(super) struct Unwritten {
+    bytes: watch::Sender<usize>,
+    bytes_max: usize,
+}
+
+impl Unwritten {
+    pub(super) fn is_over(&self) -> bool {
+        *self.bytes.borrow() > self.bytes_max
+    }
+
+    pub(super) async fn within(&self) {
+        // No error: the sender is here.
+        let _ = self.bytes.subscribe().wait_for(|bytes| *bytes <= self.bytes_max).await;
+    }
+
+    /// Nobody is woken unless there were too many.
+    fn change(&self, to: impl FnOnce(usize) -> usize) {
+        self.bytes.send_if_modified(|bytes| std::mem::replace(bytes, to(*bytes)) > self.bytes_max);
     }
 }
 
@@ -117,7 +146,11 @@ impl RaftLogStorage<TypeConfig> for Log {
     {
         let entries: Vec<LogEntry> = entries.into_iter().map(|entry| entry_to_log(&entry)).collect();
         let (acked, replica, last) = (self.acked.clone(), self.log.replica(), entries.last().map(|entry| entry.at));
+        let (unwritten, bytes) =
+            (self.unwritten.clone(), entries.iter().map(|entry| entry.payload.len()).sum::<usize>());
+        unwritten.change(|before| before + bytes);
         let done = move |result: io::Result<()>| {
+            unwritten.change(|before| before - bytes);
             if let (Ok(()), Some(last)) = (&result, last) {
                 acked.note(replica, last.term, last.index);
             }

@@ -42,7 +42,7 @@ pub struct RaftConfig {
     pub entries_kept: u64,
     /// Fewer are kept if those of one group have more bytes than this.
     pub bytes_kept: bytesize::ByteSize,
-    /// Largest append message, in bytes.
+    /// Largest append message, in bytes. An owner that is ahead of its own disk by more waits for it before it proposes again.
     pub append_bytes: bytesize::ByteSize,
     /// Proposals of a shard that are under way at a time, 1 to 8.
     pub in_flight_max: usize,

@@ -87,17 +87,20 @@ impl Owner {
         while self.has_room() {
             let (entry, round) = self.gather(leadership.epoch);
             if round.is_empty() {
-                break;
+                return self.wait(true).await;
             }
             self.propose(Command::of(&entry), round).await;
         }
-        self.wait(self.has_room()).await
+        self.wait(false).await
     }
 
-    /// Whether another proposal may leave. None follows settings before they are applied: it would hold them again.
+    /// Whether another proposal may leave. None follows settings before they are applied: it would hold them again. Nor does
+    /// one leave while this node's disk is far behind.
     fn has_room(&self) -> bool {
         let proposals = &self.under_way.0;
-        proposals.len() < self.group.in_flight_max() && proposals.back().is_none_or(|last| last.round.settings == 0)
+        proposals.len() < self.group.in_flight_max()
+            && proposals.back().is_none_or(|last| last.round.settings == 0)
+            && !self.group.is_ahead_of_disk()
     }
 
     async fn propose(&mut self, entry: Command, round: Round) {
@@ -120,7 +123,8 @@ impl Owner {
             return tokio::select! {
                 biased;
                 changed = self.leadership.changed() => changed.is_ok(),
-                () = self.replica.queue.rung() => true,
+                () = self.group.disk_caught_up(), if !has_room => true,
+                () = self.replica.queue.rung(), if has_room => true,
                 // When the last view is gone the node is stopping, and this task is about to be cancelled.
                 changed = self.view.changed() => changed.is_ok(),
             };

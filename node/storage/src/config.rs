@@ -29,7 +29,7 @@ pub struct StorageConfig {
     /// A journal write longer than this aborts the process.
     #[serde(with = "humantime_serde")]
     pub hang_after: Duration,
-    /// Bytes of log entries kept in memory over all groups. With more that are not written yet, leaders wait for their own disk.
+    /// Bytes of log entries kept in memory over all groups.
     pub log_cache_bytes: ByteSize,
     /// Bytes of segments that the scrub reads and checks per second; 0 for no scrub.
     pub scrub_bytes_per_second: ByteSize,

@@ -321,15 +321,6 @@ impl GroupLog {
         self.group.log.lock().release(last);
     }
 
-    /// Lets the journal catch up, if more than `log_cache_bytes` of all groups wait for it. Appends never wait, and what is not written
-    /// stays in memory: whoever goes on without waiting for its own appends calls this between them.
-    pub async fn keep_pace(&self) {
-        if self.inner.journal.queue_bytes() as u64 > self.inner.config.log_cache_bytes.0 {
-            // A failure is told to those who have appended.
-            let _ = self.inner.journal.barrier().await;
-        }
-    }
-
     /// Removes all entries after `last` (all, if `None`).
     pub fn truncate_after(&self, last: Option<LogPosition>, done: Done) {
         self.group.truncate_after(&self.inner, last, done);

@@ -190,11 +190,11 @@ fn small_batches_share_frames_and_each_has_its_own_receipt_through_failover() {
     conduct(Plan { gauges: true, ..plan(174, TIMEOUT, kills) }, small_publishers);
 }
 
-/// What `storage.log_cache_bytes` is in the simulator.
-const LOG_CACHE_BYTES: i64 = 256 << 10;
-const LARGE_BYTES: usize = 32 << 10;
+/// What `raft.append_bytes` is, by default.
+const APPEND_BYTES: i64 = 4 << 20;
+const LARGE_BYTES: usize = 96 << 10;
 
-/// Publishes 4 MiB to a partition of the first node, as fast as receipts come.
+/// Publishes 12 MiB to a partition of the first node, as fast as receipts come.
 async fn outrun(shared: Shared) -> turmoil::Result {
     create(&shared, 1).await;
     let client = shared.connect_surely(0).await;
@@ -209,15 +209,25 @@ async fn outrun(shared: Shared) -> turmoil::Result {
         ahead = ahead.max(count * LARGE_BYTES as i64 - (written().await? - before));
     }
     println!("receipts were at most {ahead} bytes ahead of the journal");
-    assert!(ahead > LOG_CACHE_BYTES / 2, "the disk does not keep up");
-    // What waits, and the frame that is being written.
-    assert!(ahead < 2 * LOG_CACHE_BYTES, "receipts wait for it");
+    assert!(ahead > APPEND_BYTES / 2, "the disk does not keep up");
+    assert!(ahead < APPEND_BYTES + 2 * LARGE_BYTES as i64, "the owner waits for it");
+
+    // Nothing else does, while the disk is as far behind as it gets.
+    let last = producer.send(weft_sdk::event("key", vec![b'x'; LARGE_BYTES])).await?;
+    let began = Instant::now();
+    client.topics().create("other", 1).await?;
+    let shard = client.topics().describe(TOPIC).await?.partitions[0].shard;
+    assert!(began.elapsed() < ms(500), "a topic took {:?}", began.elapsed());
+    let _ = client.cluster().transfer(shard, "n2").await;
+    last.await?;
+    let receipt = timeout(ms(500), producer.send(weft_sdk::event("key", "x")).await?).await??;
+    println!("DBG {receipt:?} {:?} {:?}", began.elapsed(), client.topics().describe(TOPIC).await?.partitions[0].owner);
     Ok(())
 }
 
 /// Its followers are a majority, so no commit needs its disk.
 #[test]
 fn an_owner_does_not_outrun_its_own_disk() {
-    let slow = vec![(ms(0), Fault::SlowSyncs { node: 0, by: ms(300), lasts: 4 * TIMEOUT })];
+    let slow = vec![(ms(0), Fault::SlowSyncs { node: 0, by: ms(200), lasts: 4 * TIMEOUT })];
     conduct(Plan { gauges: true, ..plan(175, 4 * TIMEOUT, slow) }, outrun);
 }
