@@ -282,7 +282,15 @@ impl Replicas {
             self.context.groups.get(id).ok_or_else(|| error(ErrorCode::NotFound, format!("{id} is not here")))?;
         let name = self.context.name_of(to);
         self.context.decisions.of_group(id, format!("hands it to {name}: {} has asked for that", caller.principal));
-        group.transfer(to).await.map_err(|failed| match failed {
+        let before = group.leadership().borrow().epoch;
+        let handed = group.transfer(to).await;
+        // This replica knows its successor only once the new term is on its disk, and a slow disk may be why it hands over.
+        let announced = id.shard().and_then(|shard| self.context.owners.subscribe().borrow().get(&shard).copied());
+        let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
+        if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {
+            return Ok(owner.epoch);
+        }
+        handed.map_err(|failed| match failed {
             ProposeError::NotLeader(leader) if leader != Some(self.context.me) => {
                 not_owner(leader, format!("this node does not lead {id}"))
             }

@@ -212,16 +212,15 @@ async fn outrun(shared: Shared) -> turmoil::Result {
     assert!(ahead > APPEND_BYTES / 2, "the disk does not keep up");
     assert!(ahead < APPEND_BYTES + 2 * LARGE_BYTES as i64, "the owner waits for it");
 
-    // Nothing else does, while the disk is as far behind as it gets.
-    let last = producer.send(weft_sdk::event("key", vec![b'x'; LARGE_BYTES])).await?;
+    // The registry does not, nor does a hand-over.
+    let other = shared.connect_surely(1).await;
+    let partition = other.topics().describe(TOPIC).await?.partitions.remove(0);
     let began = Instant::now();
-    client.topics().create("other", 1).await?;
-    let shard = client.topics().describe(TOPIC).await?.partitions[0].shard;
+    other.topics().create("other", 1).await?;
     assert!(began.elapsed() < ms(500), "a topic took {:?}", began.elapsed());
-    let _ = client.cluster().transfer(shard, "n2").await;
-    last.await?;
-    let receipt = timeout(ms(500), producer.send(weft_sdk::event("key", "x")).await?).await??;
-    println!("DBG {receipt:?} {:?} {:?}", began.elapsed(), client.topics().describe(TOPIC).await?.partitions[0].owner);
+    other.cluster().transfer(partition.shard, "n2").await?;
+    let receipts = timeout(ms(500), publish(channel(&shared.servers[1]).await?, 1)).await??;
+    assert!(receipts[0].epoch > partition.epoch);
     Ok(())
 }
 
