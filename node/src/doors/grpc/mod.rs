@@ -178,15 +178,20 @@ impl Door {
         let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
         listener.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
         let room = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
-        let mut acceptor = Acceptor::new("api", listener, room, self.inner.accept_metrics.clone(), stop.clone());
+        let mut acceptor = Acceptor::new("api", listener, room, self.inner.accept_metrics.clone(), stop);
         self.inner.tasks.spawn("api accept", async move {
+            let closed = CancellationToken::new();
             while let Some((connection, place)) = acceptor.next().await {
-                let (door, stop) = (door.clone(), stop.clone());
+                let (door, stop) = (door.clone(), closed.clone());
                 door.inner.tasks.clone().spawn("api connection", async move {
                     door.converse(connection, &place, stop).await;
                     drop(place);
                 });
             }
+            // In this order: a client that is told to leave connects again at once. Refused, it knows that nothing was sent; in
+            // the queue of a listener that then closes, it is reset with its request on the way.
+            drop(acceptor);
+            closed.cancel();
         });
     }
 

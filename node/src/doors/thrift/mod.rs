@@ -116,16 +116,20 @@ impl Door {
         let ThriftConfig { connections_max, handshakes_max, .. } = door.config;
         listener.keep_alive(door.config.keepalive_interval, door.config.keepalive_timeout);
         let room = ConnectionLimits { connections_max, handshakes_max };
-        let mut acceptor = Acceptor::new("thrift", listener, room, metrics, stop.clone());
+        let mut acceptor = Acceptor::new("thrift", listener, room, metrics, stop);
         let service: Arc<str> = service.into();
         self.inner.tasks.spawn("thrift accept", async move {
+            let closed = CancellationToken::new();
             while let Some((connection, place)) = acceptor.next().await {
-                let (serving, service, stop) = (door.clone(), service.clone(), stop.clone());
+                let (serving, service, stop) = (door.clone(), service.clone(), closed.clone());
                 door.tasks.spawn("thrift connection", async move {
                     connection::serve(&serving, connection, &place, &service, stop).await;
                     drop(place);
                 });
             }
+            // The listener first, so that a client that connects again at once is refused, and not reset with its call on the way.
+            drop(acceptor);
+            closed.cancel();
         });
     }
 
