@@ -31,6 +31,7 @@ pub mod quota;
 pub mod reconcile;
 pub mod recovery;
 pub mod registry;
+pub mod rejections;
 pub mod retention;
 pub mod route;
 pub mod schedule;

@@ -3,30 +3,14 @@
 //! Production, `weft dev` and the simulator all call `run`, each with a `Host` of its own. The steps of a start are in
 //! `wiring`, those of a stop here.
 
-mod access;
 mod addresses;
-mod audit;
-mod budget;
-mod calls;
-mod catalogue;
+mod admin;
 pub mod config;
 mod console;
-mod decisions;
-mod doors;
-mod endpoint;
-mod forward;
-mod gossip;
-mod handlers;
-mod http2;
-mod instances;
 mod kubernetes;
-mod outbox;
-pub mod reflection;
-mod replicas;
-mod sessions;
-mod shard;
-mod telemetry;
-pub mod wire;
+#[cfg(test)]
+mod metrics_tests;
+mod peer;
 mod wiring;
 
 use std::sync::Arc;
@@ -35,23 +19,24 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-
-use crate::config::Config;
-use crate::doors::{grpc, thrift};
-use crate::endpoint::Dialer;
-use crate::gossip::Gossip;
-use crate::instances::Instances;
-use crate::replicas::Replicas;
+use weft_control::instances::Instances;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
+use weft_net::endpoint::Dialer;
+use weft_replicas::Replicas;
+use weft_replicas::gossip::Gossip;
 use weft_storage::Storage;
 
+use crate::config::Config;
+
 // What the command line needs beside `run`.
-pub use crate::access::{TOKEN, read_admin_token};
-pub use crate::catalogue::access::new_token;
 pub use crate::kubernetes::Set;
-pub use crate::replicas::recover;
-pub use crate::telemetry::{LogLevels, VERSION, start_log};
+pub use weft_api as wire;
+pub use weft_api::reflection;
+pub use weft_auth::{TOKEN, read_admin_token};
+pub use weft_control::metadata::access::new_token;
+pub use weft_replicas::recover;
+pub use weft_telemetry::{LogLevels, VERSION, start_log};
 
 /// How long tasks may take to notice that they are cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -120,8 +105,8 @@ struct Node {
     gossip: Gossip,
     replicas: Replicas,
     instances: Instances,
-    door: grpc::Door,
-    thrift: thrift::Door,
+    door: weft_listener::Door,
+    thrift: weft_frontend_thrift::Door,
     stopping: Stopping,
 }
 
@@ -167,12 +152,12 @@ pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     let webhook_ca = &config.handlers.webhook_tls_ca;
     let mut faults: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
     if !webhook_ca.as_os_str().is_empty() {
-        faults.extend(handlers::roots(&**host, webhook_ca).err());
+        faults.extend(weft_control::handlers::roots(&**host, webhook_ca).err());
     }
     faults.extend(config.open_doors());
     faults.extend(config.tls_faults(&**host));
     faults.extend(read_admin_token(&*host.disk(), &config.access.admin_token_file).err());
-    faults.extend(access::check_keys(&*host.disk(), &config.access).err());
+    faults.extend(weft_auth::check_keys(&*host.disk(), &config.access).err());
     faults
 }
 

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use weft_cluster::ids::RaftGroup;
 
-/// The part of the default log filter that quiets the Raft library: it warns of every try to reach a dead peer.
-pub const LOG_FILTER: &str = "openraft=error";
-
 /// A snapshot's files may take this long to travel.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -30,7 +30,7 @@ mod transfer;
 mod types;
 
 pub use any::AnyMachine;
-pub use config::{LOG_FILTER, RaftGroupConfig};
+pub use config::RaftGroupConfig;
 pub use group::RaftReplica;
 pub use groups::{Machines, Parts, RaftGroups, Started};
 pub use metrics::Metrics;

@@ -62,7 +62,7 @@ impl Config {
         self.api.check().map_err(told)?;
         self.access.check().map_err(told)?;
         self.thrift.check().map_err(told)?;
-        crate::telemetry::check_filter(&self.log.filter).map_err(told)?;
+        weft_telemetry::check_filter(&self.log.filter).map_err(told)?;
         self.log.check().map_err(told)?;
         self.telemetry.check().map_err(told)?;
         self.check_storage()?;

@@ -1,7 +1,7 @@
 //! How a process's descriptors are shared: what the node itself needs comes first, clients get the rest.
 
 use super::{Config, ConfigError};
-use crate::doors::grpc::REFUSALS_MAX;
+use weft_listener::REFUSALS_MAX;
 
 /// With fewer descriptors no node starts.
 const LIMIT_MIN: u64 = 256;

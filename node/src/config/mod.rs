@@ -12,8 +12,6 @@ mod tls;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::access::Mode as AccessMode;
-pub use crate::telemetry::{LogConfig, LogFormat, TelemetryConfig};
 pub use check::{ConfigError, default_of, keys};
 pub use descriptors::Shares;
 pub use kubernetes::KubernetesConfig;
@@ -21,22 +19,24 @@ pub use load::{OTHER_VARIABLES, Sources, load, load_or_faults};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
 pub(crate) use tls::PortsTls;
+pub use weft_auth::Mode as AccessMode;
+pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};
 
-use crate::access::AccessConfig;
-use crate::calls::CallsConfig;
-use crate::decisions::DecisionsConfig;
-use crate::doors::admin::AdminConfig;
-use crate::doors::grpc::ApiConfig;
-use crate::doors::thrift::ThriftConfig;
-use crate::forward::ForwardConfig;
-use crate::gossip::GossipConfig;
-use crate::handlers::HandlersConfig;
-use crate::instances::InstancesConfig;
-use crate::replicas::RaftConfig;
-use crate::sessions::EventsConfig;
-use crate::shard::ShardConfig;
+use crate::admin::AdminConfig;
+use weft_auth::AccessConfig;
+use weft_broker::forward::ForwardConfig;
+use weft_broker::sessions::EventsConfig;
+use weft_control::handlers::HandlersConfig;
+use weft_control::instances::InstancesConfig;
+use weft_frontend_thrift::ThriftConfig;
 use weft_link::LinkConfig;
+use weft_listener::ApiConfig;
+use weft_mesh::CallsConfig;
+use weft_replicas::RaftConfig;
+use weft_replicas::gossip::GossipConfig;
+use weft_shard::ShardConfig;
 use weft_storage::StorageConfig;
+use weft_telemetry::decisions::DecisionsConfig;
 use weft_tls::TlsConfig;
 
 /// All settings of a node.

@@ -10,7 +10,7 @@ use weft_cluster::registry::names::{self, THRIFT};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::HealthCheck;
 
-use crate::wire::checks;
+use weft_api::checks;
 
 /// An instance of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,13 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
+use weft_broker::sessions::polled::{Named, Observer, Opener, Seen, event};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Browse, From, Stored};
 use weft_formats::convert::{Accept, MessageDescriptor, convert};
 use weft_proto::v1::{Error, Event, StartAt, SubscribeOpen};
-
-use crate::sessions::polled::{Named, Observer, Opener, Seen, event};
 
 /// Bytes of events that are read for one look; one event may exceed them.
 const READ_BYTES_MAX: usize = 8 << 20;

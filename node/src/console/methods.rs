@@ -2,12 +2,11 @@
 
 use prost_reflect::MethodDescriptor;
 use tonic::metadata::MetadataMap;
+use weft_api::error;
+use weft_api::reflection::{Grpc, Kept, Undescribed};
 use weft_cluster::caller::Caller;
 use weft_console::Method;
 use weft_proto::v1::{Error, ErrorCode};
-
-use crate::reflection::{Grpc, Kept, Undescribed};
-use crate::wire::error;
 
 /// The metadata that names the namespace of a call.
 const NAMESPACE: &str = "weft-namespace";

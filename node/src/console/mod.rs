@@ -13,27 +13,26 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use tower::ServiceExt;
+use weft_api::error;
+use weft_api::reflection::{Grpc, Kept};
+use weft_auth::Access;
+use weft_broker::sessions::Sessions;
+use weft_broker::sessions::polled::{Named, Opener};
 use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::operate;
 use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Answer, Backend, Browse, Calls, Method, Reply, Stored, Totals, Visitor};
+use weft_control::metadata::cluster::Cluster;
+use weft_control::metadata::handlers::Bindings;
+use weft_control::metadata::schedules::Schedules;
+use weft_control::metadata::services::Services;
+use weft_control::metadata::topics::Topics;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
+use weft_mesh::{Called, Http2};
 use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
-
-use crate::access::Access;
-use crate::calls::{self, Called, Http2};
-use crate::catalogue::cluster::Cluster;
-use crate::catalogue::handlers::Bindings;
-use crate::catalogue::schedules::Schedules;
-use crate::catalogue::services::Services;
-use crate::catalogue::topics::Topics;
-use crate::reflection::{Grpc, Kept};
-use crate::replicas::Replicas;
-use crate::sessions::Sessions;
-use crate::sessions::polled::{Named, Opener};
-use crate::telemetry::Metrics;
-use crate::wire::error;
+use weft_replicas::Replicas;
+use weft_telemetry::Metrics;
 
 /// The rooms of a node that a person looks into. Cheap to clone.
 #[derive(Clone)]
@@ -54,7 +53,7 @@ pub(crate) struct Rooms {
     pub(crate) schedules: Schedules,
     pub(crate) bindings: Bindings,
     /// Knows who has called whom.
-    pub(crate) calls: calls::Calls<Http2>,
+    pub(crate) calls: weft_mesh::Calls<Http2>,
     /// What services say of themselves, and how they are asked.
     pub(crate) described: Kept,
     pub(crate) grpc: Grpc,

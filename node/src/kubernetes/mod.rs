@@ -13,7 +13,9 @@ mod set;
 #[cfg(feature = "kubernetes")]
 pub(crate) use {metrics::Metrics, services::follow};
 
-#[cfg(not(feature = "kubernetes"))]
+// Also compiled with the tests, since a workspace build always has the feature.
+#[cfg(any(test, not(feature = "kubernetes")))]
+#[cfg_attr(feature = "kubernetes", allow(dead_code, unreachable_pub, reason = "only checked to compile"))]
 mod without;
 #[cfg(feature = "kubernetes")]
 pub use set::Set;

@@ -5,30 +5,30 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
+use weft_auth::{Access, Audit, Note};
+use weft_broker::sessions::Sessions;
 use weft_cluster::caller::Caller;
+use weft_control::audit::Publisher;
+use weft_control::metadata::cluster::Cluster;
+use weft_control::metadata::handlers::Bindings;
+use weft_control::metadata::schedules::Schedules;
+use weft_control::metadata::schemas::Schemas;
+use weft_control::metadata::services::Services;
+use weft_control::metadata::topics::Topics;
+use weft_control::metadata::{self, Catalogue};
 use weft_proto::internal::v1::TokenRecord;
 
 use super::Given;
-use super::callers::Callers;
+use super::auth::Callers;
 use super::peers::Peers;
 use super::planes::Planes;
-use crate::access::{Access, Audit, Note};
-use crate::audit::Publisher;
-use crate::catalogue::cluster::Cluster;
-use crate::catalogue::handlers::Bindings;
-use crate::catalogue::schedules::Schedules;
-use crate::catalogue::schemas::Schemas;
-use crate::catalogue::services::Services;
-use crate::catalogue::topics::Topics;
-use crate::catalogue::{self, Catalogue};
-use crate::sessions::Sessions;
 
 /// What clients can ask for, beside events and calls.
 pub(super) struct Api {
     /// Who asks.
     pub(super) access: Access,
     /// Roles and tokens.
-    pub(super) rights: catalogue::access::Access,
+    pub(super) rights: metadata::access::Access,
     /// With `access.admin_token_file`: cancelled once the registry has been told of it.
     pub(super) admin_told: Option<CancellationToken>,
     pub(super) topics: Topics,
@@ -55,7 +55,7 @@ impl Api {
         if let Some(notes) = notes {
             publish(given, notes, &audit, sessions.clone(), catalogue.clone());
         }
-        let rights = catalogue::access::Access::new(catalogue.clone(), host.clone());
+        let rights = metadata::access::Access::new(catalogue.clone(), host.clone());
         let admin_told = admin_token.map(|token| {
             let told = CancellationToken::new();
             tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token, told.clone()));

@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use weft_auth::read_admin_token;
+use weft_host::{Host, Tasks};
 use weft_proto::internal::v1::{NodeRecord, TokenRecord};
+use weft_storage::{Identity, RecoveredGroup, Storage};
+use weft_telemetry::VERSION;
+use weft_tls::Credentials;
 
-use crate::access::read_admin_token;
 use crate::addresses::Addresses;
 use crate::config::{Config, PortsTls, Role};
 use crate::node_name;
-use crate::telemetry::VERSION;
-use weft_host::{Host, Tasks};
-use weft_storage::{Identity, RecoveredGroup, Storage};
-use weft_tls::Credentials;
 
 /// What a node has by itself.
 pub(super) struct Local {

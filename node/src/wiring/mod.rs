@@ -1,8 +1,8 @@
 //! How a node starts: in steps, each of which makes some rooms and hands them to the next. Nobody else knows all rooms.
 
 mod api;
-mod callers;
-mod doors;
+mod auth;
+mod listeners;
 mod local;
 mod peers;
 mod planes;
@@ -11,16 +11,16 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::sync::Notify;
+use weft_host::{Host, Tasks};
+use weft_telemetry::Metrics;
 
 use crate::config::Config;
-use crate::telemetry::Metrics;
 use crate::{Node, Stopping};
 use api::Api;
-use callers::Callers;
+use auth::Callers;
 use local::Local;
 use peers::Peers;
 use planes::Planes;
-use weft_host::{Host, Tasks};
 
 /// What all steps but the first are given.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let callers = Callers::know(given, &peers).await?;
     let planes = Planes::start(given, &storage, &peers, &callers.audit, listening).await?;
     let api = Api::new(given, &peers, &planes, callers, admin_token);
-    let (door, thrift) = doors::open(given, ports, &peers, &planes, api)?;
+    let (door, thrift) = listeners::open(given, ports, &peers, &planes, api)?;
 
     let (Peers { links, gossip, replicas, .. }, Planes { instances, .. }) = (peers, planes);
     Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, door, thrift, stopping })

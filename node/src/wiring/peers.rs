@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use tokio::sync::watch;
+use weft_auth::Mode;
 use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_link::Links;
+use weft_registry::Registry;
+use weft_replicas::Replicas;
+use weft_replicas::gossip::Gossip;
+use weft_storage::{RecoveredGroup, Storage};
+use weft_telemetry::decisions::Decisions;
 
 use super::Given;
 use super::local::Me;
-use crate::access::Mode;
-use crate::decisions::Decisions;
-use crate::gossip::Gossip;
-use crate::replicas::registry::Registry;
-use crate::replicas::{self, Replicas};
-use weft_host::BoxFuture;
-use weft_link::Links;
-use weft_storage::{RecoveredGroup, Storage};
 
 /// What a node has with others.
 pub(super) struct Peers {
@@ -54,7 +54,7 @@ impl Peers {
         let met_at = if links.me().edge { Vec::new() } else { seeds.clone() };
         let (full, of_gossip) = (storage.full_watch(), config.gossip.clone());
         let gossip = Gossip::start(host.clone(), of_gossip, links.clone(), met_at, full, tasks);
-        let (replicas, registry) = Replicas::open(replicas::Parts {
+        let (replicas, registry) = Replicas::open(weft_replicas::Parts {
             host: host.clone(),
             tasks: tasks.clone(),
             storage: storage.clone(),

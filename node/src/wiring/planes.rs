@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use weft_auth::Audit;
+use weft_broker::forward::Forward;
+use weft_broker::outbox;
+use weft_broker::sessions::{Inboxes, Sessions};
 use weft_cluster::caller::Caller;
+use weft_control::handlers::{self, Handlers, Webhooks};
+use weft_control::instances::Instances;
+use weft_mesh::{Calls, Router};
+use weft_net::endpoint::Dialer;
+use weft_registry::Registry;
+use weft_shard::Shards;
+use weft_storage::Storage;
+use weft_telemetry::{Telemetry, start_tracer};
 
 use super::Given;
 use super::peers::Peers;
-use crate::access::Audit;
-use crate::calls::{self, Calls, Router};
-use crate::doors::peer::{Carriers, Peer};
-use crate::endpoint::Dialer;
-use crate::forward::Forward;
-use crate::handlers::{self, Handlers, Webhooks};
-use crate::instances::Instances;
-use crate::outbox;
-use crate::replicas::registry::Registry;
-use crate::sessions::{Inboxes, Sessions};
-use crate::shard::Shards;
-use crate::telemetry::{Telemetry, start_tracer};
-use weft_storage::Storage;
+use crate::peer::{Carriers, Peer};
 
 /// What does the work.
 pub(super) struct Planes {
@@ -175,7 +175,7 @@ fn start_calls(
 ) -> Carriers {
     let Given { config, host, tasks, .. } = given;
     let told = instances.clone();
-    let router = Router::new(calls::Parts {
+    let router = Router::new(weft_mesh::Parts {
         host: host.clone(),
         tasks: tasks.for_clients(),
         links: peers.links.clone(),
@@ -193,7 +193,7 @@ fn start_calls(
 }
 
 /// How calls ask how far the registry is.
-fn newest(registry: Registry, timeout: Duration) -> calls::Newest {
+fn newest(registry: Registry, timeout: Duration) -> weft_mesh::Newest {
     Arc::new(move || {
         let registry = registry.clone();
         Box::pin(async move { Ok(registry.read(timeout).await?.applied().map_or(0, |at| at.index)) })

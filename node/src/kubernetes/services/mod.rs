@@ -19,13 +19,13 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use weft_control::instances::Instances;
+use weft_host::instants::interval;
+use weft_registry::Registry;
 
 use super::Metrics;
 use crate::config::KubernetesConfig;
-use crate::instances::Instances;
-use crate::replicas::registry::Registry;
 use wanted::{Changes, Wanted, concerns};
-use weft_host::instants::interval;
 
 /// What has changed is looked at so often, together.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -1,0 +1,263 @@
+//! The checks of what clients send. Each answers with an error that says what would be right.
+
+mod schedules;
+mod schemas;
+mod services;
+mod thrift;
+
+use std::time::Duration;
+
+use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
+use weft_cluster::filter::Filter;
+use weft_cluster::registry::{limits, names};
+use weft_cluster::retention;
+use weft_cluster::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
+use weft_proto::v1::{
+    Ack, CreateTopicRequest, Error, ErrorCode, Event, RequestEvent, SettleEventsRequest, Settlement, StartAt,
+};
+
+pub use schedules::{plan, schedule};
+pub use schemas::{fits, next_schema, schema};
+pub use services::check_kind;
+pub use services::{configure_service, deregister_instance, register_instance, service};
+pub use thrift::{thrift, thrift_text};
+
+use super::{error, over};
+
+/// Events of one publish request, or of one frame of a publish stream.
+pub const PUBLISH_EVENTS_MAX: usize = 1_000;
+
+/// Ranges of offsets in one ack, nack or extend.
+pub const ACK_RANGES_MAX: usize = 4_096;
+
+/// Ranges of a subscription's acks, nacks and extends that wait for the owners of its shards.
+pub const SUBSCRIPTION_RANGES_MAX: usize = 64 << 10;
+
+/// Groups and topics that one Thrift connection consumes from and observes.
+pub const SUBSCRIPTIONS_MAX: usize = 16;
+
+/// Groups that the HTTP clients of a node consume from.
+pub const SHARED_CONSUMERS_MAX: usize = 1_000;
+
+/// Files of one form that a client uploads.
+pub const FORM_FILES_MAX: usize = 100;
+/// Bytes of the form's other fields, with their names.
+pub const FORM_FIELDS_BYTES_MAX: usize = 16 << 10;
+
+/// Bytes of the replies to one request, until its asker has them.
+pub const REPLIES_BYTES_MAX: u64 = 16 << 20;
+/// The same over all requests of a node.
+pub const ALL_REPLIES_BYTES_MAX: u64 = 128 << 20;
+
+/// Bytes of a request that holds no events.
+pub const REQUEST_BYTES_MAX: u64 = 1 << 20;
+
+fn invalid(message: impl Into<String>) -> Error {
+    error(ErrorCode::InvalidArgument, message)
+}
+
+/// A topic's or namespace's or group's name. An empty namespace is allowed: it stands for "default".
+pub fn name(what: &str, name: &str) -> Result<(), Error> {
+    names::check(what, name).map_err(invalid)
+}
+
+/// A topic reference of a request: both names.
+pub fn topic(namespace: &str, topic: &str) -> Result<(), Error> {
+    name("topic", topic)?;
+    name("namespace", names::namespace_or_default(namespace))
+}
+
+/// A request to create a topic, with the defaults filled in.
+pub fn create_topic(request: CreateTopicRequest) -> Result<CreateTopicRequest, Error> {
+    topic(&request.namespace, &request.name)?;
+    let namespace = names::namespace_or_default(&request.namespace).to_string();
+    let or_default = |value, default| if value == 0 { default } else { value };
+    let partitions = or_default(request.partitions, limits::PARTITIONS_DEFAULT);
+    let event_bytes_max = or_default(request.event_bytes_max, limits::EVENT_BYTES_DEFAULT);
+    names::check_topic_sizes(partitions, event_bytes_max).map_err(invalid)?;
+    names::check_dedup_window(request.dedup_window_ms).map_err(invalid)?;
+    retention::check(&request.retention.unwrap_or_default()).map_err(invalid)?;
+    Ok(CreateTopicRequest { namespace, partitions, event_bytes_max, ..request })
+}
+
+/// The number of events of one publish request: 1..=`PUBLISH_EVENTS_MAX`.
+pub fn events_count(count: usize) -> Result<(), Error> {
+    match count {
+        0 => Err(invalid("the request holds no event; send 1 to 1000")),
+        1..=PUBLISH_EVENTS_MAX => Ok(()),
+        _ => {
+            let message = format!("the request holds {count} events; send 1 to {PUBLISH_EVENTS_MAX}");
+            Err(over(ErrorCode::TooLarge, "publish_events_max", PUBLISH_EVENTS_MAX as u64, message))
+        }
+    }
+}
+
+/// One event of a client, against its topic's `event_bytes_max` (bytes of the encoded `Event`).
+pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
+    let bytes = prost::Message::encoded_len(event);
+    if bytes > event_bytes_max as usize {
+        let message = format!("the event has {bytes} bytes encoded; the topic's event_bytes_max is {event_bytes_max}");
+        return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(event_bytes_max), message));
+    }
+    if event.key.len() > KEY_BYTES_MAX {
+        return Err(too_long("key", event.key.len(), KEY_BYTES_MAX));
+    }
+    let attributes = [
+        ("id", &event.id),
+        ("source", &event.source),
+        ("type", &event.r#type),
+        ("subject", &event.subject),
+        ("datacontenttype", &event.datacontenttype),
+    ];
+    for (what, value) in attributes {
+        if value.len() > ATTRIBUTE_BYTES_MAX {
+            return Err(too_long(what, value.len(), ATTRIBUTE_BYTES_MAX));
+        }
+    }
+    if event.time_ms < 0 {
+        return Err(invalid(format!("time_ms is {}; use milliseconds since 1970, or 0 for now", event.time_ms)));
+    }
+    if event.deliver_at_ms < 0 {
+        let ms = event.deliver_at_ms;
+        return Err(invalid(format!("deliver_at_ms is {ms}; use milliseconds since 1970, or 0 for now")));
+    }
+    headers(event)
+}
+
+fn too_long(what: &str, bytes: usize, bytes_max: usize) -> Error {
+    let message = format!("the event's {what} has {bytes} bytes; at most {bytes_max} are allowed");
+    over(ErrorCode::TooLarge, format!("{}_bytes_max", what.replace(' ', "_")), bytes_max as u64, message)
+}
+
+fn headers(event: &Event) -> Result<(), Error> {
+    let count = event.headers.len();
+    if count > HEADERS_MAX {
+        let message = format!("the event has {count} headers; at most {HEADERS_MAX} are allowed");
+        return Err(over(ErrorCode::TooLarge, "headers_max", HEADERS_MAX as u64, message));
+    }
+    for name in event.headers.keys() {
+        if name.is_empty() {
+            return Err(invalid("an event's header has an empty name; use 1 to 128 bytes"));
+        }
+        if name.len() > HEADER_NAME_BYTES_MAX {
+            return Err(too_long("header name", name.len(), HEADER_NAME_BYTES_MAX));
+        }
+    }
+    let bytes: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > HEADERS_BYTES_MAX {
+        let message =
+            format!("the event's headers have {bytes} bytes together; at most {HEADERS_BYTES_MAX} are allowed");
+        return Err(over(ErrorCode::TooLarge, "headers_bytes_max", HEADERS_BYTES_MAX as u64, message));
+    }
+    Ok(())
+}
+
+/// How long replies to a request are waited for, and how many at most.
+pub fn request(request: &RequestEvent) -> Result<(Duration, usize), Error> {
+    let timeout_ms = match request.timeout_ms {
+        0 => 10_000,
+        ms @ 1..=600_000 => ms,
+        ms => return Err(invalid(format!("timeout_ms is {ms}; use 1 to 600000, or 0 for 10 s"))),
+    };
+    let replies = match request.replies_max {
+        0 => 1,
+        max @ 1..=1_000 => max as usize,
+        max => return Err(invalid(format!("replies_max is {max}; use 1 to 1000"))),
+    };
+    if request.ack() == Ack::Handled {
+        return Err(invalid("a request is answered by replies; use ack 1 (accepted) or 2 (committed)"));
+    }
+    if request.event.is_none() {
+        return Err(invalid("the request has no event"));
+    }
+    Ok((Duration::from_millis(u64::from(timeout_ms)), replies))
+}
+
+/// The ack level of a request: COMMITTED unless it says otherwise.
+pub fn ack(ack: i32) -> Result<Ack, Error> {
+    match Ack::try_from(ack) {
+        Ok(Ack::Unspecified | Ack::Committed) => Ok(Ack::Committed),
+        Ok(ack) => Ok(ack),
+        Err(_) => Err(invalid(format!("ack is {ack}; use 1 (accepted), 2 (committed) or 3 (handled)"))),
+    }
+}
+
+/// How long groups are waited for, if they are.
+pub fn handled(ack: Ack, groups: &[String], timeout_ms: u32) -> Result<Option<Duration>, Error> {
+    if ack != Ack::Handled {
+        return match groups.is_empty() && timeout_ms == 0 {
+            true => Ok(None),
+            false => Err(invalid("groups and handled_timeout_ms go with ack 3 (handled)")),
+        };
+    }
+    groups.iter().try_for_each(|group| name("group", group))?;
+    match timeout_ms {
+        0 => Ok(Some(Duration::from_secs(30))),
+        ms if i64::from(ms) <= AWAITED_MS_MAX => Ok(Some(Duration::from_millis(u64::from(ms)))),
+        ms => Err(invalid(format!("handled_timeout_ms is {ms}; use 1 to {AWAITED_MS_MAX}, or 0 for 30 s"))),
+    }
+}
+
+/// What a consumer says with its ack.
+pub fn ack_result(result: &[u8]) -> Result<(), Error> {
+    let bytes = result.len();
+    if bytes <= RESULT_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the result of an ack has {bytes} bytes; at most {RESULT_BYTES_MAX} are allowed");
+    Err(over(ErrorCode::TooLarge, "result_bytes_max", RESULT_BYTES_MAX as u64, message))
+}
+
+/// Where a new group begins: EARLIEST unless it says otherwise.
+pub fn group_start(start: i32) -> Result<StartAt, Error> {
+    match StartAt::try_from(start) {
+        Ok(StartAt::Unspecified | StartAt::Earliest) => Ok(StartAt::Earliest),
+        Ok(StartAt::Now) => Ok(StartAt::Now),
+        _ => Err(invalid("a group begins at 1 (earliest) or 2 (now); an offset is for observers")),
+    }
+}
+
+/// The text of a subscriber's filter; nothing stands for none.
+pub fn filter(text: &str) -> Result<(), Error> {
+    Filter::parse_any(text).map(drop).map_err(|wrong| invalid(wrong.to_string()))
+}
+
+/// The ack deadline, in milliseconds, of a group that is new. `None`: the default.
+pub fn ack_deadline_ms(ms: u32) -> Result<Option<u32>, Error> {
+    match ms {
+        0 => Ok(None),
+        limits::ACK_DEADLINE_MS_MIN..=limits::ACK_DEADLINE_MS_MAX => Ok(Some(ms)),
+        _ => Err(invalid(format!(
+            "ack_deadline_ms is {ms}; use {} to {}",
+            limits::ACK_DEADLINE_MS_MIN,
+            limits::ACK_DEADLINE_MS_MAX
+        ))),
+    }
+}
+
+/// The ranges of a request that settles events, and what it wants done with them.
+pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<Settlement, Error> {
+    topic(&request.namespace, &request.topic)?;
+    name("group", &request.group)?;
+    let settlement = match Settlement::try_from(request.settlement) {
+        Ok(settlement @ (Settlement::Skip | Settlement::Redeliver)) => settlement,
+        _ => return Err(invalid(format!("settlement is {}; use 1 (skip) or 2 (redeliver)", request.settlement))),
+    };
+    if request.ranges.len() > ACK_RANGES_MAX {
+        let message = format!("the request holds {} ranges; send at most {ACK_RANGES_MAX}", request.ranges.len());
+        return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
+    }
+    for range in &request.ranges {
+        if range.partition >= partitions {
+            let message = format!("the topic has {partitions} partitions, there is no {}", range.partition);
+            return Err(error(ErrorCode::UnknownPartition, message));
+        }
+        if range.first > range.last {
+            return Err(invalid(format!("a range from {} to {} is empty", range.first, range.last)));
+        }
+    }
+    Ok(settlement)
+}
+
+#[cfg(test)]
+mod tests;

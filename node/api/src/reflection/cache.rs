@@ -1,0 +1,171 @@
+//! Descriptors that were asked for lately: a service is asked again when its instances are other ones, or what it
+//! was registered with.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use prost_reflect::ServiceDescriptor;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::view::ClusterView;
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::Permission;
+
+use super::{Grpc, Undescribed, describe};
+
+/// Bytes of the descriptors that are kept: with more, the oldest are forgotten.
+const DESCRIPTORS_BYTES_MAX: usize = 16 << 20;
+/// An instance may restart with other descriptors, so fast that its checks see nothing.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// What services say of themselves. Cheap to clone.
+#[derive(Clone)]
+pub struct Kept {
+    view: watch::Receiver<Arc<ClusterView>>,
+    services: Arc<Mutex<BTreeMap<(String, String), Entry>>>,
+    bytes: Gauge,
+}
+
+struct Entry {
+    service: ServiceDescriptor,
+    bytes: usize,
+    asked_at: Instant,
+    sources: Sources,
+}
+
+/// Who says what a service is.
+struct Sources {
+    instances: Vec<Arc<InstanceRecord>>,
+    /// What it was registered with.
+    descriptors: Bytes,
+}
+
+impl Kept {
+    /// Nothing yet; `view` says which instances there are.
+    pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Kept {
+        Kept { view, services: Arc::default(), bytes: Gauge::default() }
+    }
+
+    /// Makes visible how much is kept.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "weft_reflection_kept_bytes",
+            "Bytes of the descriptors that are kept of users' services",
+            self.bytes.clone(),
+        );
+    }
+
+    /// The descriptor of a gRPC service, which `grpc` is asked for if it is not here. What others were told is kept from a `caller` who
+    /// may not call the service: `grpc` says why.
+    ///
+    /// # Errors
+    /// As of `describe`.
+    pub async fn service(
+        &self,
+        caller: &Caller,
+        grpc: Grpc,
+        namespace: &str,
+        name: &str,
+        metadata: &MetadataMap,
+    ) -> Result<ServiceDescriptor, Undescribed> {
+        let sources = self.sources(namespace, name);
+        let key = (namespace.to_owned(), name.to_owned());
+        let kept = self.services.lock().get(&key).filter(|entry| entry.is_of(&sources)).map(|it| it.service.clone());
+        if let Some(service) = kept.filter(|_| self.is_for(caller, namespace, name)) {
+            return Ok(service);
+        }
+        let (service, bytes) = describe(grpc, name, metadata).await?;
+        self.keep(key, Entry { service: service.clone(), bytes, asked_at: Instant::now(), sources });
+        Ok(service)
+    }
+
+    fn is_for(&self, caller: &Caller, namespace: &str, name: &str) -> bool {
+        let view = self.view.borrow();
+        let service = view.registry.service_of_grpc(namespace, name);
+        service.is_none_or(|service| {
+            let on = On::Service(namespace, &service.record().name);
+            access::check(&view, caller, Permission::Call, on).is_ok()
+        })
+    }
+
+    fn sources(&self, namespace: &str, name: &str) -> Sources {
+        let view = self.view.borrow();
+        let service = view.registry.service_of_grpc(namespace, name);
+        Sources {
+            instances: service.into_iter().flat_map(|service| view.registry.instances_of(service)).cloned().collect(),
+            descriptors: service.map(|service| service.record().descriptors.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn keep(&self, key: (String, String), entry: Entry) {
+        let mut services = self.services.lock();
+        services.insert(key, entry);
+        let bytes = |services: &BTreeMap<_, Entry>| services.values().map(|entry| entry.bytes).sum::<usize>();
+        while bytes(&services) > DESCRIPTORS_BYTES_MAX {
+            let oldest = services.iter().min_by_key(|(_, entry)| entry.asked_at).map(|(key, _)| key.clone());
+            oldest.and_then(|key| services.remove(&key));
+        }
+        self.bytes.set(i64::try_from(bytes(&services)).unwrap_or(i64::MAX));
+    }
+}
+
+impl Entry {
+    fn is_of(&self, sources: &Sources) -> bool {
+        let same = |(one, other): (&Arc<InstanceRecord>, _)| Arc::ptr_eq(one, other);
+        self.asked_at.elapsed() < KEPT_FOR
+            && self.sources.descriptors == sources.descriptors
+            && self.sources.instances.len() == sources.instances.len()
+            && self.sources.instances.iter().zip(&sources.instances).all(same)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{Request, Response};
+    use prost_reflect::DescriptorPool;
+    use tonic::Status;
+    use tonic::body::Body;
+    use tower::service_fn;
+    use weft_cluster::ids::NodeId;
+    use weft_cluster::registry::State;
+    use weft_proto::internal::v1::{RegistryState, ServiceRecord};
+
+    use super::*;
+
+    const SERVICE: &str = "test.Echo";
+
+    /// Whether somebody without a token gets the descriptor that others were told.
+    async fn tells_anybody(enforces_access: bool) -> bool {
+        let service = ServiceRecord {
+            namespace: "default".into(),
+            name: "echo".into(),
+            grpc_services: vec![SERVICE.into()],
+            ..ServiceRecord::default()
+        };
+        let state = RegistryState { services: vec![service], ..RegistryState::default() };
+        let registry = Arc::new(State::from_proto(state).expect("a valid state"));
+        let view = ClusterView { registry, enforces_access, ..ClusterView::empty(NodeId(1)) };
+        let kept = Kept::new(watch::channel(Arc::new(view)).1);
+        let pool = DescriptorPool::decode(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET).expect("good descriptors");
+        let service = pool.services().next().expect("there is one");
+        let sources = kept.sources("", SERVICE);
+        kept.keep((String::new(), SERVICE.to_owned()), Entry { service, bytes: 1, asked_at: Instant::now(), sources });
+        let refuses = |_: Request<Body>| async { Err::<Response<Body>, _>(Status::unauthenticated("who asks?")) };
+        let grpc = Grpc::new(service_fn(refuses));
+        kept.service(&Caller::anonymous(), grpc, "", SERVICE, &MetadataMap::new()).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn what_is_kept_is_for_those_who_may_call_the_service() {
+        assert!(tells_anybody(false).await);
+        assert!(!tells_anybody(true).await);
+    }
+}

@@ -1,0 +1,207 @@
+//! What a service says of itself: its descriptors, by gRPC reflection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::Message;
+use prost_reflect::{DescriptorPool, ServiceDescriptor};
+use prost_types::FileDescriptorProto;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status, Streaming};
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::Grpc;
+use crate::{error, from_status, from_told};
+
+/// Files that one service may need, and their bytes together.
+const FILES_MAX: usize = 1_000;
+const FILES_BYTES_MAX: usize = 16 << 20;
+
+/// Why a service has no descriptor.
+#[derive(Debug)]
+pub enum Undescribed {
+    /// What came in place of an answer.
+    Refused(Status),
+    /// What reflection says itself: a gRPC code and a sentence.
+    Told(i32, String),
+    /// There is no such service; what there is instead.
+    Unknown(String),
+    /// It is registered, and its instances know of no service of its name.
+    Silent(String),
+    /// The name is not that of a service.
+    Misnamed(String),
+    /// What was answered is of no use.
+    Unusable(String),
+}
+
+impl Undescribed {
+    /// As all doors say it.
+    pub fn error(self) -> Error {
+        match self {
+            Undescribed::Refused(status) => from_status(&status),
+            Undescribed::Told(code, message) => {
+                let other = || from_status(&Status::new(Code::from_i32(code), &message));
+                from_told(code, &message).unwrap_or_else(other)
+            }
+            Undescribed::Unknown(message) => error(ErrorCode::UnknownService, message),
+            Undescribed::Silent(message) | Undescribed::Unusable(message) => {
+                error(ErrorCode::FailedPrecondition, message)
+            }
+            Undescribed::Misnamed(message) => error(ErrorCode::InvalidArgument, message),
+        }
+    }
+}
+
+/// The descriptor of `service`, with all it refers to, and the bytes of its files.
+///
+/// # Errors
+/// There is none, or nobody tells it.
+pub async fn describe(
+    grpc: Grpc,
+    service: &str,
+    metadata: &MetadataMap,
+) -> Result<(ServiceDescriptor, usize), Undescribed> {
+    let mut asking = Asking::open(grpc.clone(), metadata).await?;
+    let found = asking.ask(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
+    let Found::Files(mut waiting) = found else {
+        return Err(not_found(grpc, metadata, service).await);
+    };
+    let mut files: BTreeMap<String, FileDescriptorProto> = BTreeMap::new();
+    let (mut asked, mut bytes) = (BTreeSet::new(), 0);
+    while let Some(file) = waiting.pop() {
+        for name in &file.dependency {
+            if files.contains_key(name) || !asked.insert(name.clone()) {
+                continue;
+            }
+            match known(name) {
+                Some(file) => waiting.push(file),
+                None => match asking.ask(MessageRequest::FileByFilename(name.clone())).await? {
+                    Found::Files(files) => waiting.extend(files),
+                    Found::Nothing(why) => {
+                        return Err(Undescribed::Unusable(format!("its file {name} is missing: {why}")));
+                    }
+                },
+            }
+        }
+        bytes += file.encoded_len();
+        files.insert(file.name().to_owned(), file);
+        if files.len() > FILES_MAX || bytes > FILES_BYTES_MAX {
+            let max = format!("{FILES_MAX} files, or {FILES_BYTES_MAX} bytes of them");
+            return Err(Undescribed::Unusable(format!("{service} needs more than {max}")));
+        }
+    }
+    let pool = weft_schemas::pool(files.into_values().collect());
+    let pool = pool.map_err(|error| Undescribed::Unusable(format!("its descriptors do not fit together: {error}")))?;
+    let described = pool.get_service_by_name(service).ok_or_else(|| {
+        let slash = with_slash(service, pool.services().map(|service| service.full_name().to_owned()));
+        let hint = slash.map_or_else(String::new, |path| format!(": write {path}"));
+        Undescribed::Misnamed(format!("{service} is the name of something, but of no service{hint}"))
+    })?;
+    Ok((described, bytes))
+}
+
+/// `shop.Cart.Get` as it should be written, if a service is called `shop.Cart`.
+fn with_slash(name: &str, mut services: impl Iterator<Item = String>) -> Option<String> {
+    let (service, method) = name.rsplit_once('.')?;
+    services.any(|known| known == service).then(|| format!("{service}/{method}"))
+}
+
+/// The files that every protobuf implementation has.
+fn known(name: &str) -> Option<FileDescriptorProto> {
+    let file = DescriptorPool::global().get_file_by_name(name)?;
+    Some(file.file_descriptor_proto().clone())
+}
+
+enum Found {
+    Files(Vec<FileDescriptorProto>),
+    Nothing(String),
+}
+
+/// One reflection stream: a question, an answer, the next question.
+struct Asking {
+    questions: mpsc::Sender<ServerReflectionRequest>,
+    answers: Streaming<ServerReflectionResponse>,
+}
+
+impl Asking {
+    async fn open(grpc: Grpc, metadata: &MetadataMap) -> Result<Asking, Undescribed> {
+        let (questions, asked) = mpsc::channel(1);
+        let mut request = tonic::Request::new(ReceiverStream::new(asked));
+        *request.metadata_mut() = metadata.clone();
+        let answers = ServerReflectionClient::new(grpc).server_reflection_info(request).await;
+        let answers = answers.map_err(Undescribed::Refused)?;
+        Ok(Asking { questions, answers: answers.into_inner() })
+    }
+
+    async fn response(&mut self, question: MessageRequest) -> Result<Option<MessageResponse>, Status> {
+        let question = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+        let ended = || Status::unavailable("reflection ended before it answered");
+        self.questions.send(question).await.map_err(|_| ended())?;
+        Ok(self.answers.message().await?.ok_or_else(ended)?.message_response)
+    }
+
+    async fn ask(&mut self, question: MessageRequest) -> Result<Found, Undescribed> {
+        let response = match self.response(question).await {
+            Ok(response) => response,
+            // Some servers end the stream where others answer with an error.
+            Err(status) if status.code() == Code::NotFound => return Ok(Found::Nothing(status.message().to_owned())),
+            Err(status) => return Err(Undescribed::Refused(status)),
+        };
+        match response {
+            Some(MessageResponse::FileDescriptorResponse(response)) => {
+                let decode = |bytes: &Vec<u8>| FileDescriptorProto::decode(bytes.as_slice());
+                let files: Result<Vec<_>, _> = response.file_descriptor_proto.iter().map(decode).collect();
+                let wrong = |error| Undescribed::Unusable(format!("a descriptor is not readable: {error}"));
+                Ok(Found::Files(files.map_err(wrong)?))
+            }
+            Some(MessageResponse::ErrorResponse(error)) if error.error_code == Code::NotFound as i32 => {
+                Ok(Found::Nothing(error.error_message))
+            }
+            Some(MessageResponse::ErrorResponse(error)) => {
+                Err(Undescribed::Told(error.error_code, error.error_message))
+            }
+            _ => Err(Undescribed::Unusable("reflection gave another answer than was asked for".into())),
+        }
+    }
+}
+
+/// Says what there is instead of `service`.
+async fn not_found(grpc: Grpc, metadata: &MetadataMap, service: &str) -> Undescribed {
+    let mut names = Vec::new();
+    if let Ok(mut asking) = Asking::open(grpc, metadata).await
+        && let Ok(Some(MessageResponse::ListServicesResponse(list))) =
+            asking.response(MessageRequest::ListServices(String::new())).await
+    {
+        names = list.service.into_iter().map(|service| service.name).collect();
+    }
+    if names.iter().any(|name| name == service) {
+        return Undescribed::Silent(format!(
+            "{service} is registered, but its instances tell of no gRPC service of that name by reflection: if it is an \
+             alias, register it with --grpc-service NAME"
+        ));
+    }
+    let hint = match with_slash(service, names.iter().cloned()) {
+        Some(path) => format!("a method follows a slash: write {path}"),
+        None if names.is_empty() => "none is registered".to_owned(),
+        None => format!("there are {}", names.join(", ")),
+    };
+    Undescribed::Unknown(format!("there is no service {service:?}; {hint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dot_before_a_method_is_a_slash() {
+        let services = || ["shop.Cart".to_owned(), "shop.Orders".to_owned()].into_iter();
+        assert_eq!(with_slash("shop.Cart.Get", services()).as_deref(), Some("shop.Cart/Get"));
+        assert_eq!(with_slash("shop.Card.Get", services()), None);
+        assert_eq!(with_slash("shop", services()), None);
+    }
+}

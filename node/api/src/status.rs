@@ -1,0 +1,122 @@
+//! `weft.v1.Error` as a gRPC status with google.rpc details, and back.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+use weft_cluster::errors::{code_of, error, reason, retry_name, retry_of, row_of};
+use weft_proto::v1::{Error, ErrorCode, Retry};
+
+/// The domain of every google.rpc.ErrorInfo that Weft sends.
+pub const DOMAIN: &str = "weft";
+
+/// How long a client should wait before it sends a request again that has not taken effect, where nothing more is known.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// How long a client should wait before it sends the request again.
+pub(super) fn retry_after(error: &Error) -> Duration {
+    match error.retry_after_ms {
+        0 => RETRY_AFTER,
+        ms => Duration::from_millis(ms.into()),
+    }
+}
+
+/// An error as a gRPC status.
+///
+/// The details hold an ErrorInfo: reason (the code's name without its prefix), domain "weft", metadata `retry`
+/// (NEVER, SAME or IF_IDEMPOTENT) and, where it is known, `owner` (the node's id in hex), or `limit` and `limit_max`
+/// (the name and the value of the limit that was hit). Where the same request may be sent again there is a RetryInfo
+/// too.
+pub fn status(error: Error) -> Status {
+    let (row, after) = (row_of(error.code()), retry_after(&error));
+    let retry = match error.retry() {
+        Retry::Unspecified => row.retry,
+        retry => retry,
+    };
+    let mut metadata = HashMap::from([("retry".to_string(), retry_name(retry).to_string())]);
+    if error.owner != 0 {
+        metadata.insert("owner".into(), format!("{:016x}", error.owner));
+    }
+    if !error.limit.is_empty() {
+        metadata.insert("limit".into(), error.limit);
+        metadata.insert("limit_max".into(), error.limit_max.to_string());
+    }
+    let mut details = ErrorDetails::with_error_info(reason(row.code), DOMAIN, metadata);
+    if retry == Retry::Same {
+        details.set_retry_info(Some(after));
+    }
+    Status::with_error_details(Code::from_i32(row.grpc as i32), error.message, details)
+}
+
+/// The error in a gRPC status. One that is not Weft's own (a proxy's, the transport's) is OUTCOME_UNKNOWN,
+/// since nothing says how far the request came; a deadline's is DEADLINE.
+pub fn from_status(status: &Status) -> Error {
+    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
+    let Some((info, code)) = info.and_then(|info| code_of(&info.reason).map(|code| (info, code))) else {
+        let code = match status.code() {
+            Code::DeadlineExceeded => ErrorCode::Deadline,
+            Code::InvalidArgument => ErrorCode::InvalidArgument,
+            _ => ErrorCode::OutcomeUnknown,
+        };
+        return error(code, format!("{:?}: {}", status.code(), status.message()));
+    };
+    let mut found = error(code, status.message());
+    if let Some(retry) = info.metadata.get("retry").and_then(|name| retry_of(name)) {
+        found.set_retry(retry);
+    }
+    found.owner = info.metadata.get("owner").and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0);
+    found.limit = info.metadata.get("limit").cloned().unwrap_or_default();
+    found.limit_max = info.metadata.get("limit_max").and_then(|max| max.parse().ok()).unwrap_or(0);
+    let after = status.get_details_retry_info().and_then(|info| info.retry_delay).filter(|after| *after != RETRY_AFTER);
+    found.retry_after_ms = after.map_or(0, |after| u32::try_from(after.as_millis()).unwrap_or(u32::MAX));
+    found
+}
+
+/// A status as one sentence, where there is no room for details (an error response of gRPC's reflection): Weft's own
+/// begins with its code's name.
+pub fn told(status: &Status) -> String {
+    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
+    info.map_or_else(|| status.message().to_owned(), |info| format!("{}: {}", info.reason, status.message()))
+}
+
+/// The error that `told` said with this gRPC code; `None` if it is not Weft's own.
+pub fn from_told(code: i32, message: &str) -> Option<Error> {
+    let (name, message) = message.split_once(": ")?;
+    let row = code_of(name).map(row_of).filter(|row| row.grpc as i32 == code)?;
+    Some(error(row.code, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_cluster::errors::TABLE;
+
+    use super::*;
+
+    #[test]
+    fn every_code_survives_the_way_over_grpc() {
+        for row in TABLE {
+            let mut sent = error(row.code, "one sentence");
+            sent.owner = if row.code == ErrorCode::NotOwner { 0xabc } else { 0 };
+            if row.code == ErrorCode::Overloaded {
+                (sent.limit, sent.limit_max, sent.retry_after_ms) = ("events.publish_bytes_max".into(), 7, 94_001);
+            }
+            let status = status(sent.clone());
+            assert_eq!(status.code() as i32, row.grpc as i32);
+            assert_eq!(from_status(&status), sent);
+            assert_eq!(from_told(row.grpc as i32, &told(&status)), Some(error(row.code, "one sentence")));
+            assert_eq!(from_told(Code::Ok as i32, &told(&status)), None);
+            let retry_info = status.get_details_retry_info().is_some();
+            assert_eq!(retry_info, row.retry == Retry::Same, "{:?}", row.code);
+        }
+    }
+
+    #[test]
+    fn a_status_of_another_maker_is_an_unknown_outcome() {
+        assert_eq!(from_status(&Status::unavailable("broken pipe")).code(), ErrorCode::OutcomeUnknown);
+        assert_eq!(from_status(&Status::deadline_exceeded("late")).code(), ErrorCode::Deadline);
+        let other = ErrorDetails::with_error_info("UNKNOWN_TOPIC", "example.org", HashMap::new());
+        let other = Status::with_error_details(Code::NotFound, "theirs", other);
+        assert_eq!(from_status(&other).code(), ErrorCode::OutcomeUnknown);
+    }
+}

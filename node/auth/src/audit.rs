@@ -1,0 +1,173 @@
+//! What is noted for those who look later: what was refused to whom, and what administrators have changed. `weft_control::audit`
+//! publishes it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::sync::mpsc;
+use weft_batch::codes::reason;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::{Caller, Proof};
+use weft_cluster::ids::Millis;
+use weft_cluster::view::ClusterView;
+use weft_host::Host;
+use weft_proto::v1::{Error, ErrorCode, Permission};
+
+/// Notes that wait to be published; what comes beyond them is counted alone.
+const WAITING_MAX: usize = 1_000;
+/// Refusals of one second that are noted: a client that tries for ever fills no topic.
+const REFUSALS_PER_SECOND: u32 = 20;
+
+/// What somebody has done, or would have. No part of a token is in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Note {
+    /// When, in milliseconds since 1970.
+    #[serde(skip)]
+    pub at: Millis,
+    /// Whether it was for want of a right, and not done.
+    #[serde(skip)]
+    pub is_refusal: bool,
+    /// The name that the caller has proved, or `anonymous`.
+    pub who: String,
+    /// Its address and port, if it is known.
+    pub from: String,
+    /// What it wanted: `publish`, `create topic`.
+    pub what: String,
+    /// On what: `topic "default/orders"`.
+    pub on: String,
+    /// `done`, or the code of the error.
+    pub outcome: &'static str,
+    /// The error's message.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub why: String,
+}
+
+/// Takes notes, and never waits. Cheap to clone; the default takes none.
+#[derive(Clone, Default)]
+pub struct Audit(Option<Arc<Inner>>);
+
+struct Inner {
+    host: Arc<dyn Host>,
+    notes: mpsc::Sender<Note>,
+    /// The second that it is, and the refusals that were noted in it.
+    refusals: Mutex<(i64, u32)>,
+    left_out: Counter,
+}
+
+impl Audit {
+    /// An audit, and where its notes come out.
+    pub fn new(host: Arc<dyn Host>) -> (Audit, mpsc::Receiver<Note>) {
+        let (notes, taken) = mpsc::channel(WAITING_MAX);
+        (Audit(Some(Arc::new(Inner { host, notes, refusals: Mutex::default(), left_out: Counter::default() }))), taken)
+    }
+
+    /// Makes visible what is left out.
+    pub fn register(&self, registry: &mut Registry) {
+        let Some(inner) = &self.0 else { return };
+        registry.register(
+            "weft_audit_left_out",
+            "Refusals and changes that are not in access.audit_topic: too many at once",
+            inner.left_out.clone(),
+        );
+    }
+
+    /// Whether a caller may do something now; if not, that is noted.
+    ///
+    /// # Errors
+    /// As of `cluster::access::check`.
+    pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+        access::check(view, caller, wants, on).inspect_err(|refusal| {
+            let what = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
+            self.note(caller, &what, || on.to_string(), Some(refusal));
+        })
+    }
+
+    /// Whether notes are taken of a caller. Nodes act for themselves: that is in their logs.
+    pub fn follows(&self, caller: &Caller) -> bool {
+        self.0.is_some() && caller.proof != Proof::Node
+    }
+
+    /// Notes what a caller has done, or why not.
+    pub fn note(&self, caller: &Caller, what: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
+        let Some(inner) = self.0.as_ref().filter(|_| self.follows(caller)) else { return };
+        let at = inner.host.wall();
+        let is_refusal = failure.is_some_and(is_refusal);
+        if is_refusal && !inner.has_room(at) {
+            inner.left_out.inc();
+            return;
+        }
+        let note = Note {
+            at,
+            is_refusal,
+            who: caller.principal.to_string(),
+            from: caller.remote.map_or_else(String::new, |remote| remote.to_string()),
+            what: what.to_owned(),
+            on: access::without_secrets(&on()),
+            outcome: failure.map_or("done", |failure| reason(failure.code())),
+            why: failure.map_or_else(String::new, |failure| access::without_secrets(&failure.message)),
+        };
+        if inner.notes.try_send(note).is_err() {
+            inner.left_out.inc();
+        }
+    }
+}
+
+impl Inner {
+    /// Whether one more refusal is noted in this second.
+    fn has_room(&self, Millis(now): Millis) -> bool {
+        let mut refusals = self.refusals.lock();
+        if refusals.0 != now / 1_000 {
+            *refusals = (now / 1_000, 0);
+        }
+        refusals.1 += 1;
+        refusals.1 <= REFUSALS_PER_SECOND
+    }
+}
+
+/// Whether an error says that somebody may not do what they wanted.
+pub fn is_refusal(error: &Error) -> bool {
+    matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_host::testing::{MemoryDisk, TestHost};
+
+    use super::*;
+    use weft_api::error;
+
+    #[test]
+    fn refusals_are_noted_as_far_as_a_second_has_room() {
+        let host = TestHost::new(MemoryDisk::default(), 1);
+        let (audit, mut notes) = Audit::new(host.clone());
+        let caller = Caller::anonymous().at(([10, 0, 0, 7], 5_000).into());
+        let refusal = error(ErrorCode::PermissionDenied, "no");
+        let mut noted = |failure: Option<&Error>, times: u32| {
+            (0..times).for_each(|_| audit.note(&caller, "publish", || "topic t".into(), failure));
+            std::iter::from_fn(|| notes.try_recv().ok()).collect::<Vec<_>>()
+        };
+        let all = noted(Some(&refusal), REFUSALS_PER_SECOND + 5);
+        assert_eq!(all.len() as u32, REFUSALS_PER_SECOND);
+        let text = serde_json::to_string(&all[0]).expect("it is plain");
+        let wanted = r#"{"who":"anonymous","from":"10.0.0.7:5000","what":"publish","on":"topic t","outcome":"PERMISSION_DENIED","why":"no"}"#;
+        assert_eq!(text, wanted);
+        assert_eq!(noted(None, 2).len(), 2, "what is done is noted in any case");
+        host.set_wall(host.wall().0 + 1_000);
+        assert_eq!(noted(Some(&refusal), 1).len(), 1);
+        audit.note(&Caller::node("n1"), "publish", String::new, None);
+        assert!(notes.try_recv().is_err(), "nodes are in their logs");
+    }
+
+    #[test]
+    fn a_token_that_is_given_for_a_name_is_noted_by_its_id() {
+        let (audit, mut notes) = Audit::new(TestHost::new(MemoryDisk::default(), 1));
+        let token = access::Token::write(0xab, &[0xcd; 32]);
+        let refusal = error(ErrorCode::NotFound, format!("there is no role \"{}\" nor weft_up", &token[..64]));
+        audit.note(&Caller::anonymous(), "grant role", || format!("role r of {token}"), Some(&refusal));
+        let Note { on, why, .. } = notes.try_recv().expect("it is noted");
+        assert_eq!([on, why], ["role r of 00000000000000ab", "there is no role \"00000000000000ab\" nor weft_up"]);
+    }
+}

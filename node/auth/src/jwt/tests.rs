@@ -1,0 +1,135 @@
+//! Tokens of a provider, good ones and all that pretend to be.
+
+use ring::hmac;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use serde_json::json;
+
+use super::*;
+use crate::jwks;
+
+/// When these tests are: 1,000 s since 1970.
+pub(crate) const NOW: Millis = Millis(1_000_000);
+
+/// A provider with one key, `k`.
+pub(crate) struct Issuer(Ed25519KeyPair);
+
+impl Issuer {
+    pub(crate) fn new(seed: u8) -> Issuer {
+        Issuer(Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("32 bytes"))
+    }
+
+    /// Its keys, as others get them.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let x = URL_SAFE_NO_PAD.encode(self.0.public_key());
+        let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": x}]});
+        jwks::read(set.to_string().as_bytes()).expect("a set")
+    }
+
+    /// A token with these claims.
+    pub(crate) fn token(&self, claims: &Value) -> String {
+        self.signed(&json!({"alg": "EdDSA", "kid": "k"}), claims)
+    }
+
+    fn signed(&self, header: &Value, claims: &Value) -> String {
+        sealed(header, claims, |text| self.0.sign(text).as_ref().to_vec())
+    }
+}
+
+fn sealed(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
+    let [header, claims] = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+    let text = format!("{header}.{claims}");
+    format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(text.as_bytes())))
+}
+
+pub(crate) fn config() -> JwtConfig {
+    let (issuer, audience) = ("https://id".to_owned(), "weft".to_owned());
+    JwtConfig { jwks: "keys.json".into(), issuer, audience, ..JwtConfig::default() }
+}
+
+/// What a good token says, with these changes.
+pub(crate) fn claims(changes: Value) -> Value {
+    let mut claims = json!({"iss": "https://id", "aud": "weft", "sub": "alice", "exp": 1_100, "groups": ["ops"]});
+    let all = claims.as_object_mut().expect("an object");
+    all.extend(changes.as_object().cloned().unwrap_or_default());
+    all.retain(|_, value| !value.is_null());
+    claims
+}
+
+fn fault(token: &str) -> Fault {
+    let Refused(fault, why) = holder(token, &Issuer::new(1).keys(), &config(), NOW).expect_err("it is refused");
+    assert!(!why.contains(token.rsplit('.').next().filter(|it| !it.is_empty()).unwrap_or("eyJ")), "{why}");
+    fault
+}
+
+#[test]
+fn a_good_token_says_whose_it_is() {
+    let issuer = Issuer::new(1);
+    let groups = |changes: Value, config: &JwtConfig| {
+        let caller = holder(&issuer.token(&claims(changes)), &issuer.keys(), config, NOW).expect("it is good");
+        assert_eq!(&*caller.principal, "alice");
+        let Proof::Claims(claims) = caller.proof else { panic!("claims") };
+        assert_eq!(claims.until, Millis(1_130_000), "with the leeway");
+        claims.groups.clone()
+    };
+    assert_eq!(groups(json!({"aud": ["others", "weft"], "nbf": 1_020}), &config()), ["ops"]);
+    assert_eq!(groups(json!({"groups": "staff"}), &config()), ["staff"]);
+    assert!(groups(json!({"groups": 7}), &config()).is_empty());
+    let within = JwtConfig { groups_claim: "realm_access.roles".into(), ..config() };
+    assert_eq!(groups(json!({"realm_access": {"roles": ["ops", "dev"]}}), &within), ["ops", "dev"]);
+}
+
+#[test]
+fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
+    let issuer = Issuer::new(1);
+    for (changes, wanted) in [
+        (json!({"exp": 969}), Fault::Expired),
+        (json!({"exp": null}), Fault::Form),
+        (json!({"exp": "1100"}), Fault::Form),
+        (json!({"nbf": 1_031}), Fault::NotYet),
+        (json!({"nbf": "1031"}), Fault::Form),
+        (json!({"aud": "others"}), Fault::Audience),
+        (json!({"aud": ["weft2"]}), Fault::Audience),
+        (json!({"aud": null}), Fault::Audience),
+        (json!({"iss": "https://id/other"}), Fault::Issuer),
+        (json!({"sub": null}), Fault::Subject),
+        (json!({"sub": "node:n1"}), Fault::Subject),
+        (json!({"sub": "handler:default/orders"}), Fault::Subject),
+        (json!({"sub": "anonymous"}), Fault::Subject),
+    ] {
+        assert_eq!(fault(&issuer.token(&claims(changes.clone()))), wanted, "{changes}");
+    }
+}
+
+#[test]
+fn what_the_provider_has_not_signed_is_refused() {
+    let (issuer, good) = (Issuer::new(1), claims(json!({})));
+    let none = sealed(&json!({"alg": "none"}), &good, |_| Vec::new());
+    assert_eq!(fault(&none), Fault::Algorithm);
+    // The public key is no secret: it must not do as that of an HMAC.
+    let public = issuer.0.public_key().as_ref().to_vec();
+    let confused = |text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &public), text).as_ref().to_vec();
+    assert_eq!(fault(&sealed(&json!({"alg": "HS256", "kid": "k"}), &good, confused)), Fault::Algorithm);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "RS256", "kid": "k"}), &good)), Fault::Key);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "kid": "other"}), &good)), Fault::Key);
+    assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "crit": ["b64"]}), &good)), Fault::Form);
+    assert_eq!(fault(&Issuer::new(2).token(&good)), Fault::Signature);
+    let (token, admin) = (issuer.token(&good), issuer.token(&claims(json!({"sub": "root"}))));
+    let (_, signature) = token.rsplit_once('.').expect("three parts");
+    let (text, _) = admin.rsplit_once('.').expect("three parts");
+    assert_eq!(fault(&format!("{text}.{signature}")), Fault::Signature);
+    for unreadable in ["", "a", "a.b.c", "..", &token[..20], &"a.".repeat(BYTES_MAX)] {
+        let refused = holder(unreadable, &issuer.keys(), &config(), NOW).expect_err("no token");
+        assert_eq!(refused.0, Fault::Form);
+    }
+}
+
+#[test]
+fn fuzz_json_web_tokens() {
+    let issuer = Issuer::new(1);
+    let (good, keys, config) = (issuer.token(&claims(json!({}))), issuer.keys(), config());
+    weft_fuzz::run(&[good.clone().into()], |input| {
+        let text = String::from_utf8_lossy(input);
+        // The last digit of base64 has bits that count for nothing, but those are refused as well.
+        assert!(text == good || holder(&text, &keys, &config, NOW).is_err(), "{text}");
+    });
+}

@@ -1,0 +1,82 @@
+//! Where the keys of an identity provider come from: a file, or a URL.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, HOST, USER_AGENT};
+use http::{Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::RootCertStore;
+use tokio::time::timeout;
+use weft_host::{Connection, Disk, Host, Open};
+use weft_net::endpoint::{Dialer, Endpoint, Speaks};
+
+use super::config::JwtConfig;
+
+/// Bytes of a set of keys.
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// How long an answer may take, from the name to its last byte.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The set as it is now.
+///
+/// # Errors
+/// One sentence: why it cannot be had.
+pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Bytes, String> {
+    if let Some(url) = config.url() {
+        let got = timeout(TIMEOUT, get(host, &url, config.tls_ca.clone())).await;
+        return got.map_err(|_| format!("no answer within {TIMEOUT:?}"))?;
+    }
+    let (disk, file) = (host.disk(), PathBuf::from(&config.jwks));
+    host.run_blocking(move || file_text(&*disk, &file, BYTES_MAX as u64)).await
+}
+
+/// The beginning of a file, at most so many bytes.
+///
+/// # Errors
+/// What the system says.
+pub(super) fn file_text(disk: &dyn Disk, file: &Path, bytes_max: u64) -> Result<Bytes, String> {
+    let read = || {
+        let file = disk.open(file, Open::Read)?;
+        file.read_exact_at(file.len()?.min(bytes_max) as usize, 0)
+    };
+    read().map_err(|error: std::io::Error| error.to_string())
+}
+
+async fn get(host: &Arc<dyn Host>, url: &Uri, tls_ca: PathBuf) -> Result<Bytes, String> {
+    let tls = url.scheme_str() == Some("https");
+    let port = url.port_u16().unwrap_or(if tls { 443 } else { 80 });
+    let address = format!("{}:{port}", url.host().unwrap_or_default());
+    let roots = if tls { roots(host, tls_ca).await? } else { RootCertStore::empty() };
+    let endpoint = Endpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
+    let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, Speaks::Http1).await?;
+    let text = |error: hyper::Error| error.to_string();
+    let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
+    let place = url.path_and_query().map_or("/", |place| place.as_str());
+    let request =
+        Request::get(place).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, "application/json");
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let answered = async move {
+        let answer = server.send_request(request).await.map_err(text)?;
+        if answer.status() != StatusCode::OK {
+            return Err(format!("the answer's status is {}, not 200", answer.status()));
+        }
+        let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
+        body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+    };
+    // The connection ends once nobody is there to ask more.
+    tokio::join!(answered, connection).0
+}
+
+async fn roots(host: &Arc<dyn Host>, tls_ca: PathBuf) -> Result<RootCertStore, String> {
+    let disk = host.disk();
+    host.run_blocking(move || match tls_ca.as_os_str().is_empty() {
+        true => weft_tls::system_roots(),
+        false => weft_tls::roots(&*disk, &tls_ca).map_err(|error| format!("access.jwt.tls_ca: {error}")),
+    })
+    .await
+}

@@ -1,0 +1,137 @@
+//! A file that is there: what it is, and its bytes.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Error, ErrorCode, Event, Receipt};
+
+use super::assembly::Assembly;
+use super::id::producers;
+use super::log::{CHUNK, FILE, Log, Place};
+use super::progress::{About, Progress};
+use super::store::{Handling, store};
+use super::{CHUNK_BYTES, Id};
+use crate::sessions::Sessions;
+use crate::sessions::polled::Opener;
+
+/// A file in a topic.
+pub struct File {
+    pub(super) topic: TopicRecord,
+    /// Where the last progress of its upload is.
+    pub(super) id: Id,
+    pub(super) key: String,
+    pub(super) progress: Progress,
+}
+
+/// Bytes of a file on their way to a client, as it takes them.
+pub struct Reading {
+    log: Log,
+    assembly: Assembly,
+    /// The byte behind the last.
+    end: u64,
+}
+
+impl File {
+    /// By what it is found.
+    pub fn id(&self) -> Id {
+        self.id
+    }
+
+    /// Its name and type.
+    pub fn about(&self) -> &About {
+        &self.progress.about
+    }
+
+    /// Its size.
+    pub fn bytes(&self) -> u64 {
+        self.progress.bytes()
+    }
+
+    /// Its SHA-256, as hexadecimal digits.
+    pub fn sha256(&self) -> &str {
+        self.progress.sha256.as_deref().unwrap_or_default()
+    }
+
+    /// All that subscribers are told.
+    pub fn json(&self) -> Value {
+        let About { name, media_type, fields } = self.about();
+        let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
+        let mut shown = json!({
+            "id": self.id.to_string(),
+            "name": name,
+            "media_type": media_type,
+            "size": self.bytes(),
+            "sha256": self.sha256(),
+            "chunks": self.progress.chunks,
+            "partition": self.id.partition,
+            "first_offset": first,
+        });
+        if !fields.is_empty() {
+            shown["fields"] = json!(fields);
+        }
+        shown
+    }
+
+    /// Publishes the event that says that it is there. Others may do so, too: it is stored once.
+    pub(super) async fn tell(
+        &self,
+        sessions: &Sessions,
+        caller: &Caller,
+        handling: &Handling,
+    ) -> Result<Receipt, Error> {
+        let trace = caller.trace.parent().map(|parent| ("traceparent".to_owned(), parent.to_owned()));
+        let event = Event {
+            key: self.key.clone().into(),
+            // A topic that knows ids for a while takes it once.
+            id: self.key.clone(),
+            r#type: FILE.to_owned(),
+            subject: self.about().name.clone(),
+            datacontenttype: "application/json".to_owned(),
+            headers: trace.into_iter().collect(),
+            data: self.json().to_string().into(),
+            ..Event::default()
+        };
+        store(sessions, caller, (&self.topic, &event), producers(&self.key).1, handling).await
+    }
+
+    /// Whether subscribers have been told of it.
+    pub(super) async fn is_told(&self, opener: &Opener, caller: &Caller) -> Result<bool, Error> {
+        let from = Place { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
+        let mut log = Log::open(opener, caller, from, Some((&self.key, Some(FILE)))).await?;
+        Ok(log.next().await?.is_some())
+    }
+
+    /// Begins to read the bytes of `range`, which are all there.
+    pub(super) async fn read(&self, opener: &Opener, caller: &Caller, range: Range<u64>) -> Result<Reading, Error> {
+        let corrupt = || error(ErrorCode::Corrupt, "the file does not say where it begins");
+        let mark = self.progress.mark_before(range.start).ok_or_else(corrupt)?;
+        // At least so many chunks lie between, each at an offset of its own.
+        let offset = mark.offset + (range.start - mark.bytes) / CHUNK_BYTES as u64;
+        let from = Place { topic: &self.topic, partition: self.id.partition, offset };
+        let log = Log::open(opener, caller, from, Some((&self.key, Some(CHUNK)))).await?;
+        Ok(Reading { log, assembly: Assembly::new(range.start), end: range.end })
+    }
+}
+
+impl Reading {
+    /// The next bytes; `None` at the end.
+    ///
+    /// # Errors
+    /// They cannot be had.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        while self.assembly.bytes() < self.end {
+            let missing = || error(ErrorCode::Corrupt, "a chunk of the file is missing");
+            let (_, at, data) = self.log.next_chunk().await?.ok_or_else(missing)?;
+            // The last chunk may go on behind what is wanted.
+            let wanted = usize::try_from(self.end.saturating_sub(at)).unwrap_or(usize::MAX).min(data.len());
+            if let Some(data) = self.assembly.take(at, &data.slice(..wanted)) {
+                return Ok(Some(data));
+            }
+        }
+        Ok(None)
+    }
+}

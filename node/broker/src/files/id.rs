@@ -1,0 +1,72 @@
+//! Ids of uploads and files: where in the log they are, `TOPIC-PARTITION-OFFSET`.
+
+use std::fmt;
+
+/// The place of an event that says how far an upload is: that of the first is the upload's id, that of the last the file's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Id {
+    /// The topic's own id: its name may be another topic's later.
+    pub topic: u32,
+    pub partition: u32,
+    pub offset: u64,
+}
+
+impl Id {
+    /// Reads an id. `None`: it is none.
+    pub fn read(text: &str) -> Option<Id> {
+        let [topic, partition, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+        let id = Id { topic: topic.parse().ok()?, partition: partition.parse().ok()?, offset: offset.parse().ok()? };
+        // One thing has one id.
+        (id.to_string() == text).then_some(id)
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}", self.topic, self.partition, self.offset)
+    }
+}
+
+/// Whether this is the key of an upload's events: anybody may publish events of their types.
+pub(super) fn is_key(key: &str) -> bool {
+    key.len() == 32 && key.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Producers of uploads: the registry counts its own from 1, and those of shards have the highest bit.
+const UPLOADS: u64 = 1 << 62;
+
+/// The producers of an upload's events: that of whoever writes to it, and that of the event which says that the file is there.
+pub(super) fn producers(key: &str) -> (u64, u64) {
+    let [writer, teller] = [key.get(..16), key.get(16..)].map(|half| {
+        let bits = half.and_then(|half| u64::from_str_radix(half, 16).ok()).unwrap_or_default();
+        UPLOADS | bits & (UPLOADS - 1)
+    });
+    (writer, teller)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_ids_are_read_as_they_are_written() {
+        let id = Id { topic: 3, partition: 0, offset: 1 << 40 };
+        assert_eq!(Id::read(&id.to_string()), Some(id));
+        for wrong in ["", "1-2", "1-2-3-4", "1-2-x", "01-2-3", "+1-2-3", "1-2--3"] {
+            assert_eq!(Id::read(wrong), None, "{wrong}");
+        }
+        weft_fuzz::run(&[id.to_string().into_bytes()], |input| {
+            let text = String::from_utf8_lossy(input);
+            if let Some(id) = Id::read(&text) {
+                assert_eq!(id.to_string(), text);
+            }
+        });
+    }
+
+    #[test]
+    fn an_upload_has_producers_of_its_own() {
+        let (writer, teller) = producers("ffffffffffffffff0123456789abcdef");
+        assert_eq!((writer, teller), ((1 << 63) - 1, 0x4123_4567_89ab_cdef));
+        assert_ne!(writer, producers("fffffffffffffffe0123456789abcdef").0);
+    }
+}

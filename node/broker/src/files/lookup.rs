@@ -1,0 +1,105 @@
+//! Uploads and files, as they are found in the log. Looking changes nothing.
+
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::TopicId;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::Id;
+use super::file::File;
+use super::history::History;
+use super::log::{CHUNK, Log, PROGRESS, Place, chunk};
+use super::progress::{Progress, Turn};
+use super::window::Stored;
+use super::writer::superseded;
+use crate::sessions::polled::Opener;
+
+/// What the log has of an upload.
+pub(super) struct Found {
+    pub(super) topic: TopicRecord,
+    pub(super) id: Id,
+    pub(super) history: History,
+}
+
+impl Found {
+    /// Reads how far it is, as its progress says.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
+    pub(super) async fn read(opener: &Opener, caller: &Caller, id: Id) -> Result<Found, Error> {
+        let nothing = || error(ErrorCode::NotFound, format!("there is no file {id}"));
+        let topic = topic(opener, id).await?.filter(|topic| id.partition < topic.partitions).ok_or_else(nothing)?;
+        let from = |offset| Place { topic: &topic, partition: id.partition, offset };
+        let first = Log::open(opener, caller, from(id.offset), None).await?.next().await?;
+        let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(nothing)?;
+        let mut history = History::begin(offset, &event).ok_or_else(nothing)?;
+        if !history.is_whole() {
+            let mut log = Log::open(opener, caller, from(offset + 1), Some((&history.key, Some(PROGRESS)))).await?;
+            while !history.is_whole()
+                && let Some((offset, event)) = log.next().await?
+            {
+                history.add(offset, &event.data);
+            }
+        }
+        Ok(Found { topic, id, history })
+    }
+
+    /// What is stored of it: as its progress says, and the chunks that have come since.
+    ///
+    /// # Errors
+    /// Its events cannot be read.
+    pub(super) async fn stored(&self, opener: &Opener, caller: &Caller) -> Result<Stored, Error> {
+        let mut stored = self.history.stored()?;
+        let from = Place { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let mut log = Log::open(opener, caller, from, Some((&self.history.key, Some(CHUNK)))).await?;
+        while let Some((offset, at, data)) = log.next_chunk().await? {
+            stored.add(offset, at, &data);
+        }
+        Ok(stored)
+    }
+
+    /// Adds to `stored` what others have stored until the request of `turn` took over, at `offset`. The file may be whole then.
+    ///
+    /// # Errors
+    /// `PRODUCER_FENCED`: another request did; its events cannot be read.
+    pub(super) async fn catch_up(
+        &mut self,
+        opener: &Opener,
+        caller: &Caller,
+        stored: &mut Stored,
+        (offset, turn): (u64, &Turn),
+    ) -> Result<(), Error> {
+        let from = Place { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let mut log = Log::open(opener, caller, from, Some((&self.history.key, None))).await?;
+        while let Some((at, event)) = log.next().await? {
+            if at == offset {
+                let is_ours = Progress::read(&event.data).is_ok_and(|progress| progress.turn == *turn);
+                return if is_ours { Ok(()) } else { Err(superseded()) };
+            }
+            if event.r#type == PROGRESS {
+                self.history.add(at, &event.data);
+            } else if let Some((byte, data)) = chunk(event) {
+                stored.add(at, byte, &data);
+            }
+        }
+        Err(error(ErrorCode::NotReady, "this node does not see yet how far the upload is: go on at another one"))
+    }
+
+    /// The file that it has become.
+    pub(super) fn file(self) -> File {
+        let History { key, progress, offset, .. } = self.history;
+        File { topic: self.topic, id: Id { offset, ..self.id }, key, progress }
+    }
+}
+
+/// The topic of an id. One that this node does not know may be new: the registry is asked.
+async fn topic(opener: &Opener, id: Id) -> Result<Option<TopicRecord>, Error> {
+    let inner = &opener.sessions.inner;
+    let topic = TopicId(id.topic);
+    if let Some(topic) = inner.forward.view().registry.topic_by_id(topic) {
+        return Ok(Some(topic.clone()));
+    }
+    inner.registry.settled()?;
+    Ok(inner.registry.read(inner.config.open_timeout).await?.topic_by_id(topic).cloned())
+}

@@ -1,0 +1,222 @@
+//! Files in topics, in no protocol. Whatever is known of an upload is in the log, so it goes on at any node:
+//!
+//! | event | |
+//! |---|---|
+//! | `dev.weft.file.progress` | the upload has begun; its offset is the upload's id |
+//! | `dev.weft.file.chunk` | a part of the file |
+//! | `dev.weft.file.progress` | how far it is, now and then; the last one has the whole file, and its offset is the file's id |
+//! | `dev.weft.file` | the file is there: what handlers subscribe to |
+//!
+//! All have one key, so they are in one partition, in order. One request at a time writes to an upload: see [`writer`].
+
+mod assembly;
+mod file;
+mod hash;
+mod history;
+mod id;
+mod log;
+mod lookup;
+mod name;
+mod progress;
+mod store;
+mod topic;
+mod upload;
+mod window;
+mod writer;
+
+use std::ops::Range;
+
+use tokio::sync::oneshot;
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_cluster::hashing::partition_of;
+use weft_cluster::ids::TopicId;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Error, ErrorCode, Receipt};
+
+pub use file::{File, Reading};
+pub use id::Id;
+pub use name::cleaned;
+pub use progress::About;
+pub use store::Handling;
+pub use upload::Upload;
+
+use crate::sessions::polled::{Named, Opener};
+use lookup::Found;
+use progress::{Mark, Progress, Turn};
+use store::may_publish;
+use upload::check_size;
+use window::Stored;
+use writer::Writer;
+
+/// Bytes of a chunk, where the topic takes such events.
+pub const CHUNK_BYTES: usize = 512 << 10;
+
+/// Takes and gives files. Cheap to clone.
+#[derive(Clone)]
+pub struct Files {
+    opener: Opener,
+}
+
+/// An upload that somebody asks for again.
+pub enum Resumed {
+    Upload(Box<Upload>),
+    /// It has so many bytes: the request is to go on there.
+    Elsewhere(u64),
+    /// It was all there.
+    File(Box<File>, Option<Receipt>),
+}
+
+/// How far an upload is.
+pub enum Seen {
+    /// `length`: the file's size, if it was announced.
+    Upload {
+        bytes: u64,
+        length: Option<u64>,
+    },
+    File(Box<File>),
+}
+
+impl Files {
+    /// `opener`: where uploads and downloads run.
+    pub fn new(opener: Opener) -> Files {
+        Files { opener }
+    }
+
+    /// Begins an upload. `length`: the file's size, if it is known.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_GROUP`, `TOO_LARGE`; the topic's events are too small; those of a publish.
+    pub async fn begin(
+        &self,
+        caller: &Caller,
+        topic: &Named,
+        (about, length): (About, Option<u64>),
+        handling: &Handling,
+    ) -> Result<Upload, Error> {
+        let sessions = &self.opener.sessions;
+        check_size(sessions, length.unwrap_or_default())?;
+        let topic = sessions.topic(&topic.namespace, &topic.name).await?;
+        may_publish(sessions, caller, &topic)?;
+        let chunk_bytes = self.chunk_bytes(&topic)?;
+        // Said before the file comes, not behind it.
+        sessions.waits(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+        let host = &sessions.inner.host;
+        let key = format!("{:016x}{:016x}", host.random_id(), host.random_id());
+        let mut writer = Writer::new(sessions, caller, &topic, &key, 0);
+        let mut progress = Progress { about, length, ..Progress::default() };
+        let offset = writer.say(&progress).await?;
+        let id = Id { topic: topic.id, partition: partition_of(key.as_bytes(), topic.partitions), offset };
+        let mark = Mark { bytes: 0, offset: offset + 1 };
+        progress.mark(mark);
+        writer.go_on(Stored { mark, ..Stored::default() });
+        Ok(Upload::new(id, progress, writer, chunk_bytes))
+    }
+
+    /// Says how far an upload is, and changes nothing.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
+    pub async fn look(&self, caller: &Caller, id: Id) -> Result<Seen, Error> {
+        let found = Found::read(&self.opener, caller, id).await?;
+        if found.history.is_whole() {
+            return Ok(Seen::File(found.file().into()));
+        }
+        let stored = found.stored(&self.opener, caller).await?;
+        Ok(Seen::Upload { bytes: stored.mark.bytes, length: found.history.progress.length })
+    }
+
+    /// Goes on with an upload that has begun at any node, at the byte `offset`, in place of any other request that does.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `OFFSET_TRIMMED`, `UNKNOWN_GROUP`; its events cannot be read; its topic takes no files any more;
+    /// `PRODUCER_FENCED`: another request was faster.
+    pub async fn resume(&self, caller: &Caller, id: Id, offset: u64, handling: &Handling) -> Result<Resumed, Error> {
+        let mut found = Found::read(&self.opener, caller, id).await?;
+        may_publish(&self.opener.sessions, caller, &found.topic)?;
+        if !found.history.is_whole() {
+            // Said before the next piece comes, not behind the last one.
+            let groups = (handling.groups.as_slice(), handling.timeout_ms);
+            self.opener.sessions.waits(caller, &found.topic, handling.ack, groups).await?;
+            let chunk_bytes = self.chunk_bytes(&found.topic)?;
+            let mut stored = found.stored(&self.opener, caller).await?;
+            // Whoever does not know how far it is disturbs nobody.
+            if stored.mark.bytes != offset {
+                return Ok(Resumed::Elsewhere(stored.mark.bytes));
+            }
+            let (writer, progress) = self.take_over(caller, &mut found, &mut stored).await?;
+            if !found.history.is_whole() {
+                // The one before may have stored more until then.
+                if stored.mark.bytes != offset {
+                    return Ok(Resumed::Elsewhere(stored.mark.bytes));
+                }
+                return Ok(Resumed::Upload(Upload::new(id, progress, writer, chunk_bytes).into()));
+            }
+        }
+        let file = found.file();
+        // Its node may have died in between.
+        let is_told = file.is_told(&self.opener, caller).await?;
+        let told = if is_told { None } else { Some(file.tell(&self.opener.sessions, caller, handling).await?) };
+        Ok(Resumed::File(file.into(), told))
+    }
+
+    /// Becomes the writer of an upload, and learns what is stored of it by then.
+    async fn take_over(
+        &self,
+        caller: &Caller,
+        found: &mut Found,
+        stored: &mut Stored,
+    ) -> Result<(Writer, Progress), Error> {
+        let sessions = &self.opener.sessions;
+        let turn =
+            Turn { epoch: found.history.next_epoch()?, request: format!("{:016x}", sessions.inner.host.random_id()) };
+        let mut writer = Writer::new(sessions, caller, &found.topic, &found.history.key, turn.epoch);
+        let mut progress = Progress { turn, ..found.history.progress.clone() };
+        progress.reach(stored);
+        let offset = writer.say(&progress).await?;
+        found.catch_up(&self.opener, caller, stored, (offset, &progress.turn)).await?;
+        writer.go_on(stored.clone());
+        Ok((writer, progress))
+    }
+
+    /// Stores the rest of an upload and says that the file is there. That goes on when nobody waits for it any more.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: the file is not as long as announced; those of a publish.
+    pub async fn finish(&self, upload: Upload, handling: Handling) -> Result<(File, Receipt), Error> {
+        let (done, finished) = oneshot::channel();
+        self.opener.tasks.spawn("file", async move {
+            let _ = done.send(upload.finish(&handling).await);
+        });
+        finished.await.unwrap_or_else(|_| Err(self.opener.sessions.leaving()))
+    }
+
+    /// A file, by its own id or by that of its upload.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`; `FAILED_PRECONDITION`: not all of it is there; `OFFSET_TRIMMED`: it is not there any more.
+    pub async fn open(&self, caller: &Caller, id: Id) -> Result<File, Error> {
+        let found = Found::read(&self.opener, caller, id).await?;
+        if !found.history.is_whole() {
+            let message = format!("the upload {id} is not at its end: it can be resumed");
+            return Err(error(ErrorCode::FailedPrecondition, message));
+        }
+        Ok(found.file())
+    }
+
+    /// Begins to read the bytes of `range`, which is within the file.
+    ///
+    /// # Errors
+    /// Those of a subscription.
+    pub async fn read(&self, caller: &Caller, file: &File, range: Range<u64>) -> Result<Reading, Error> {
+        file.read(&self.opener, caller, range).await
+    }
+
+    /// Bytes of a chunk in this topic.
+    ///
+    /// # Errors
+    /// It takes no files.
+    fn chunk_bytes(&self, topic: &TopicRecord) -> Result<usize, Error> {
+        topic::chunk_bytes(topic, self.opener.sessions.schema_of(TopicId(topic.id)).is_some())
+    }
+}

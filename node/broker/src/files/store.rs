@@ -1,0 +1,94 @@
+//! How events of uploads get into the log once, though they may be published again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+use weft_api::checks;
+use weft_batch::{Limits, Packer, Producer};
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::hashing::partition_of;
+use weft_cluster::ids::{Millis, PartitionId, TopicId};
+use weft_cluster::rejections::bad_batch;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
+
+use crate::sessions::budget::EVENT_BYTES;
+use crate::sessions::{Sessions, named};
+
+/// Before what was refused is published again.
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
+
+/// Whom the event that says that a file is there waits for, as a publish does.
+#[derive(Clone, Debug, Default)]
+pub struct Handling {
+    pub ack: Ack,
+    /// With HANDLED; none: all groups.
+    pub groups: Vec<String>,
+    /// With HANDLED; 0: the default.
+    pub timeout_ms: u32,
+}
+
+/// Publishes the only event of a producer: whoever does so again gets the first one's receipt.
+///
+/// # Errors
+/// It is not there, or nobody knows for too long.
+pub(super) async fn store(
+    sessions: &Sessions,
+    caller: &Caller,
+    (topic, event): (&TopicRecord, &Event),
+    producer: u64,
+    handling: &Handling,
+) -> Result<Receipt, Error> {
+    may_publish(sessions, caller, topic)?;
+    let waits = sessions.waits(caller, topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+    let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
+    let producer = Producer { id: producer, epoch: 0, first_sequence: 0 };
+    let packed = pack(topic, event, sessions.inner.host.wall(), producer)?;
+    let partition = PartitionId { topic: TopicId(topic.id), index: partition_of(&event.key, topic.partitions) };
+    let wait_max = sessions.inner.config.publish_timeout;
+    sessions.within_quota(caller, &topic.namespace, (packed.len(), wait_max), false).await?;
+    let room = sessions.inner.budget.clone().wait(EVENT_BYTES + packed.len()).await;
+    let mut publisher = sessions.inner.forward.publisher(caller.clone()).waits_for(groups);
+    let until = sessions.inner.forward.publish_deadline();
+    let receipt = loop {
+        publisher.push(partition, packed.clone(), handling.ack, until, ());
+        match publisher.answers().await.pop().expect("it has answers when it returns").1 {
+            Ok(receipt) => break receipt,
+            Err(error) if is_final(&error, until) => return Err(named(error, &topic.name)),
+            Err(_) => sleep(PAUSE).await,
+        }
+    };
+    // What is stored takes no room here while groups are waited for.
+    drop(room);
+    match waits {
+        Some(waits) => Ok(sessions.outcome(&waits, receipt).await.receipt),
+        None => Ok(receipt),
+    }
+}
+
+/// Uploads publish past `Sessions::publish`: they ask here, with each event, whether their caller may.
+///
+/// # Errors
+/// As of `access::check`.
+pub(super) fn may_publish(sessions: &Sessions, caller: &Caller, topic: &TopicRecord) -> Result<(), Error> {
+    sessions.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))
+}
+
+/// A batch of one event.
+///
+/// # Errors
+/// The topic does not take it.
+pub(super) fn pack(topic: &TopicRecord, event: &Event, now: Millis, producer: Producer) -> Result<Bytes, Error> {
+    checks::event(event, topic.event_bytes_max)?;
+    let mut packer = Packer::new(Limits { event_bytes: topic.event_bytes_max as usize, ..Limits::default() });
+    packer.push(event, now.0).map_err(bad_batch)?;
+    let partition = partition_of(&event.key, topic.partitions);
+    packer.finish(Some((topic.id, partition)), Some(producer)).map_err(bad_batch)
+}
+
+/// Whether an event that was refused is given up. `until`: when it is in any case.
+pub(super) fn is_final(error: &Error, until: Instant) -> bool {
+    error.retry() == Retry::Never || error.code() == ErrorCode::DiskFull || Instant::now() >= until
+}

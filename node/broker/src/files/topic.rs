@@ -1,0 +1,58 @@
+//! Which topics take files, and in how large chunks.
+
+use weft_api::error;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::CHUNK_BYTES;
+
+/// What an event has beside a chunk: more than its key, type and headers.
+const EVENT_ROOM: usize = 1 << 10;
+/// A topic for files takes events of so many bytes: what says how far an upload is has to fit, too.
+const EVENT_BYTES_MIN: u32 = 64 << 10;
+
+/// Bytes of a chunk in this topic: never 0.
+///
+/// # Errors
+/// `FAILED_PRECONDITION`: it takes no files.
+pub(super) fn chunk_bytes(topic: &TopicRecord, has_schema: bool) -> Result<usize, Error> {
+    let refused = |reason: String| {
+        let message = format!("{reason}: files need a topic of their own");
+        Err(error(ErrorCode::FailedPrecondition, message))
+    };
+    if has_schema {
+        return refused(format!("topic {} has a schema, which chunks of files do not fit", topic.name));
+    }
+    if topic.retention.is_some_and(|retention| retention.compacted()) {
+        return refused(format!("topic {} is compacted, and would lose chunks of files", topic.name));
+    }
+    if topic.event_bytes_max < EVENT_BYTES_MIN {
+        return refused(format!(
+            "events of topic {} have at most {} bytes, and those of files {EVENT_BYTES_MIN} (event_bytes_max)",
+            topic.name, topic.event_bytes_max
+        ));
+    }
+    Ok(CHUNK_BYTES.min(topic.event_bytes_max as usize - EVENT_ROOM))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1::Retention;
+
+    use super::*;
+
+    #[test]
+    fn a_topic_takes_chunks_with_bytes_or_no_files() {
+        let topic = |event_bytes_max| TopicRecord { event_bytes_max, ..TopicRecord::default() };
+        assert_eq!(chunk_bytes(&topic(1 << 20), false), Ok(CHUNK_BYTES));
+        assert_eq!(chunk_bytes(&topic(EVENT_BYTES_MIN), false), Ok(63 << 10));
+        let retention = Some(Retention { compacted: Some(true), ..Retention::default() });
+        let compacted = TopicRecord { retention, ..topic(1 << 20) };
+        for (topic, has_schema) in [(topic(0), false), (topic(1024), false), (topic(1 << 20), true), (compacted, false)]
+        {
+            let refused = chunk_bytes(&topic, has_schema).expect_err("it takes none");
+            assert_eq!(refused.code(), ErrorCode::FailedPrecondition);
+            assert!(refused.message.ends_with("files need a topic of their own"), "{}", refused.message);
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! A file on its way into a topic: cut into chunks, which are published while more of it comes.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, StreamExt};
+use weft_api::{error, over};
+use weft_proto::v1::{Error, ErrorCode, Receipt};
+use weft_telemetry::Counted;
+
+use super::Id;
+use super::file::File;
+use super::hash::Hash;
+use super::progress::Progress;
+use super::store::Handling;
+use super::writer::Writer;
+use crate::sessions::Sessions;
+
+/// After so many chunks it is written down how far the upload is: nobody has to read more of it to go on.
+const PROGRESS_CHUNKS: u64 = 32;
+
+/// An upload that this node takes. What it is dropped with that was not flushed is sent again by its client.
+pub struct Upload {
+    id: Id,
+    progress: Progress,
+    writer: Writer,
+    /// Over all that the writer has.
+    hash: Hash,
+    /// The next chunk.
+    filling: BytesMut,
+    /// Not 0.
+    chunk_bytes: usize,
+    _counted: Counted,
+}
+
+impl Upload {
+    /// Goes on behind what is stored. `chunk_bytes`: see [`super::topic::chunk_bytes`].
+    pub(super) fn new(id: Id, progress: Progress, writer: Writer, chunk_bytes: usize) -> Upload {
+        let uploads = writer.sessions.inner.metrics.uploads.clone();
+        let hash = writer.stored().hash.clone();
+        Upload { id, progress, writer, hash, filling: BytesMut::new(), chunk_bytes, _counted: Counted::new(uploads) }
+    }
+
+    /// By what it is resumed.
+    pub fn id(&self) -> Id {
+        self.id
+    }
+
+    /// Bytes of the file that it has. After `flush` they are stored.
+    pub fn bytes(&self) -> u64 {
+        self.writer.bytes() + self.filling.len() as u64
+    }
+
+    /// The file's size, if it was announced.
+    pub fn length(&self) -> Option<u64> {
+        self.progress.length
+    }
+
+    /// Announces the file's size, if that was not done.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: it was, and is another; `TOO_LARGE`.
+    pub fn announce(&mut self, length: u64) -> Result<(), Error> {
+        check_size(&self.writer.sessions, length)?;
+        match self.progress.length.replace(length) {
+            Some(before) if before != length => {
+                self.progress.length = Some(before);
+                Err(error(
+                    ErrorCode::InvalidArgument,
+                    format!("the file's length is {length}, and was {before} before"),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds what else its client has said, as the other fields of a form.
+    pub fn describe(&mut self, fields: &BTreeMap<String, String>) {
+        self.progress.about.fields.clone_from(fields);
+    }
+
+    /// Takes more of the file until `body` ends: as fast as chunks are stored, and no more than a few are held.
+    ///
+    /// # Errors
+    /// Those of `body`; `TOO_LARGE`; `NOT_READY` when the node leaves; why nothing can be stored.
+    pub async fn receive<E: From<Error>>(
+        &mut self,
+        mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
+    ) -> Result<(), E> {
+        let stop = self.writer.sessions.inner.stop.clone();
+        loop {
+            let data = tokio::select! {
+                biased;
+                answers = self.writer.answers() => {
+                    self.writer.answered(answers).await?;
+                    continue;
+                }
+                () = stop.cancelled() => return Err(self.writer.sessions.leaving().into()),
+                data = body.next() => data,
+            };
+            match data {
+                Some(data) => self.write(data?).await?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Stores all that has come, up to the last byte.
+    ///
+    /// # Errors
+    /// Why that cannot be done.
+    pub async fn flush(&mut self) -> Result<(), Error> {
+        self.seal().await?;
+        self.writer.flush().await?;
+        // It may wait for long until more comes, or for the others of its form.
+        self.filling = BytesMut::new();
+        Ok(())
+    }
+
+    /// Stores the rest and says that the file is there: to all who subscribe to such events.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: it is not as long as announced; why it cannot be stored.
+    pub(super) async fn finish(mut self, handling: &Handling) -> Result<(File, Receipt), Error> {
+        self.flush().await?;
+        let bytes = self.bytes();
+        if let Some(length) = self.length().filter(|length| *length != bytes) {
+            let message = format!("the file has {bytes} bytes, but {length} were announced");
+            return Err(error(ErrorCode::InvalidArgument, message));
+        }
+        self.progress.reach(self.writer.stored());
+        self.progress.hash.clear();
+        self.progress.sha256 = Some(self.hash.digest());
+        let offset = self.writer.say(&self.progress).await?;
+        let Writer { sessions, caller, topic, key, .. } = self.writer;
+        let file = File { topic, id: Id { offset, ..self.id }, key, progress: self.progress };
+        let receipt = file.tell(&sessions, &caller, handling).await?;
+        sessions.inner.metrics.files.inc();
+        Ok((file, receipt))
+    }
+
+    async fn write(&mut self, mut data: Bytes) -> Result<(), Error> {
+        let bytes = self.bytes() + data.len() as u64;
+        check_size(&self.writer.sessions, bytes)?;
+        if let Some(length) = self.length().filter(|length| *length < bytes) {
+            let message = format!("the file goes on behind the {length} bytes that were announced");
+            return Err(error(ErrorCode::InvalidArgument, message));
+        }
+        while !data.is_empty() {
+            let room = self.chunk_bytes - self.filling.len();
+            self.filling.extend_from_slice(&data.split_to(room.min(data.len())));
+            if self.filling.len() == self.chunk_bytes {
+                self.seal().await?;
+                self.filling.reserve(self.chunk_bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// What has come becomes a chunk, once there is room for it.
+    async fn seal(&mut self) -> Result<(), Error> {
+        if self.filling.is_empty() {
+            return Ok(());
+        }
+        if self.writer.stored().chunks - self.progress.chunks >= PROGRESS_CHUNKS {
+            self.progress.reach(self.writer.stored());
+            self.writer.note(&self.progress).await?;
+        }
+        let (data, mut hash) = (self.filling.split().freeze(), self.hash.clone());
+        hash.update(&data);
+        self.writer.write(data, hash.clone()).await?;
+        self.hash = hash;
+        Ok(())
+    }
+}
+
+/// Refuses a file of so many bytes, if that is too much.
+pub(super) fn check_size(sessions: &Sessions, bytes: u64) -> Result<(), Error> {
+    const LIMIT: &str = "events.file_bytes_max";
+    let bytes_max = sessions.inner.config.file_bytes_max.as_u64();
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    sessions.inner.metrics.files_refused.inc();
+    let message = format!("the file is larger than {LIMIT} ({bytes_max})");
+    Err(over(ErrorCode::TooLarge, LIMIT, bytes_max, message))
+}

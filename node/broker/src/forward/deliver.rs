@@ -1,0 +1,550 @@
+//! Deliveries: one deliver stream to the owner of each shard that holds partitions of a topic, opened again
+//! wherever the owner goes.
+
+mod follow;
+
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use weft_api::checks::SUBSCRIPTION_RANGES_MAX;
+use weft_batch::Header;
+use weft_cluster::caller::Caller;
+use weft_cluster::forward::BACKOFF;
+use weft_cluster::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
+use weft_cluster::rejections;
+use weft_cluster::view::{ClusterView, Owner};
+use weft_link::{Lane, LinkStream};
+use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, deliver_request, deliver_response};
+use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
+
+use super::{Forward, buffered};
+
+/// Frames that wait for the subscriber, over all its shards.
+const FRAMES_WAITING_MAX: usize = 64;
+/// What a request that waits for an owner costs beside its ranges, in ranges.
+const REQUEST_RANGES: usize = 8;
+/// Frames between an owner on this node and the relay.
+const LOCAL_FRAMES_MAX: usize = 16;
+
+/// What is to be delivered.
+#[derive(Clone, Debug)]
+pub struct DeliverySpec {
+    /// Who is to get it.
+    pub caller: Caller,
+    /// The topic.
+    pub topic: TopicId,
+    /// Its partitions, each with the offset where an observer begins (not looked at for a group).
+    pub partitions: BTreeMap<u32, u64>,
+    /// `None`: an observer.
+    pub group: Option<GroupId>,
+    /// Random; names the consumer.
+    pub consumer: u64,
+    /// Events (group) or bytes (observer) that each shard may send at first.
+    pub credit: u64,
+    /// Of a group: bytes, as [`room_of`] counts them, that each shard may send at first.
+    pub room: u64,
+    /// Of an observer: the text of its filter, or nothing.
+    pub filter: String,
+    /// Of an observer: the offset of each partition from which on it may go on with a feed that others share. `None`: it never
+    /// does.
+    pub live_from: Option<BTreeMap<u32, u64>>,
+    /// It is such a feed.
+    pub shared: bool,
+    /// Of an observer that has one.
+    pub name: String,
+}
+
+/// The open deliver streams of one subscriber. Dropping it breaks them off.
+pub struct Deliveries {
+    // Before the legs: one that is broken off must not see the end of its requests first, which is a leave.
+    _stop: DropGuard,
+    legs: Vec<LegHandle>,
+    /// The leg of each partition.
+    shards: BTreeMap<u32, usize>,
+    /// Ranges that may still wait for owners.
+    ranges: Arc<Semaphore>,
+    pub(super) frames: mpsc::Receiver<(usize, deliver_response::Frame)>,
+}
+
+struct LegHandle {
+    /// `None` when the subscriber is leaving. What it costs bounds what waits.
+    requests: Option<mpsc::UnboundedSender<Request>>,
+    grants: Arc<Mutex<Grants>>,
+    progress: Arc<Mutex<Progress>>,
+}
+
+type Requests = mpsc::UnboundedReceiver<Request>;
+
+/// What the owner of a shard is asked.
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per ack")]
+enum Request {
+    /// Look at the grants.
+    Granted,
+    /// An ack, a nack or an extend, with its place among those that wait.
+    Frame { frame: deliver_request::Frame, _place: OwnedSemaphorePermit },
+}
+
+/// What the owner may send, on its way to it. More that is granted meanwhile goes with it, so that it takes no more memory.
+#[derive(Default)]
+struct Grants {
+    credit: u64,
+    room: u64,
+}
+
+impl Forward {
+    /// Opens deliver streams to the owners of all of `spec`'s partitions. An owner that is not known yet, or
+    /// goes away, is waited for.
+    ///
+    /// Frames of one partition arrive in order. `gone` is passed on only where nobody holds any more what comes next.
+    pub fn deliver(&self, spec: &DeliverySpec) -> Deliveries {
+        let view = self.view();
+        let mut shards = BTreeMap::<ShardId, BTreeMap<u32, u64>>::new();
+        for (index, offset) in &spec.partitions {
+            let partition = PartitionId { topic: spec.topic, index: *index };
+            // Topics exist only in a cluster that is founded: the shard is known.
+            if let Some(shard) = view.shard_of(partition) {
+                shards.entry(shard).or_default().insert(*index, *offset);
+            }
+        }
+        let stop = CancellationToken::new();
+        let (frames_in, frames) = mpsc::channel(FRAMES_WAITING_MAX);
+        let (mut legs, mut by_partition) = (Vec::with_capacity(shards.len()), BTreeMap::new());
+        for partitions in shards.into_values() {
+            let (requests, requests_out) = mpsc::unbounded_channel();
+            let grants = Arc::<Mutex<Grants>>::default();
+            by_partition.extend(partitions.keys().map(|index| (*index, legs.len())));
+            let room = i64::try_from(spec.room).unwrap_or(i64::MAX);
+            let progress = Progress { next: partitions, credit: spec.credit, room, acks: BTreeSet::new() };
+            let progress = Arc::new(Mutex::new(progress));
+            legs.push(LegHandle { requests: Some(requests), grants: grants.clone(), progress: progress.clone() });
+            let leg = Leg {
+                forward: self.clone(),
+                view: self.inner.view.clone(),
+                index: legs.len() - 1,
+                spec: spec.clone(),
+                frames: frames_in.clone(),
+                grants,
+                progress,
+            };
+            let stop = stop.clone();
+            self.inner.tasks.spawn("deliver leg", async move {
+                stop.run_until_cancelled(leg.run(requests_out)).await;
+            });
+        }
+        let ranges = Arc::new(Semaphore::new(SUBSCRIPTION_RANGES_MAX));
+        Deliveries { _stop: stop.drop_guard(), legs, shards: by_partition, ranges, frames }
+    }
+}
+
+impl Deliveries {
+    /// How many shards take part.
+    pub fn shards(&self) -> usize {
+        self.legs.len()
+    }
+
+    /// Which of them holds a partition.
+    pub fn shard_of(&self, partition: u32) -> Option<usize> {
+        self.shards.get(&partition).copied()
+    }
+
+    /// Sends an ack, a nack or an extend of so many ranges to the owner of a shard. False if too much waits for owners, or
+    /// after `leave`.
+    pub fn request(&self, shard: usize, frame: deliver_request::Frame, ranges: usize) -> bool {
+        let cost = u32::try_from(ranges + REQUEST_RANGES).unwrap_or(u32::MAX);
+        let Some(requests) = &self.legs[shard].requests else { return false };
+        let Ok(place) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
+        requests.send(Request::Frame { frame, _place: place }).is_ok()
+    }
+
+    /// Lets a shard send more: events (group) or bytes (observer).
+    pub fn grant(&self, shard: usize, credit: u64) {
+        self.add(shard, |grants| grants.credit = grants.credit.saturating_add(credit));
+    }
+
+    /// Lets a shard send more bytes of a group's events.
+    pub(crate) fn make_room(&self, shard: usize, bytes: u64) {
+        self.add(shard, |grants| grants.room = grants.room.saturating_add(bytes));
+    }
+
+    fn add(&self, shard: usize, add: impl FnOnce(&mut Grants)) {
+        let leg = &self.legs[shard];
+        let mut grants = leg.grants.lock();
+        let was_empty = grants.is_empty();
+        add(&mut grants);
+        if let Some(requests) = leg.requests.as_ref().filter(|_| was_empty && !grants.is_empty()) {
+            // A leg that has ended needs none.
+            let _ = requests.send(Request::Granted);
+        }
+    }
+
+    /// Leaves the group in order: what is in flight goes to other consumers. The requests made before are served and
+    /// answered; then the frames end.
+    pub fn leave(&mut self) {
+        self.legs.iter_mut().for_each(|leg| drop(leg.requests.take()));
+    }
+
+    /// The next frame and the shard that it is from. `None` when the subscriber has left or the node stops. Cancel-safe.
+    pub async fn next(&mut self) -> Option<(usize, deliver_response::Frame)> {
+        self.frames.recv().await
+    }
+
+    /// A frame that is there already.
+    pub fn ready(&mut self) -> Option<(usize, deliver_response::Frame)> {
+        self.frames.try_recv().ok()
+    }
+
+    /// Where each partition of an observer goes on behind the frames that have come. Those that it has not taken are `ready`.
+    pub(crate) fn reached(&self) -> BTreeMap<u32, u64> {
+        self.legs.iter().flat_map(|leg| leg.progress.lock().next.clone()).collect()
+    }
+}
+
+impl Grants {
+    fn is_empty(&self) -> bool {
+        (self.credit, self.room) == (0, 0)
+    }
+}
+
+/// What survives a change of the owner.
+struct Progress {
+    /// Observers: the next offset of each partition.
+    next: BTreeMap<u32, u64>,
+    /// What the owner may still send.
+    credit: u64,
+    /// The same in bytes, of a group; below 0 by the last event.
+    room: i64,
+    /// Acks that wait for their answer.
+    acks: BTreeSet<u64>,
+}
+
+/// The stream to the owner of one shard.
+struct Leg {
+    forward: Forward,
+    view: watch::Receiver<Arc<ClusterView>>,
+    index: usize,
+    spec: DeliverySpec,
+    frames: mpsc::Sender<(usize, deliver_response::Frame)>,
+    grants: Arc<Mutex<Grants>>,
+    progress: Arc<Mutex<Progress>>,
+}
+
+impl Leg {
+    async fn run(mut self, mut requests: Requests) {
+        let mut pauses = 0u32;
+        let mut hint = None;
+        // With no more requests to come, the subscriber has left.
+        while !(requests.is_closed() && requests.is_empty()) {
+            if let Some(fan) = self.shared_feed() {
+                if !self.follow(&fan, &mut requests).await {
+                    return;
+                }
+                // It fell behind. A feed that began there would read all that it has missed for each part that it takes.
+                self.spec.live_from = Some(fan.ends());
+                continue;
+            }
+            let node = hint.take().or_else(|| self.owner());
+            if let Some(node) = node {
+                let began = tokio::time::Instant::now();
+                hint = self.serve(node, &mut requests).await;
+                if self.may_share() {
+                    continue;
+                }
+                if began.elapsed() > BACKOFF.max {
+                    pauses = 0;
+                }
+                if !self.fail_acks().await {
+                    return;
+                }
+            }
+            let pause = BACKOFF.pause(pauses, self.forward.roll());
+            if !self.wait(pause, node, &mut requests).await {
+                return;
+            }
+            pauses = pauses.saturating_add(1);
+        }
+    }
+
+    fn owner(&self) -> Option<NodeId> {
+        let index = *self.lock().next.keys().next()?;
+        let partition = PartitionId { topic: self.spec.topic, index };
+        self.view.borrow().owner_of(partition).map(|owner| owner.node)
+    }
+
+    /// Relays until the stream ends; returns the owner that it names at the end.
+    async fn serve(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
+        self.forward.inner.metrics.deliver_opens.inc();
+        let open = self.open();
+        let view = self.forward.view();
+        let gone: Option<Error> = if node == view.me {
+            let (to_owner, from_here) = mpsc::channel(LOCAL_FRAMES_MAX);
+            let (to_here, mut from_owner) = mpsc::channel(LOCAL_FRAMES_MAX);
+            tokio::select! {
+                biased;
+                gone = self.relay_local(&mut from_owner) => gone,
+                () = async {
+                    self.forward.inner.shards.deliver(node, &self.spec.caller, open, from_here, to_here).await;
+                    // What it said at last is still to be read.
+                    std::future::pending().await
+                } => None,
+                () = self.request_local(requests, to_owner) => None,
+            }
+        } else {
+            let Ok(LinkStream { mut send, mut receive }) = self.forward.inner.links.open(node, Lane::Deliver).await
+            else {
+                return None;
+            };
+            let open = DeliverOpen { caller: self.spec.caller.to_wire(), ..open };
+            let open = DeliverRequest { frame: Some(deliver_request::Frame::Open(open)) }.encode_to_vec();
+            if send.send(vec![open.into()]).await.is_err() {
+                return None;
+            }
+            let relay = async {
+                while let Ok(Some(frame)) = receive.next().await {
+                    let response = DeliverResponse::decode(frame).unwrap_or_default();
+                    if let ControlFlow::Break(gone) = self.relay(response).await {
+                        return gone;
+                    }
+                }
+                None
+            };
+            let request = async {
+                loop {
+                    let (frames, last) = self.request(requests).await;
+                    let encode = |frame| Bytes::from(DeliverRequest { frame: Some(frame) }.encode_to_vec());
+                    for frame in frames {
+                        if send.send(vec![encode(frame)]).await.is_err() {
+                            return;
+                        }
+                    }
+                    if last {
+                        // The owner ends the stream.
+                        std::future::pending::<()>().await;
+                    }
+                }
+            };
+            tokio::select! { biased; gone = relay => gone, () = request => None, () = self.lost(node) => None }
+        };
+        if let Some(error) = gone.as_ref().filter(|error| error.code() == ErrorCode::OffsetTrimmed) {
+            // Whoever owns it next does not have it either. One that has gone does not want to know.
+            let _ = self.frames.send((self.index, deliver_response::Frame::Gone(error.clone()))).await;
+        }
+        let owner = gone.map_or(0, |error: Error| error.owner);
+        (owner != 0).then_some(NodeId(owner)).filter(|owner| *owner != node && view.usable(*owner))
+    }
+
+    /// Resolves when the stream's owner is held for dead, or another one is known. Nothing else may end a stream into a
+    /// black hole for long.
+    async fn lost(&self, node: NodeId) {
+        let announced = |view: &ClusterView| {
+            let index = *self.lock().next.keys().next()?;
+            let shard = view.shard_of(PartitionId { topic: self.spec.topic, index })?;
+            view.owners.get(&shard).copied()
+        };
+        let mut view = self.view.clone();
+        let began = announced(&view.borrow_and_update());
+        let newer = |now: Owner| now.node != node && began.is_none_or(|began| now.epoch > began.epoch);
+        if view.wait_for(|view| view.down(node) || announced(view).is_some_and(newer)).await.is_err() {
+            // This node is stopping, and its tasks with it.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn relay_local(&self, from_owner: &mut mpsc::Receiver<DeliverResponse>) -> Option<Error> {
+        while let Some(response) = from_owner.recv().await {
+            if let ControlFlow::Break(gone) = self.relay(response).await {
+                return gone;
+            }
+        }
+        None
+    }
+
+    /// Passes on what an owner has sent. `Break`: its stream is over, with what it has said of that.
+    async fn relay(&self, response: DeliverResponse) -> ControlFlow<Option<Error>> {
+        let frame = match response.frame {
+            Some(deliver_response::Frame::Gone(error)) => return ControlFlow::Break(Some(error)),
+            Some(deliver_response::Frame::Packed(frame)) => {
+                let packed = buffered::counted(frame.packed, &self.forward.inner.metrics.observer_bytes);
+                deliver_response::Frame::Packed(PackedFrame { packed, ..frame })
+            }
+            Some(frame) => frame,
+            None => return ControlFlow::Break(None),
+        };
+        if !self.pass(frame).await || self.may_share() {
+            return ControlFlow::Break(None);
+        }
+        ControlFlow::Continue(())
+    }
+
+    async fn request_local(&self, requests: &mut Requests, to_owner: mpsc::Sender<DeliverRequest>) {
+        loop {
+            let (frames, last) = self.request(requests).await;
+            for frame in frames {
+                if to_owner.send(DeliverRequest { frame: Some(frame) }).await.is_err() {
+                    return;
+                }
+            }
+            if last {
+                // The owner ends the stream.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// What the owner is to be told next, and whether it is the last: after all else, a leave.
+    async fn request(&self, requests: &mut Requests) -> (Vec<deliver_request::Frame>, bool) {
+        match requests.recv().await {
+            Some(Request::Granted) => (self.granted(), false),
+            Some(Request::Frame { frame, .. }) => {
+                if let deliver_request::Frame::Ack(ack) = &frame
+                    && ack.request_id != 0
+                {
+                    self.lock().acks.insert(ack.request_id);
+                }
+                (vec![frame], false)
+            }
+            None => (vec![deliver_request::Frame::Leave(true)], true),
+        }
+    }
+
+    /// Takes the grants that there are, and notes them.
+    fn granted(&self) -> Vec<deliver_request::Frame> {
+        let Grants { credit, room } = std::mem::take(&mut *self.grants.lock());
+        let mut progress = self.lock();
+        progress.credit = progress.credit.saturating_add(credit);
+        progress.room = progress.room.saturating_add(i64::try_from(room).unwrap_or(i64::MAX));
+        let credit = (credit > 0).then_some(deliver_request::Frame::Credit(credit));
+        credit.into_iter().chain((room > 0).then_some(deliver_request::Frame::Room(room))).collect()
+    }
+
+    fn open(&self) -> DeliverOpen {
+        let progress = self.lock();
+        DeliverOpen {
+            topic: self.spec.topic.0,
+            partitions: progress.next.keys().copied().collect(),
+            group: self.spec.group.map_or(0, |group| group.0),
+            consumer: self.spec.consumer,
+            credit: progress.credit,
+            offsets: if self.spec.group.is_none() { progress.next.values().copied().collect() } else { Vec::new() },
+            caller: None,
+            room: self.spec.group.map(|_| progress.room),
+            address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
+            filter: self.spec.filter.clone(),
+            shared: self.spec.shared,
+            name: self.spec.name.clone(),
+        }
+    }
+
+    /// Passes a frame on to the subscriber, once there is room, and notes the progress. False when nobody reads.
+    /// Both or neither: the stream may end while this waits, and a frame that was noted and not passed on would be
+    /// skipped for ever.
+    async fn pass(&self, frame: deliver_response::Frame) -> bool {
+        let Ok(room) = self.frames.reserve().await else { return false };
+        let mut progress = self.lock();
+        match &frame {
+            deliver_response::Frame::Deliveries(frame) => {
+                progress.credit = progress.credit.saturating_sub(frame.deliveries.len() as u64);
+                progress.room = progress.room.saturating_sub_unsigned(room_of(&frame.deliveries));
+            }
+            deliver_response::Frame::Packed(frame) => {
+                progress.credit = progress.credit.saturating_sub(frame.packed.len() as u64);
+                progress.next.insert(frame.partition, end_of(frame));
+            }
+            deliver_response::Frame::Ack(answer) => drop(progress.acks.remove(&answer.request_id)),
+            _ => {}
+        }
+        // Before the lock is free: whoever sees the progress finds the frame, too.
+        room.send((self.index, frame));
+        true
+    }
+
+    /// Answers the acks that the stream's end left open. False when nobody reads.
+    async fn fail_acks(&self) -> bool {
+        let acks = std::mem::take(&mut self.lock().acks);
+        for request_id in acks {
+            let error = weft_cluster::errors::error(
+                weft_proto::v1::ErrorCode::OutcomeUnknown,
+                "the owner was lost, or the group's events were dispatched anew, before the ack was known to be \
+                 committed: its events may come again",
+            );
+            if !self.refuse(request_id, error).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn refuse(&self, request_id: u64, error: Error) -> bool {
+        let refused = vec![AckRefusal { range: None, error: Some(error) }];
+        let frame = deliver_response::Frame::Ack(AckAnswer { request_id, refused });
+        self.frames.send((self.index, frame)).await.is_ok()
+    }
+
+    /// Waits before the next try: for a while, or until the view shows another owner than the one tried.
+    /// False when nobody reads.
+    async fn wait(&mut self, pause: Duration, tried: Option<NodeId>, requests: &mut Requests) -> bool {
+        self.forward.inner.metrics.deliver_waiting.inc();
+        let mut sleep = std::pin::pin!(tokio::time::sleep(pause));
+        let reads = loop {
+            tokio::select! {
+                biased;
+                () = &mut sleep => break true,
+                changed = self.view.changed() => {
+                    if changed.is_err() {
+                        break false;
+                    }
+                    if self.owner().is_some_and(|owner| Some(owner) != tried) {
+                        break true;
+                    }
+                }
+                request = requests.recv() => match request {
+                    None => break false,
+                    Some(request) => {
+                        if !self.request_unserved(request).await {
+                            break false;
+                        }
+                    }
+                }
+            }
+        };
+        self.forward.inner.metrics.deliver_waiting.dec();
+        reads
+    }
+
+    /// A request while there is no owner: credit counts, an ack is refused, the rest has no one to go to.
+    async fn request_unserved(&self, request: Request) -> bool {
+        match request {
+            Request::Frame { frame: deliver_request::Frame::Ack(ack), .. } if ack.request_id != 0 => {
+                let partition = ack.ranges.first().map_or(0, |range| range.partition);
+                let partition = PartitionId { topic: self.spec.topic, index: partition };
+                self.refuse(ack.request_id, rejections::no_owner(partition)).await
+            }
+            Request::Frame { .. } => true,
+            Request::Granted => {
+                self.granted();
+                true
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock()
+    }
+}
+
+/// Where an observer goes on behind a frame. An empty one says that nothing matches before it.
+pub fn end_of(frame: &PackedFrame) -> u64 {
+    Header::read(&frame.packed).map_or(frame.from_offset, |header| header.end_offset())
+}
+
+/// What deliveries take of their consumer's room.
+pub fn room_of(deliveries: &[Delivery]) -> u64 {
+    let room_of = |delivery: &Delivery| weft_shard::room_of(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
+    deliveries.iter().map(|delivery| u64::from(room_of(delivery))).sum()
+}

@@ -1,0 +1,91 @@
+//! An observer that has come to what is stored now goes on with a feed that others share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weft_batch::Batch;
+use weft_cluster::filter::Filter;
+use weft_proto::internal::v1::{GroupMember, deliver_response};
+use weft_proto::v1::PackedFrame;
+
+use super::{Leg, Request, Requests};
+use crate::forward::fanout::Fan;
+use crate::forward::ring::Found;
+
+impl Leg {
+    /// Where an observer is that has come to what is stored now; `None` for all others.
+    fn live(&self) -> Option<BTreeMap<u32, u64>> {
+        let live_from = self.spec.live_from.as_ref()?;
+        let next = self.lock().next.clone();
+        next.iter().all(|(partition, next)| live_from.get(partition).is_some_and(|from| from <= next)).then_some(next)
+    }
+
+    /// Whether the subscriber may go on with a shared feed, in place of a stream of its own.
+    pub(super) fn may_share(&self) -> bool {
+        self.live().is_some_and(|next| self.forward.may_share(self.spec.topic, &next))
+    }
+
+    pub(super) fn shared_feed(&self) -> Option<Arc<Fan>> {
+        self.live().and_then(|next| self.forward.shared_feed(self.spec.topic, &next))
+    }
+
+    /// Reads from a shared feed until it does not hold what comes next any more. False when the subscriber has left.
+    pub(super) async fn follow(&self, fan: &Arc<Fan>, requests: &mut Requests) -> bool {
+        // The session has checked it.
+        let filter = Filter::parse_any(&self.spec.filter).unwrap_or_default();
+        let place = fan.enter(self.member(), self.forward.inner.host.wall().0, &self.lock().next);
+        let mut news = fan.news();
+        let mut last = u32::MAX;
+        loop {
+            news.mark_unchanged();
+            loop {
+                let found = {
+                    let progress = self.lock();
+                    if progress.credit > 0 { fan.find(&progress.next, last) } else { None }
+                };
+                match found {
+                    Some((partition, Found::Batch(packed, end))) => {
+                        if !self.take(partition, packed, end, filter.as_ref()).await {
+                            return false;
+                        }
+                        place.moved(partition, end);
+                        last = partition;
+                    }
+                    Some((_, Found::Gone)) => return true,
+                    Some((_, Found::Nothing)) | None => break,
+                }
+            }
+            tokio::select! {
+                biased;
+                request = requests.recv() => match request {
+                    Some(Request::Granted) => drop(self.granted()),
+                    // An observer acks nothing.
+                    Some(Request::Frame { .. }) => {}
+                    None => return false,
+                },
+                changed = news.changed() => if changed.is_err() { return true },
+            }
+        }
+    }
+
+    /// Passes on what an observer wants of a batch that others get as well. False when nobody reads.
+    async fn take(&self, partition: u32, packed: Bytes, end: u64, filter: Option<&Filter>) -> bool {
+        let places = filter.and_then(|filter| filter.pick(&Batch::parse(packed.clone()).ok()?).ok());
+        if places.as_ref().is_some_and(Vec::is_empty) {
+            self.lock().next.insert(partition, end);
+            return true;
+        }
+        let from_offset = self.lock().next.get(&partition).copied().unwrap_or(0);
+        let frame = PackedFrame { partition, from_offset, packed, places: places.unwrap_or_default() };
+        self.pass(deliver_response::Frame::Packed(frame)).await
+    }
+
+    /// How the subscriber is listed.
+    fn member(&self) -> GroupMember {
+        let (caller, node) = (&self.spec.caller, self.forward.inner.links.me().id.0);
+        let address = caller.remote.map(|remote| remote.to_string()).unwrap_or_default();
+        let (principal, name) = (caller.principal.to_string(), self.spec.name.clone());
+        GroupMember { consumer: self.spec.consumer, node, address, principal, name }
+    }
+}

@@ -1,0 +1,96 @@
+//! Forward: brings packed batches to the owner of their partition, wherever it is, and deliveries back from it;
+//! follows the owner through failover.
+
+mod attempt;
+mod buffered;
+mod config;
+mod deliver;
+mod fanout;
+mod frames;
+mod handled;
+mod metrics;
+mod observers;
+mod peer_requests;
+mod publish;
+mod ring;
+
+use std::sync::Arc;
+
+use tokio::sync::{Semaphore, watch};
+use weft_cluster::view::ClusterView;
+use weft_host::{Host, Tasks};
+use weft_link::Links;
+use weft_shard::Shards;
+use weft_telemetry::Tracer;
+
+pub use config::ForwardConfig;
+pub use deliver::{Deliveries, DeliverySpec, end_of, room_of};
+pub use metrics::Metrics;
+pub use publish::Publisher;
+
+use fanout::Fans;
+use frames::Frames;
+
+/// Routes to owners. Cheap to clone.
+#[derive(Clone)]
+pub struct Forward {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    shards: Shards,
+    links: Links,
+    view: watch::Receiver<Arc<ClusterView>>,
+    config: ForwardConfig,
+    metrics: Metrics,
+    host: Arc<dyn Host>,
+    tasks: Tasks,
+    /// Questions for what became of events that are under way to other nodes.
+    questions: Semaphore,
+    fans: Fans,
+    frames: Frames,
+}
+
+impl Forward {
+    /// `view` says who owns what.
+    pub fn new(
+        shards: Shards,
+        links: Links,
+        view: watch::Receiver<Arc<ClusterView>>,
+        config: ForwardConfig,
+        host: Arc<dyn Host>,
+        tasks: Tasks,
+    ) -> Forward {
+        let (metrics, fans, questions) = (Metrics::default(), Fans::default(), Semaphore::new(handled::QUESTIONS_MAX));
+        let frames = Frames::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
+        let inner = Inner { shards, links, view, config, metrics, host, tasks, questions, fans, frames };
+        Forward { inner: Arc::new(inner) }
+    }
+
+    /// What it counts.
+    pub fn metrics(&self) -> &Metrics {
+        &self.inner.metrics
+    }
+
+    /// Where spans of what is done for events go.
+    pub fn tracer(&self) -> &Tracer {
+        self.inner.shards.tracer()
+    }
+
+    /// What this node knows of the cluster now.
+    pub fn view(&self) -> Arc<ClusterView> {
+        self.inner.view.borrow().clone()
+    }
+
+    /// A random number from 0 to 1, for spreading retries.
+    fn roll(&self) -> f64 {
+        let mut byte = [0; 1];
+        self.inner.host.entropy(&mut byte);
+        f64::from(byte[0]) / 255.0
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;

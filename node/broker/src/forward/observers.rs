@@ -1,0 +1,38 @@
+//! Who observes partitions, where the observers of a node share a feed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use weft_cluster::ids::{NodeId, TopicId};
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{FeedMember, FeedMembers, PartitionStat};
+
+use super::Forward;
+
+impl Forward {
+    /// Puts the observers themselves in the place of the feeds that they share, as far as their nodes answer.
+    pub async fn name_observers(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
+        let shared = stats.iter().flat_map(|stat| &stat.observers).filter(|observer| observer.shared);
+        let nodes: BTreeSet<u64> = shared.filter_map(|feed| Some(feed.member.as_ref()?.node)).collect();
+        let asked = nodes.into_iter().map(|node| self.feed_members_of(NodeId(node), topic, timeout));
+        let members: Vec<FeedMember> = join_all(asked).await.into_iter().flatten().collect();
+        for stat in stats {
+            stat.observers.retain(|observer| !observer.shared);
+            let here = members.iter().filter(|member| member.partition == stat.partition);
+            stat.observers.extend(here.filter_map(|member| member.observer.clone()));
+        }
+    }
+
+    async fn feed_members_of(&self, node: NodeId, topic: TopicId, timeout: Duration) -> Vec<FeedMember> {
+        if node == self.inner.links.me().id {
+            return self.feed_members(topic);
+        }
+        let request = Request::FeedMembers(FeedMembers { topic: topic.0 });
+        match self.inner.links.ask(node, request, timeout).await {
+            Ok(Some(Response::FeedMembers(answer))) => answer.members,
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! What is asked of one other node: the owner that settles events of a group, and the one where a reply is waited for.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use prost::Message;
+use tokio::time::Instant;
+use weft_cluster::caller::Caller;
+use weft_cluster::errors::error;
+use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_link::Lane;
+use weft_proto::internal::v1::{AskTicket, ControlResponse, DeliverReply, Settle, control_request, control_response};
+use weft_proto::v1::{Error, ErrorCode, Ticket};
+
+use super::Forward;
+
+/// How long the node of an inbox may take.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two tries.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+impl Forward {
+    /// Settles events of one partition; returns how many that has changed. Doing it twice is as good as once.
+    ///
+    /// # Errors
+    /// The owner's refusal; `NO_OWNER` if none answers within `timeout`.
+    pub async fn settle(
+        &self,
+        caller: &Caller,
+        partition: PartitionId,
+        settle: Settle,
+        timeout: Duration,
+    ) -> Result<u64, Error> {
+        let ask = |owner, until| self.settle_at(owner, caller, &settle, until).boxed();
+        self.ask_owner(partition, timeout, ask).await
+    }
+
+    /// What has become of a delayed event; it is cancelled if that is asked for. Doing it twice is as good as once.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`; `NO_OWNER` if none answers within `timeout`.
+    pub async fn ticket(&self, caller: &Caller, ask: AskTicket, timeout: Duration) -> Result<Ticket, Error> {
+        let partition = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
+        let ask = |owner, until| self.ticket_at(owner, caller, &ask, until).boxed();
+        self.ask_owner(partition, timeout, ask).await
+    }
+
+    /// Asks whoever owns a partition, until one answers or the time is over.
+    async fn ask_owner<'a, T>(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+        ask: impl Fn(NodeId, Instant) -> BoxFuture<'a, Result<T, Error>> + Send + Sync,
+    ) -> Result<T, Error> {
+        let until = Instant::now() + timeout;
+        loop {
+            let owner = self.view().owner_of(partition).map(|owner| owner.node);
+            let outcome = match owner {
+                Some(owner) => ask(owner, until).await,
+                None => Err(rejections::no_owner(partition)),
+            };
+            let again = [ErrorCode::NotOwner, ErrorCode::NoOwner, ErrorCode::NotReady, ErrorCode::OutcomeUnknown];
+            match outcome {
+                Err(error) if again.contains(&error.code()) && Instant::now() + RETRY_AFTER < until => {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Brings a reply, an encoded event, to an inbox of another node.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if nobody waits there any more; `OUTCOME_UNKNOWN` if that node does not answer.
+    pub async fn reply(&self, caller: &Caller, node: NodeId, inbox: u64, event: Bytes) -> Result<(), Error> {
+        if !self.view().usable(node) {
+            return Err(error(ErrorCode::NotFound, "the node where this reply was waited for is gone"));
+        }
+        let body = DeliverReply { inbox, event, caller: caller.to_wire(), await_handled: None }.encode_to_vec();
+        let answer = self.inner.links.request(node, Lane::Deliver, vec![body.into()], REPLY_TIMEOUT).await;
+        let lost =
+            || error(ErrorCode::OutcomeUnknown, "the reply may or may not have arrived: its node did not answer");
+        match ControlResponse::decode(answer.map_err(|_| lost())?).map(|answer| answer.response) {
+            Ok(Some(control_response::Response::Done(_))) => Ok(()),
+            Ok(Some(control_response::Response::Error(error))) => Err(error),
+            _ => Err(lost()),
+        }
+    }
+
+    async fn settle_at(&self, owner: NodeId, caller: &Caller, settle: &Settle, until: Instant) -> Result<u64, Error> {
+        if owner == self.inner.links.me().id {
+            return in_time(until, self.inner.shards.settle(caller, settle.clone())).await;
+        }
+        let settle = Settle { caller: caller.to_wire(), ..settle.clone() };
+        match self.control(owner, control_request::Request::Settle(settle), until).await? {
+            control_response::Response::Settle(answer) => Ok(answer.events),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn ticket_at(
+        &self,
+        owner: NodeId,
+        caller: &Caller,
+        ask: &AskTicket,
+        until: Instant,
+    ) -> Result<Ticket, Error> {
+        if owner == self.inner.links.me().id {
+            return in_time(until, self.inner.shards.ticket(caller, ask.clone())).await;
+        }
+        let ask = AskTicket { caller: caller.to_wire(), ..ask.clone() };
+        match self.control(owner, control_request::Request::Ticket(ask), until).await? {
+            control_response::Response::Ticket(ticket) => Ok(ticket),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Asks another node.
+    async fn control(
+        &self,
+        node: NodeId,
+        request: control_request::Request,
+        until: Instant,
+    ) -> Result<control_response::Response, Error> {
+        let timeout = until.saturating_duration_since(Instant::now());
+        let answer = self.inner.links.ask(node, request, timeout).await;
+        match answer.map_err(|_| rejections::outcome_unknown("the link to the owner was lost"))? {
+            Some(control_response::Response::Error(error)) => Err(error),
+            Some(response) => Ok(response),
+            None => Err(unexpected()),
+        }
+    }
+}
+
+/// What this node itself answers, if it does so in time.
+async fn in_time<T>(until: Instant, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Err(rejections::outcome_unknown("the owner did not answer in time"));
+    tokio::time::timeout_at(until, answer).await.unwrap_or_else(late)
+}
+
+fn unexpected() -> Error {
+    error(ErrorCode::Internal, "the owner's answer is no answer to what it was asked")
+}

@@ -1,0 +1,217 @@
+//! A publisher: the batches of one publish stream on their way to their owners and back as answers.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use tokio::time::Instant;
+use tokio_stream::wrappers::WatchStream;
+use weft_cluster::caller::{Caller, Trace};
+use weft_cluster::forward::{Batch, Effect, Input, Window};
+use weft_cluster::ids::PartitionId;
+use weft_cluster::view::ClusterView;
+use weft_host::Unordered;
+use weft_proto::v1::{Ack, Error, Receipt};
+
+use super::Forward;
+use super::attempt::Origin;
+
+/// The answer of a batch, for whoever published it.
+type Answer<T> = (T, Result<Receipt, Error>);
+
+/// How an attempt has ended.
+type Ended = (PartitionId, u64, Result<Receipt, Error>);
+
+/// An attempt that has not ended.
+struct UnderWay {
+    partition: PartitionId,
+    attempt: u64,
+    answer: BoxFuture<'static, Result<Receipt, Error>>,
+}
+
+impl Future for UnderWay {
+    type Output = Ended;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+        self.answer.poll_unpin(cx).map(|outcome| (self.partition, self.attempt, outcome))
+    }
+}
+
+/// Finds the trace of a batch in what its answer is recognised by.
+type TraceOf<T> = fn(&T) -> Option<&Trace>;
+
+/// Publishes batches for one stream, in order per partition, and retries them through failover.
+///
+/// `T` is what the caller recognises an answer by. It works only while [`Publisher::answers`] is awaited.
+pub struct Publisher<T> {
+    origin: Origin,
+    trace_of: Option<TraceOf<T>>,
+    forward: Forward,
+    /// Those that have come since it was made.
+    views: WatchStream<Arc<ClusterView>>,
+    windows: BTreeMap<PartitionId, Window<T>>,
+    /// Windows in which something has happened since their last tick. A topic may have thousands in which nothing has.
+    touched: Vec<PartitionId>,
+    /// No window has a deadline before this.
+    due: Option<Instant>,
+    attempts: Unordered<UnderWay>,
+    effects: Vec<Effect<T>>,
+    answers: Vec<Answer<T>>,
+}
+
+impl Forward {
+    /// A publisher for one stream of `caller`.
+    pub fn publisher<T>(&self, caller: Caller) -> Publisher<T> {
+        let mut view = self.inner.view.clone();
+        view.mark_unchanged();
+        Publisher {
+            origin: Origin { caller, groups: Vec::new() },
+            trace_of: None,
+            forward: self.clone(),
+            views: WatchStream::from_changes(view),
+            windows: BTreeMap::new(),
+            touched: Vec::new(),
+            due: None,
+            attempts: Unordered::default(),
+            effects: Vec::new(),
+            answers: Vec::new(),
+        }
+    }
+
+    /// The deadline of a publish whose client names none.
+    pub fn publish_deadline(&self) -> Instant {
+        Instant::now() + self.inner.config.publish_timeout
+    }
+}
+
+impl<T> Publisher<T> {
+    /// Has what is published with HANDLED wait for these groups, by id; none: for all.
+    pub(crate) fn waits_for(self, groups: Vec<u32>) -> Publisher<T> {
+        Publisher { origin: Origin { groups, ..self.origin }, ..self }
+    }
+
+    /// Has each batch go on with the trace that `trace_of` finds for it, where spans are recorded.
+    pub(crate) fn traced_by(self, trace_of: TraceOf<T>) -> Publisher<T> {
+        Publisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
+    }
+
+    /// Takes a packed batch. It is tried until `deadline`. How many are taken is up to the caller.
+    pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, tag: T) {
+        let batch = Batch { packed, ack, deadline: deadline.into_std(), tag };
+        let window = self.windows.entry(partition).or_default();
+        window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);
+        self.touched.push(partition);
+    }
+
+    /// Batches of a partition that have no answer yet.
+    pub fn waiting(&self, partition: PartitionId) -> usize {
+        self.windows.get(&partition).map_or(0, Window::len)
+    }
+
+    /// True when every batch has its answer.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.windows.values().all(Window::is_empty) && self.answers.is_empty()
+    }
+
+    /// Sends, retries and waits until there are answers; all that there are. Never resolves while idle.
+    /// Cancel-safe.
+    pub async fn answers(&mut self) -> Vec<Answer<T>> {
+        loop {
+            self.pump();
+            if !self.answers.is_empty() {
+                return std::mem::take(&mut self.answers);
+            }
+            let due = self.due;
+            let sleep = async {
+                match due {
+                    Some(at) => tokio::time::sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.ended(ended),
+                // There are no more of them when the node stops.
+                Some(view) = self.views.next() => self.moved(&view),
+                () = sleep => {}
+            }
+        }
+    }
+
+    /// Takes what has ended and sends what may be sent, without waiting.
+    fn pump(&mut self) {
+        if self.due.take_if(|due| *due <= Instant::now()).is_some() {
+            self.touch_all();
+        }
+        loop {
+            while let Some(Some(ended)) = self.attempts.next().now_or_never() {
+                self.ended(ended);
+            }
+            if self.touched.is_empty() {
+                return;
+            }
+            let (now, mut touched) = (Instant::now(), std::mem::take(&mut self.touched));
+            touched.sort_unstable();
+            touched.dedup();
+            touched.drain(..).for_each(|partition| self.tick(now, partition));
+            self.touched = touched;
+        }
+    }
+
+    fn tick(&mut self, now: Instant, partition: PartitionId) {
+        let window = self.windows.get_mut(&partition).expect("windows stay");
+        window.handle(now.into_std(), Input::Tick, &mut self.effects);
+        for effect in self.effects.drain(..) {
+            let (attempt, packed, ack, deadline, redirect) = match effect {
+                Effect::Send { attempt, packed, ack, deadline, redirect } => {
+                    (attempt, packed, ack, Instant::from_std(deadline), redirect)
+                }
+                Effect::Answer(tag, outcome) => {
+                    self.answers.push((tag, outcome));
+                    continue;
+                }
+            };
+            let timeout = self.forward.inner.config.attempt_timeout;
+            let timeout = timeout.min(deadline.saturating_duration_since(now));
+            let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag(attempt)?)).map(|trace| Origin {
+                caller: self.origin.caller.traced(trace.clone()),
+                groups: self.origin.groups.clone(),
+            });
+            let origin = traced.as_ref().unwrap_or(&self.origin);
+            let made = self.forward.attempt(origin, partition, packed, ack, timeout, redirect);
+            window.sent(attempt, made.node, made.owner);
+            self.attempts.push(UnderWay { partition, attempt, answer: made.answer });
+        }
+        self.due = self.due.into_iter().chain(window.next_deadline().map(Instant::from_std)).min();
+    }
+
+    fn touch_all(&mut self) {
+        self.touched
+            .extend(self.windows.iter().filter(|(_, window)| !window.is_empty()).map(|(partition, _)| *partition));
+    }
+
+    fn ended(&mut self, (partition, attempt, outcome): Ended) {
+        let Some(window) = self.windows.get_mut(&partition) else { return };
+        let roll = if outcome.is_err() { self.forward.roll() } else { 0.0 };
+        if outcome.is_err() {
+            self.forward.inner.metrics.retries.inc();
+        }
+        // An answer that comes of it is taken out with what the next `Tick` has to say.
+        window.handle(Instant::now().into_std(), Input::Ended { attempt, outcome, roll }, &mut self.effects);
+        self.touched.push(partition);
+    }
+
+    fn moved(&mut self, view: &ClusterView) {
+        let now = Instant::now().into_std();
+        for (partition, window) in &mut self.windows {
+            if let Some(owner) = view.owner_of(*partition) {
+                window.handle(now, Input::View(owner), &mut self.effects);
+            }
+        }
+        self.touch_all();
+    }
+}

@@ -1,0 +1,378 @@
+//! Publishing and delivery on a single node.
+
+mod dispatch;
+mod named;
+mod timers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout};
+use weft_batch::{Batch, Limits, Packer, Producer};
+use weft_cluster::caller::Caller;
+use weft_cluster::hashing::partition_of;
+use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_host::production::Production;
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::{self as internal, deliver_request, deliver_response, registry_command};
+use weft_proto::v1::{self, Ack, AckFrame, ErrorCode, Event, OffsetRange};
+use weft_shard::ShardConfig;
+
+use super::testing::{Node, TIMEOUT, node, node_on, node_with};
+use super::*;
+
+/// What is given back is given out again long before the ack deadline of 30 s.
+const AT_ONCE: Duration = Duration::from_secs(20);
+
+/// `count` events of one key, in batches of two, packed by an idempotent producer.
+fn batches(count: u64, key: &str) -> Vec<Bytes> {
+    let event = |number: u64| Event { key: key.to_owned().into(), data: number.to_string().into(), ..Event::default() };
+    let pack = |first: u64| {
+        let mut packer = Packer::new(Limits::default());
+        for number in first..first + 2 {
+            packer.push(&event(number), 1).expect("it fits");
+        }
+        packer.finish(None, Some(Producer { id: 9, epoch: 1, first_sequence: first })).expect("two events")
+    };
+    (0..count).step_by(2).map(pack).collect()
+}
+
+async fn publish(node: &Node, topic: TopicId, partitions: u32, key: &str, batches: Vec<Bytes>) -> Vec<(usize, u64)> {
+    let partition = PartitionId { topic, index: partition_of(key.as_bytes(), partitions) };
+    let mut publisher = node.forward.publisher(Caller::anonymous());
+    for (tag, packed) in batches.into_iter().enumerate() {
+        publisher.push(partition, packed, Ack::Committed, node.forward.publish_deadline(), tag);
+    }
+    let mut offsets = Vec::new();
+    while !publisher.is_idle() {
+        let answers = timeout(TIMEOUT, publisher.answers()).await;
+        let answers = answers.unwrap_or_else(|_| {
+            let view = node.forward.view();
+            let group =
+                view.shard_of(partition).and_then(|shard| node.replicas.group(weft_cluster::ids::RaftGroup::of(shard)));
+            let leadership = group.map(|group| group.leadership().borrow().clone());
+            let shards: Vec<_> = view.registry.shards().cloned().collect();
+            panic!("no answers; owners {:?}, leadership {leadership:?}, shards {shards:?}", view.owners)
+        });
+        for (tag, outcome) in answers {
+            let receipt = outcome.expect("a receipt");
+            assert_eq!(receipt.fsynced_nodes, vec!["n1".to_owned()]);
+            assert_eq!(receipt.fsynced_zones, vec!["a".to_owned()]);
+            offsets.push((tag, receipt.offset.expect("committed")));
+        }
+    }
+    offsets.sort_unstable();
+    offsets
+}
+
+/// An observer of the first partition, from its beginning on.
+fn observer(topic: TopicId) -> DeliverySpec {
+    DeliverySpec {
+        caller: Caller::anonymous(),
+        topic,
+        partitions: BTreeMap::from([(0, 0)]),
+        group: None,
+        consumer: 1,
+        credit: 1 << 20,
+        room: 0,
+        filter: String::new(),
+        live_from: None,
+        shared: false,
+        name: String::new(),
+    }
+}
+
+/// Everything from offset 0, by an observer, until `count` events have come.
+async fn observe(node: &Node, topic: TopicId, partitions: u32, count: u64) -> BTreeMap<u32, Vec<Bytes>> {
+    let partitions = (0..partitions).map(|index| (index, 0)).collect();
+    let spec = DeliverySpec { partitions, ..observer(topic) };
+    let mut deliveries = node.forward.deliver(&spec);
+    let mut seen = BTreeMap::<u32, Vec<Bytes>>::new();
+    let mut left = count;
+    while left > 0 {
+        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
+        let batch = Batch::parse(frame.packed).expect("a batch");
+        batch.check_body().expect("its CRC is right");
+        let events = seen.entry(frame.partition).or_default();
+        assert_eq!(batch.header().base_offset, events.len() as u64, "offsets are dense");
+        events.extend((0..batch.count()).map(|index| batch.decode(index).expect("an event").data));
+        left = left.saturating_sub(u64::from(batch.count()));
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_are_stored_once_read_by_observers_and_handled_by_groups_across_a_restart() {
+    let disk = MemoryDisk::default();
+    let node1 = node(&disk).await;
+    let topic = node1.topic(4).await;
+    let offsets = publish(&node1, topic, 4, "k", batches(40, "k")).await;
+    assert_eq!(offsets, (0..20).map(|tag| (tag, 2 * tag as u64)).collect::<Vec<_>>());
+    let again = publish(&node1, topic, 4, "k", batches(40, "k")[10..].to_vec()).await;
+    assert_eq!(again.last(), Some(&(9, 38)), "the receipts first given");
+    let seen = observe(&node1, topic, 4, 40).await;
+    let numbers: Vec<Bytes> = (0..40u64).map(|number| number.to_string().into()).collect();
+    assert_eq!(seen.values().collect::<Vec<_>>(), vec![&numbers]);
+    let partitions: Vec<_> = (0..4).map(|index| PartitionId { topic, index }).collect();
+    let ends = node1.forward.stats(&Caller::anonymous(), &partitions, None, TIMEOUT).await;
+    assert_eq!(ends.len(), 4, "a majority of one confirms its owner");
+    assert_eq!(ends.iter().map(|stat| stat.end_offset).sum::<u64>(), 40);
+    let group = node1.group(topic).await;
+    assert_eq!(handle(&node1, topic, group, 25).await, (0..25).collect::<Vec<_>>());
+    node1.stop().await;
+
+    let node2 = node(&disk).await;
+    assert_eq!(observe(&node2, topic, 4, 40).await, seen);
+    assert_eq!(handle(&node2, topic, group, 15).await, (25..40).collect::<Vec<_>>(), "acks are kept");
+    node2.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_are_found_by_the_time_when_they_were_stored() {
+    let node = node(&MemoryDisk::default()).await;
+    let topic = node.topic(1).await;
+    for packed in batches(40, "k") {
+        publish(&node, topic, 1, "k", vec![packed]).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    let partition = PartitionId { topic, index: 0 };
+    let mut deliveries = node.forward.deliver(&observer(topic));
+    let mut stored = Vec::new();
+    while stored.last().is_none_or(|(end, _)| *end < 40) {
+        let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let deliver_response::Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
+        let batch = Batch::parse(frame.packed).expect("a batch");
+        stored.push((batch.header().end_offset(), batch.header().log_time_ms));
+    }
+    let since = async |time_ms| {
+        let stats = node.forward.stats(&Caller::anonymous(), &[partition], Some(Millis(time_ms)), TIMEOUT).await;
+        stats[0].since_offset
+    };
+    for (_, time_ms) in &stored {
+        let before = stored.iter().filter(|(_, other)| other < time_ms).map(|(end, _)| *end).max();
+        assert_eq!(since(*time_ms).await, before.unwrap_or(0), "{stored:?}");
+    }
+    assert_eq!(since(0).await, 0);
+    assert_eq!(since(i64::MAX).await, 40, "the end");
+    node.stop().await;
+}
+
+/// Handles `count` events of a group one by one and confirms each ack; returns their offsets in order.
+async fn handle(node: &Node, topic: TopicId, group: GroupId, count: usize) -> Vec<u64> {
+    let partitions = (0..4).map(|index| (index, 0)).collect();
+    let spec =
+        DeliverySpec { partitions, group: Some(group), consumer: 2, credit: 100, room: 1 << 20, ..observer(topic) };
+    let mut deliveries = node.forward.deliver(&spec);
+    let (mut handled, mut confirmed) = (Vec::new(), BTreeSet::new());
+    let until = Instant::now() + TIMEOUT;
+    while confirmed.len() < count {
+        let next = tokio::time::timeout_at(until, deliveries.next()).await;
+        let (shard, frame) = next.unwrap_or_else(|_| panic!("{} handled", handled.len())).expect("legs run");
+        match frame {
+            deliver_response::Frame::Deliveries(frame) => {
+                for delivery in frame.deliveries {
+                    if handled.len() == count {
+                        break;
+                    }
+                    // All have one key, so one at a time is out. The one that a lost consumer had counts as tried once.
+                    let tried_before = handled.is_empty() && delivery.offset > 0;
+                    assert!((1..=1 + u32::from(tried_before)).contains(&delivery.attempt), "{delivery:?}");
+                    handled.push(delivery.offset);
+                    let ranges = vec![range_of(&delivery)];
+                    let ack = AckFrame { request_id: delivery.offset + 1, ranges, ..AckFrame::default() };
+                    assert!(deliveries.request(shard, deliver_request::Frame::Ack(ack), 1));
+                }
+            }
+            deliver_response::Frame::Ack(answer) => {
+                assert_eq!(answer.refused, vec![]);
+                confirmed.insert(answer.request_id);
+            }
+            deliver_response::Frame::Epoch(_) => {}
+            other => panic!("not for a group: {other:?}"),
+        }
+    }
+    handled
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_wrong_with_a_batch_is_said_at_once() {
+    let node = node(&MemoryDisk::default()).await;
+    let topic = node.topic(1).await;
+    let mut publisher = node.forward.publisher(Caller::anonymous());
+    let deadline = node.forward.publish_deadline();
+    let good = batches(2, "k").remove(0);
+    let mut flipped = good.to_vec();
+    *flipped.last_mut().expect("it has bytes") ^= 1;
+    let partition = |index| PartitionId { topic, index };
+    publisher.push(partition(0), flipped.into(), Ack::Committed, deadline, "flipped");
+    publisher.push(partition(0), good.clone(), Ack::Accepted, deadline, "accepted");
+    let gap = batches(8, "k").remove(3);
+    publisher.push(partition(0), gap, Ack::Committed, deadline, "gap");
+    let unknown = PartitionId { topic: TopicId(77), index: 0 };
+    let soon = Instant::now() + Duration::from_millis(200);
+    publisher.push(unknown, good, Ack::Committed, soon, "unknown");
+    let mut answers = BTreeMap::new();
+    while !publisher.is_idle() {
+        answers.extend(timeout(TIMEOUT, publisher.answers()).await.expect("answers come"));
+    }
+    let code = |tag| answers[tag].as_ref().expect_err("refused").code();
+    assert_eq!(code("flipped"), ErrorCode::InvalidArgument);
+    assert_eq!(code("gap"), ErrorCode::SequenceGap);
+    assert!(matches!(code("unknown"), ErrorCode::NotReady | ErrorCode::NoOwner));
+    let accepted = answers["accepted"].as_ref().expect("accepted");
+    assert_eq!((accepted.offset, accepted.ack(), accepted.count), (None, Ack::Accepted, 2));
+    node.stop().await;
+}
+
+/// Four large batches, each with a small one behind it that would find room where the large one has none.
+fn large_and_small(producer: Option<u64>) -> Vec<Bytes> {
+    let mut first_sequence = 0;
+    let pack = |number: u64| {
+        let mut packer = Packer::new(Limits { batch_bytes: 8 << 20, ..Limits::default() });
+        let (count, bytes) = if number.is_multiple_of(2) { (4, 1_000_000) } else { (1, 10) };
+        for _ in 0..count {
+            packer
+                .push(&Event { key: "k".into(), data: vec![7; bytes].into(), ..Event::default() }, 1)
+                .expect("it fits");
+        }
+        let packed = packer.finish(None, producer.map(|id| Producer { id, epoch: 1, first_sequence }));
+        first_sequence += count;
+        packed.expect("events")
+    };
+    (0..8).map(pack).collect()
+}
+
+/// The shard has room for two large batches of the eight.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_waits_for_room_keeps_its_place_with_a_session_and_without() {
+    let room = bytesize::ByteSize::mib(9);
+    let shards = ShardConfig {
+        queue_bytes_max: room,
+        shard_queue_bytes_max: room,
+        queue_timeout: TIMEOUT,
+        ..ShardConfig::default()
+    };
+    let node = node_with(&MemoryDisk::default(), shards).await;
+    let topic = node.topic(1).await;
+    // The shard may have no owner yet.
+    publish(&node, topic, 1, "k", batches(2, "k")).await;
+    let retries = node.forward.inner.metrics.retries.get();
+    let plain = publish(&node, topic, 1, "k", large_and_small(None));
+    let idempotent = publish(&node, topic, 1, "k", large_and_small(Some(10)));
+    let (plain, idempotent) = tokio::join!(plain, idempotent);
+    for offsets in [plain, idempotent] {
+        assert!(offsets.is_sorted_by_key(|(_, offset)| *offset), "{offsets:?}");
+    }
+    assert_eq!(node.forward.inner.metrics.retries.get(), retries, "no gap was met");
+    node.stop().await;
+}
+
+fn range_of(delivery: &v1::Delivery) -> OffsetRange {
+    let v1::Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
+    OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
+}
+
+/// The next delivery to a consumer; the answers to acks that come before it are put aside.
+async fn next_delivery(deliveries: &mut Deliveries) -> (usize, v1::Delivery) {
+    loop {
+        match timeout(AT_ONCE, deliveries.next()).await.expect("given out again at once").expect("legs run") {
+            (shard, deliver_response::Frame::Deliveries(frame)) => {
+                let [delivery] = frame.deliveries.try_into().expect("one of the key at a time");
+                return (shard, delivery);
+            }
+            (_, deliver_response::Frame::Epoch(_) | deliver_response::Frame::Ack(_)) => {}
+            (_, other) => panic!("not for a group: {other:?}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_that_leaves_or_is_lost_gives_its_events_back_at_once() {
+    let node = node(&MemoryDisk::default()).await;
+    let topic = node.topic(1).await;
+    publish(&node, topic, 1, "k", batches(4, "k")).await;
+    let group = node.group(topic).await;
+    let spec = DeliverySpec { group: Some(group), credit: 9, room: 1 << 20, ..observer(topic) };
+
+    // In order: the ack on the way is committed and answered, and what came after it is not held.
+    let mut first = node.forward.deliver(&spec);
+    let (shard, delivery) = next_delivery(&mut first).await;
+    assert_eq!((delivery.offset, delivery.attempt), (0, 1));
+    let ack = AckFrame { request_id: 5, ranges: vec![range_of(&delivery)], ..AckFrame::default() };
+    assert!(first.request(shard, deliver_request::Frame::Ack(ack.clone()), 1));
+    first.leave();
+    assert!(!first.request(shard, deliver_request::Frame::Ack(ack), 1), "it has left");
+    let mut answered = false;
+    while let Some((_, frame)) = timeout(TIMEOUT, first.next()).await.expect("the owner lets it go") {
+        if let deliver_response::Frame::Ack(answer) = frame {
+            assert_eq!((answer.request_id, answer.refused), (5, vec![]));
+            answered = true;
+        }
+    }
+    assert!(answered, "before the end");
+
+    // Lost, with its event in flight and credit for more: the owner is on this node.
+    let mut second = node.forward.deliver(&spec);
+    let (_, delivery) = next_delivery(&mut second).await;
+    assert_eq!(delivery.offset, 1);
+    let mut third = node.forward.deliver(&spec);
+    let joined = timeout(TIMEOUT, third.next()).await.expect("it joins").expect("legs run");
+    assert!(matches!(joined.1, deliver_response::Frame::Epoch(_)), "{joined:?}");
+    drop(second);
+    let (_, again) = next_delivery(&mut third).await;
+    assert_eq!((again.offset, again.attempt), (1, delivery.attempt + 1));
+    node.stop().await;
+}
+
+/// Its leg may be at work when a subscriber goes, and be told to end only after that. It must not try for ever to pass on what
+/// nobody takes: that would keep a worker from all other clients.
+#[test]
+fn a_shared_feed_ends_with_its_reader_in_the_middle_of_it() {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+    let ended = runtime.block_on(async {
+        let node = node(&MemoryDisk::default()).await;
+        let topic = node.topic(1).await;
+        let spec = DeliverySpec { live_from: Some(BTreeMap::from([(0, 0)])), ..observer(topic) };
+        let mut deliveries = node.forward.deliver(&spec);
+        // More batches than wait for a subscriber.
+        publish(&node, topic, 1, "k", batches(400, "k")).await;
+        timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let feeds = &node.forward.inner.metrics.shared_feeds;
+        assert_eq!(feeds.get(), 1);
+        deliveries.frames.close();
+        let ends = async {
+            while feeds.get() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(TIMEOUT, ends).await.is_ok()
+    });
+    // A task that never sleeps would hold this up for ever.
+    runtime.shutdown_background();
+    assert!(ended, "it still has an observer");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_disks_are_told_where_nobody_owns_the_partition() {
+    let disk = MemoryDisk::default();
+    let node = node(&disk).await;
+    let topic = node.topic(1).await;
+    publish(&node, topic, 1, "k", batches(2, "k")).await;
+    disk.set_capacity(Some(0));
+    let is_full = async {
+        while node.forward.view().has_room(node.forward.view().me) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, is_full).await.expect("its disk is full");
+    node.replicas.stop().await;
+    let mut publisher = node.forward.publisher(Caller::anonymous());
+    let soon = Instant::now() + Duration::from_secs(2);
+    publisher.push(PartitionId { topic, index: 0 }, batches(2, "k").remove(0), Ack::Committed, soon, ());
+    let answers = timeout(TIMEOUT, publisher.answers()).await.expect("an answer");
+    assert_eq!(answers[0].1.as_ref().expect_err("refused").code(), ErrorCode::DiskFull);
+    node.tasks.stop(TIMEOUT).await;
+}

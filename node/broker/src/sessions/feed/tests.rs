@@ -1,0 +1,179 @@
+//! Observers whose clients read nothing for a while, and one that keeps up.
+
+use bytesize::ByteSize;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use weft_auth::Audit;
+use weft_cluster::caller::Caller;
+use weft_cluster::hashing::partition_of;
+use weft_cluster::ids::TopicId;
+use weft_host::testing::MemoryDisk;
+use weft_proto::v1::{Ack, Event, PublishRequest, StartAt, SubscribeOpen};
+
+use super::*;
+use crate::forward::testing::{Node, node};
+use crate::sessions::config::Compression;
+use crate::sessions::polled::{Observer, Opener, event};
+use crate::sessions::{EventsConfig, Inboxes, RESPONSES_WAITING_MAX};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const EVENTS: u64 = 64;
+const EVENT_BYTES: usize = 60_000;
+/// Those of a batch of one event.
+const BATCH_BYTES: usize = EVENT_BYTES + 500;
+const AHEAD_BYTES: usize = 1 << 20;
+
+fn opener(node: &Node, config: EventsConfig) -> Opener {
+    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+    let (stop, audit) = (CancellationToken::new(), Audit::default());
+    let sessions = Sessions::new(forward, registry, config, host, Inboxes::default(), stop, audit);
+    Opener { sessions, tasks: node.tasks.clone() }
+}
+
+/// Publishes an event alone.
+async fn publish(opener: &Opener, event: Event) {
+    let (topic, ack) = ("t".into(), Ack::Committed.into());
+    let request = PublishRequest { topic, ack, events: vec![event], ..PublishRequest::default() };
+    opener.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
+}
+
+fn large() -> Event {
+    Event { data: vec![7; EVENT_BYTES].into(), ..Event::default() }
+}
+
+async fn observe(opener: &Opener, open: SubscribeOpen) -> Observer {
+    let open = SubscribeOpen { topic: "t".into(), ..open };
+    Observer::open(opener, Caller::anonymous(), open).await.expect("it is opened")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_client_does_not_take_is_let_go_and_read_again() {
+    let node = node(&MemoryDisk::default()).await;
+    node.topic(1).await;
+    let config = EventsConfig { observer_bytes_max: ByteSize(AHEAD_BYTES as u64), ..EventsConfig::default() };
+    let opener = opener(&node, config);
+    for _ in 0..EVENTS {
+        publish(&opener, large()).await;
+    }
+
+    let open = SubscribeOpen { start: StartAt::Earliest.into(), ..SubscribeOpen::default() };
+    let mut observer = observe(&opener, open).await;
+    let held = || usize::try_from(node.forward.metrics().observer_bytes.get()).expect("nothing is given back twice");
+    // One is about to go to the door, which has the others.
+    let (mut most, left) = (0, (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES);
+    let (began, pauses) = (Instant::now(), || opener.sessions.metrics().observer_pauses.get());
+    while began.elapsed() < 3 * PAUSE_AFTER || pauses() == 0 {
+        assert!(began.elapsed() < TIMEOUT, "{} bytes wait, and none is let go", held());
+        most = most.max(held());
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!((AHEAD_BYTES..=AHEAD_BYTES + left + BATCH_BYTES).contains(&most), "{most} bytes were read ahead");
+    assert!(held() <= left + KEPT_BYTES, "{} bytes still wait", held());
+    assert_eq!(pauses(), 1);
+
+    let (mut offsets, stop) = (Vec::new(), CancellationToken::new());
+    while offsets.len() < EVENTS as usize {
+        let seen = observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("it goes on");
+        assert!(!seen.is_empty(), "nothing comes after {} events", offsets.len());
+        offsets.extend(seen.iter().map(|seen| seen.offset));
+    }
+    assert_eq!(offsets, (0..EVENTS).collect::<Vec<_>>());
+    drop(observer);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_node_has_compressed_waits_so_and_is_read_as_it_was() {
+    let node = node(&MemoryDisk::default()).await;
+    node.topic(1).await;
+    let opener = opener(&node, EventsConfig { compression: Compression::Lz4, ..EventsConfig::default() });
+    publish(&opener, large()).await;
+    let open = SubscribeOpen { start: StartAt::Earliest.into(), ..SubscribeOpen::default() };
+    let mut observer = observe(&opener, open).await;
+    let is_there = async {
+        while node.forward.metrics().observer_bytes.get() == 0 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(TIMEOUT, is_there).await.expect("it comes");
+    assert!(node.forward.metrics().observer_bytes.get() < 1_000, "it waits as it is stored");
+    let seen = observer.read(1, 1 << 20, Instant::now() + TIMEOUT, &CancellationToken::new()).await;
+    let record = seen.expect("it goes on").remove(0).record;
+    assert_eq!(event(record).expect("an event").data, large().data);
+    drop(observer);
+    node.stop().await;
+}
+
+fn spec(topic: TopicId) -> DeliverySpec {
+    DeliverySpec {
+        caller: Caller::anonymous(),
+        topic,
+        partitions: BTreeMap::from([(0, 0)]),
+        group: None,
+        consumer: 1,
+        credit: FIRST_BYTES,
+        room: 0,
+        filter: String::new(),
+        live_from: None,
+        shared: false,
+        name: String::new(),
+    }
+}
+
+/// It would be refused there once the topic has let go of what nobody has asked for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
+    let node = node(&MemoryDisk::default()).await;
+    let topic = node.topic(2).await;
+    let opener = opener(&node, EventsConfig::default());
+    let begins = BTreeMap::from([(0, 0), (1, 0)]);
+    let (filter, live_from) = ("type = wanted".to_owned(), Some(begins.clone()));
+    let spec = DeliverySpec { partitions: begins, filter, live_from, ..spec(topic) };
+    let mut deliveries = node.forward.deliver(&spec);
+    let mut feed = Feed::new(&opener.sessions, spec);
+
+    let key = |index| (0..).map(|number| format!("k{number}")).find(|key| partition_of(key.as_bytes(), 2) == index);
+    let (quiet, busy) = (key(0).expect("one of many"), key(1).expect("one of many"));
+    for _ in 0..EVENTS {
+        publish(&opener, Event { key: quiet.clone().into(), r#type: "other".into(), ..Event::default() }).await;
+    }
+    for _ in 0..3 {
+        publish(&opener, Event { key: busy.clone().into(), r#type: "wanted".into(), ..large() }).await;
+    }
+    while feed.held.len() < 3 {
+        let (shard, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+        let Frame::Packed(frame) = frame else { panic!("not for an observer: {frame:?}") };
+        feed.hold(shard, frame);
+    }
+    let until = Instant::now() + TIMEOUT;
+    while deliveries.reached()[&0] < EVENTS {
+        assert!(Instant::now() < until, "it has come to {:?}", deliveries.reached());
+        sleep(Duration::from_millis(5)).await;
+    }
+
+    feed.pause();
+    assert!(feed.pop().is_some() && feed.may_resume(), "one is kept");
+    deliveries = feed.resume(&mut deliveries).await;
+    assert_eq!(feed.spec.partitions, BTreeMap::from([(0, EVENTS), (1, 1)]));
+    let (_, frame) = timeout(TIMEOUT, deliveries.next()).await.expect("frames come").expect("legs run");
+    assert!(matches!(&frame, Frame::Packed(frame) if frame.partition == 1 && end_of(frame) == 2), "{frame:?}");
+    drop(deliveries);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_is_sent_ahead_to_a_client_that_keeps_up() {
+    let node = node(&MemoryDisk::default()).await;
+    let topic = node.topic(1).await;
+    let opener = opener(&node, EventsConfig { observer_bytes_max: ByteSize::mib(3), ..EventsConfig::default() });
+    let mut feed = Feed::new(&opener.sessions, spec(topic));
+    let mut again = |waiting: usize| {
+        let frame = PackedFrame { packed: vec![0; AHEAD_BYTES].into(), ..PackedFrame::default() };
+        (0..waiting).for_each(|_| feed.hold(0, frame.clone()));
+        (0..waiting).filter_map(|_| feed.pop()).map(|((_, bytes), _)| bytes).collect::<Vec<_>>()
+    };
+    let bytes = AHEAD_BYTES as u64;
+    assert_eq!(again(3), [bytes, bytes, 2 * bytes], "others wait behind the first two");
+    assert_eq!([again(1), again(1)], [[2 * bytes], [bytes]], "3 MiB are the most");
+    node.stop().await;
+}

@@ -1,0 +1,92 @@
+//! The data of events in the format that a reader or its group wants. The log keeps what was published; the topic's newest schema says
+//! what that is.
+
+use prost::Message;
+use weft_cluster::ids::TopicId;
+use weft_formats::convert::{Accept, convert};
+use weft_proto::internal::v1::{PushEvent, PushRequest};
+use weft_proto::v1::Event;
+
+use super::Sessions;
+use super::polled::{Named, event};
+
+/// The header that says why data is not in the format that was asked for.
+const WHY_KEPT: &str = "conversionerror";
+/// What conversion may make of the events of one call together. With all beside them that fits the 4 MiB that gRPC takes by default.
+const BATCH_BYTES_MAX: usize = 3 << 20;
+
+impl Sessions {
+    /// What the settings of a group say now; `None`: data as it was published.
+    pub fn accept_of(&self, topic: &Named, group: &str) -> Option<Accept> {
+        let view = self.inner.forward.view();
+        let topic = TopicId(view.registry.topic(&topic.namespace, &topic.name)?.id);
+        let accept = view.registry.group(topic, group)?.settings.as_ref()?.accept();
+        Accept::parse(accept).ok().filter(|_| !accept.is_empty())
+    }
+
+    /// An event of a topic with its data in a format that is accepted, or as it was and with the reason.
+    pub fn converted(&self, topic: &Named, mut event: Event, accept: Option<&Accept>) -> Event {
+        let schema = self.described(topic);
+        if let Some(schema) = &schema {
+            schema.name_content(&mut event);
+        }
+        let Some(accept) = accept else { return event };
+        let message = schema.as_ref().and_then(|schema| schema.message());
+        let converted = convert(&event.data, &event.datacontenttype, accept, message);
+        (event.data, event.datacontenttype) = (converted.data, converted.content_type);
+        if let Some(why) = converted.kept {
+            event.headers.insert(WHY_KEPT.to_owned(), why);
+        }
+        event
+    }
+
+    /// Gives events for a handler the format of their group, if it has one.
+    pub fn convert_pushed(&self, request: &mut PushRequest) {
+        let topic = Named { namespace: request.namespace.clone(), name: request.topic.clone() };
+        let Some(accept) = self.accept_of(&topic, &request.group) else { return };
+        convert_batch(&mut request.events, &accept, |event, accept| self.converted(&topic, event, accept));
+    }
+}
+
+/// Converts the events of a call. Those for which a batch has no room then stay as they were, with the reason.
+fn convert_batch(events: &mut [PushEvent], accept: &Accept, converted: impl Fn(Event, Option<&Accept>) -> Event) {
+    let (is_batch, mut bytes) = (events.len() > 1, events.iter().map(|pushed| pushed.event.len()).sum::<usize>());
+    for pushed in events {
+        // What cannot be read goes on as it is: its handler says so.
+        let Ok(read) = event(pushed.event.clone()) else { continue };
+        bytes -= pushed.event.len();
+        let mut written = converted(read.clone(), Some(accept));
+        if is_batch && written.data.len() > read.data.len() && bytes + written.encoded_len() > BATCH_BYTES_MAX {
+            written = converted(read, None);
+            let why =
+                format!("converted, its batch would have more than {BATCH_BYTES_MAX} bytes: take smaller batches");
+            written.headers.insert(WHY_KEPT.to_owned(), why);
+        }
+        pushed.event = written.encode_to_vec().into();
+        bytes += pushed.event.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conversion_leaves_a_batch_within_what_grpc_takes() {
+        let small = Event { data: vec![0; 60_000].into(), ..Event::default() };
+        let mut events = vec![PushEvent { event: small.encode_to_vec().into(), ..PushEvent::default() }; 16];
+        convert_batch(&mut events, &Accept::default(), |event, accept| match accept {
+            Some(_) => Event { data: vec![1; 750_000].into(), ..event },
+            None => event,
+        });
+        assert!(events.iter().map(Message::encoded_len).sum::<usize>() < 4 << 20);
+        for (index, pushed) in events.into_iter().enumerate() {
+            let got = Event::decode(pushed.event).unwrap();
+            assert_eq!(
+                (got.data == small.data, got.headers.contains_key(WHY_KEPT)),
+                (index >= 3, index >= 3),
+                "{index}"
+            );
+        }
+    }
+}

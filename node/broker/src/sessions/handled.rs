@@ -1,0 +1,97 @@
+//! Publishes with HANDLED: once their events are committed, the groups are waited for.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use weft_api::checks;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
+
+use super::Sessions;
+
+/// Whom the publishes of a request or stream wait for, and for how long.
+#[derive(Clone)]
+pub struct Waits {
+    /// Ids; none: all groups that there are.
+    pub(crate) groups: Vec<u32>,
+    timeout: Duration,
+    /// The client's own: it is told before that its events are stored.
+    deadline: Option<Instant>,
+    caller: Caller,
+    topic: TopicId,
+}
+
+/// Left of a client's deadline for the answer.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+
+impl Waits {
+    /// The same for a client that waits for its answer until `deadline`.
+    pub(super) fn until(self, deadline: Option<Instant>) -> Waits {
+        Waits { deadline: deadline.and_then(|deadline| deadline.checked_sub(ANSWER_TIME)), ..self }
+    }
+}
+
+/// How a wait has ended.
+pub struct Waited {
+    /// With what the groups have come to; COMMITTED still if that did not become known.
+    pub(crate) receipt: Receipt,
+    /// It was cut short: this node is stopping, and another one can be asked.
+    pub(super) leaving: bool,
+}
+
+impl Sessions {
+    /// `None` if the publishes wait for no group.
+    ///
+    /// # Errors
+    /// `UNKNOWN_GROUP`; `INVALID_ARGUMENT`.
+    pub async fn waits(
+        &self,
+        caller: &Caller,
+        topic: &TopicRecord,
+        ack: Ack,
+        (groups, timeout_ms): (&[String], u32),
+    ) -> Result<Option<Waits>, Error> {
+        let Some(timeout) = checks::handled(ack, groups, timeout_ms)? else { return Ok(None) };
+        let topic = TopicId(topic.id);
+        let mut registry = self.inner.forward.view().registry.clone();
+        if groups.iter().any(|name| registry.group(topic, name).is_none()) {
+            // It may be newer than this node's copy.
+            registry = self.inner.registry.read(self.inner.config.open_timeout).await?;
+        }
+        let id = |name: &String| {
+            let unknown = || weft_api::error(ErrorCode::UnknownGroup, format!("the topic has no group {name:?}"));
+            registry.group(topic, name).map(|group| group.id).ok_or_else(unknown)
+        };
+        let mut groups = groups.iter().map(id).collect::<Result<Vec<u32>, Error>>()?;
+        groups.sort_unstable();
+        groups.dedup();
+        Ok(Some(Waits { groups, timeout, deadline: None, caller: caller.clone(), topic }))
+    }
+
+    /// Waits until groups are through with the events of a receipt.
+    pub fn outcome(&self, waits: &Waits, receipt: Receipt) -> BoxFuture<'static, Waited> {
+        let (sessions, waits, until) = (self.clone(), waits.clone(), Instant::now() + waits.timeout);
+        let until = waits.deadline.map_or(until, |deadline| deadline.min(until));
+        let partition = PartitionId { topic: waits.topic, index: receipt.partition };
+        async move {
+            let handled = sessions.inner.forward.handled(&waits.caller, partition, &receipt, until);
+            match sessions.inner.stop.run_until_cancelled(handled).await {
+                Some(Some(handled)) => {
+                    sessions.inner.metrics.handled.inc();
+                    let receipt = Receipt { ack: Ack::Handled.into(), handled, ..receipt };
+                    Waited { receipt, leaving: false }
+                }
+                Some(None) => {
+                    sessions.inner.metrics.unhandled.inc();
+                    Waited { receipt, leaving: false }
+                }
+                None => Waited { receipt, leaving: true },
+            }
+        }
+        .boxed()
+    }
+}

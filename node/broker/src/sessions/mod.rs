@@ -1,0 +1,310 @@
+//! What clients do with events, in no protocol: publishes with packing, a byte budget and receipts; observers and consumers
+//! with credit and acks. A door translates its protocol's frames from and to those of `weft.v1`, and hands them to a session.
+
+pub(crate) mod budget;
+mod config;
+mod credit;
+mod decompress;
+mod feed;
+mod formats;
+mod handled;
+mod metrics;
+mod observer_names;
+mod packing;
+pub mod polled;
+mod publish;
+mod publisher;
+mod quota;
+mod request;
+mod schemas;
+mod storage_quota;
+mod subscribe;
+mod subscription;
+#[cfg(test)]
+mod tests;
+mod traces;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use tokio::sync::mpsc::Sender;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use weft_api::ProtocolError;
+use weft_api::checks;
+use weft_auth::Audit;
+use weft_batch::{COMPRESSIONS, Compression};
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::quota::Rates;
+use weft_cluster::registry::COMPRESSION;
+use weft_host::{Host, Stage};
+use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
+use weft_proto::v1::{
+    Error, ErrorCode, OpenProducerResponse, Permission, PublishRequest, PublishResponse, PublishStreamRequest,
+    PublishStreamResponse, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
+};
+use weft_registry::Registry;
+use weft_telemetry::Counted;
+
+pub use config::EventsConfig;
+pub use metrics::Metrics;
+pub use request::Inboxes;
+
+use budget::ByteBudget;
+use decompress::PlainBatches;
+
+use crate::forward::Forward;
+
+/// Responses that a door lets wait for a client on one stream.
+pub const RESPONSES_WAITING_MAX: usize = 4;
+
+/// How long a client may take to send a stream's first frame.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Opens sessions for every door of a node. Cheap to clone.
+#[derive(Clone)]
+pub struct Sessions {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    pub(crate) forward: Forward,
+    pub(crate) registry: Registry,
+    pub(crate) config: EventsConfig,
+    pub(crate) metrics: Metrics,
+    pub(crate) host: Arc<dyn Host>,
+    /// The node leaves: streams end in order.
+    pub(crate) stop: CancellationToken,
+    pub(crate) budget: ByteBudget,
+    inboxes: Inboxes,
+    /// Everybody may do everything.
+    is_open: bool,
+    audit: Audit,
+    /// What clients have taken of the quotas of their namespaces, since this moment.
+    quotas: (Rates, Instant),
+    names: Arc<observer_names::Names>,
+    schemas: schemas::Schemas,
+    plain: PlainBatches,
+    /// The feed of each observer holds a clone, so its references count them.
+    observers: Arc<()>,
+    /// Where the events without a key of the next unary publish go.
+    turn: std::sync::atomic::AtomicU32,
+}
+
+impl Sessions {
+    /// Sessions over these rooms. Once `stop` is cancelled their streams end with
+    /// NOT_READY, when all that was taken is answered: their clients go on at another node. What callers may not do goes to `audit`.
+    pub fn new(
+        forward: Forward,
+        registry: Registry,
+        config: EventsConfig,
+        host: Arc<dyn Host>,
+        inboxes: Inboxes,
+        stop: CancellationToken,
+        audit: Audit,
+    ) -> Sessions {
+        let budget = ByteBudget::new(usize::try_from(config.publish_bytes_max.as_u64()).unwrap_or(usize::MAX));
+        let (metrics, turn) = (Metrics { reply_bytes: inboxes.bytes(), ..Metrics::default() }, Default::default());
+        let (names, schemas) = (Arc::default(), schemas::Schemas::default());
+        let is_open = forward.view().is_open();
+        let plain = PlainBatches::new(forward.metrics().observer_bytes.clone());
+        Sessions {
+            inner: Arc::new(Inner {
+                forward,
+                registry,
+                config,
+                metrics,
+                host,
+                stop,
+                budget,
+                inboxes,
+                is_open,
+                audit,
+                quotas: (Rates::default(), Instant::now()),
+                names,
+                schemas,
+                plain,
+                observers: Arc::default(),
+                turn,
+            }),
+        }
+    }
+
+    /// What it counts.
+    pub fn metrics(&self) -> &Metrics {
+        &self.inner.metrics
+    }
+
+    /// What a stream ends with when the node leaves.
+    pub fn leaving(&self) -> Error {
+        weft_api::error(ErrorCode::NotReady, "this node is stopping: go on at another one")
+    }
+
+    /// Whether a caller may do something with a topic now. If so, its connection counts for the topic's namespace, unless it counts for
+    /// one already.
+    ///
+    /// # Errors
+    /// As of `access::check` and `quota::connect`.
+    pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
+        if !self.inner.is_open {
+            self.inner.audit.check(&self.inner.forward.view(), caller, wants, on)?;
+        }
+        match on {
+            On::Topic(namespace, _) if caller.via.is_new() => self.connect(caller, namespace),
+            _ => Ok(()),
+        }
+    }
+
+    /// Resolves when a caller may not do that any more.
+    async fn refused(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Error {
+        let mut view = self.inner.registry.view();
+        loop {
+            if let Err(refusal) = self.check(caller, wants, on) {
+                return refusal;
+            }
+            if self.inner.is_open || view.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// A topic by name. One that this node does not know may be new: the registry is asked.
+    pub async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, Error> {
+        checks::topic(namespace, name)?;
+        if let Some(topic) = self.inner.forward.view().registry.topic(namespace, name) {
+            return Ok(topic.clone());
+        }
+        self.inner.registry.settled()?;
+        let registry = self.inner.registry.read(self.inner.config.open_timeout).await?;
+        let unknown = || weft_api::error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
+        registry.topic(namespace, name).cloned().ok_or_else(unknown)
+    }
+
+    /// Runs a registry command of `caller` and returns its outcome.
+    async fn propose(
+        &self,
+        caller: &Caller,
+        command: registry_command::Command,
+    ) -> Result<registry_outcome::Outcome, Error> {
+        let command = weft_cluster::registry::command(command);
+        let outcome = self.inner.registry.propose(caller, command, self.inner.config.open_timeout).await?;
+        match outcome.outcome {
+            Some(registry_outcome::Outcome::Error(error)) => Err(error),
+            Some(outcome) => Ok(outcome),
+            None => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is empty")),
+        }
+    }
+
+    /// Whether all nodes can read compressed batches.
+    fn may_compress(&self) -> bool {
+        self.inner.forward.view().registry.level() >= COMPRESSION
+    }
+
+    /// How the node compresses what it packs.
+    fn compression(&self) -> Compression {
+        if self.may_compress() { self.inner.config.compression.into() } else { Compression::None }
+    }
+
+    /// Publishes some events and waits for a receipt or an error of each.
+    ///
+    /// # Errors
+    /// Nothing of the request was taken.
+    pub async fn publish(
+        &self,
+        caller: Caller,
+        request: PublishRequest,
+        timeout: Option<Duration>,
+    ) -> Result<PublishResponse, Error> {
+        self.inner.metrics.publishes.inc();
+        Stage::Session.of(publish::publish(self, caller, request, timeout)).await
+    }
+
+    /// Publishes an event that asks for replies, and waits for them.
+    ///
+    /// # Errors
+    /// `NO_RESPONDER`, `DEADLINE`, and those of a publish.
+    pub async fn request(&self, caller: Caller, request: RequestEvent) -> Result<RequestReplies, Error> {
+        self.inner.metrics.requests.inc();
+        request::request(self, caller, request).await
+    }
+
+    /// Brings a reply to who waits for it, at whatever node.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if nobody does any more.
+    pub async fn reply(&self, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
+        request::reply(self, caller, reply).await
+    }
+
+    /// Serves a stream of publishes until the client ends it and all is answered, or `responses` has no reader.
+    ///
+    /// # Errors
+    /// What the client is told at the end.
+    pub async fn publish_stream<E: ProtocolError>(
+        &self,
+        caller: Caller,
+        requests: impl Stream<Item = Result<PublishStreamRequest, E>> + Send + Unpin,
+        responses: &Sender<Result<PublishStreamResponse, E>>,
+    ) -> Result<(), E> {
+        let _counted = Counted::new(&self.inner.metrics.publish_streams);
+        Stage::Session.of(publisher::serve(self, caller, requests, responses)).await
+    }
+
+    /// Serves an observer, or a consumer of a group, until either side ends it.
+    ///
+    /// # Errors
+    /// What the client is told at the end.
+    pub async fn subscribe<E: ProtocolError>(
+        &self,
+        caller: Caller,
+        requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+        responses: &Sender<Result<SubscribeResponse, E>>,
+    ) -> Result<(), E> {
+        let _counted = Counted::new(&self.inner.metrics.subscriptions);
+        Stage::Session.of(subscribe::serve(self, caller, requests, responses)).await
+    }
+
+    /// Opens an idempotent producer's session. `name`: of one that comes back; it may be empty.
+    ///
+    /// # Errors
+    /// The registry does not answer, or the name is none.
+    pub async fn open_producer(&self, caller: &Caller, name: String) -> Result<OpenProducerResponse, Error> {
+        if !name.is_empty() {
+            checks::name("producer", &name)?;
+        }
+        self.inner.registry.settled()?;
+        self.check(caller, Permission::Publish, On::Anything)?;
+        let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
+        match self.propose(caller, command).await? {
+            registry_outcome::Outcome::Producer(producer) => {
+                let compressions = if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
+                Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
+            }
+            _ => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is not a producer")),
+        }
+    }
+}
+
+/// The first frame of a client's stream; `None` if there is none.
+///
+/// # Errors
+/// The stream's, and `INVALID_ARGUMENT` when the frame does not come.
+async fn first_frame<T, E: ProtocolError>(
+    requests: &mut (impl Stream<Item = Result<T, E>> + Unpin),
+) -> Result<Option<T>, E> {
+    let first = tokio::time::timeout(FIRST_TIMEOUT, requests.next()).await.map_err(|_| {
+        let message = format!("no `open` came within {FIRST_TIMEOUT:?}: it is the first frame of a stream");
+        E::of(weft_api::error(ErrorCode::InvalidArgument, message))
+    })?;
+    first.transpose()
+}
+
+/// An owner knows a topic that was deleted by its id alone; clients know its name.
+pub(crate) fn named(error: Error, topic: &str) -> Error {
+    match error.code() {
+        ErrorCode::UnknownTopic => Error { message: format!("topic {topic} was deleted"), ..error },
+        _ => error,
+    }
+}

@@ -1,0 +1,253 @@
+//! A client as a consumer of a group: events come when it polls, and acks are answered when they are committed.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_proto::v1::subscribe_request::Frame as Request;
+use weft_proto::v1::subscribe_response::Frame as Response;
+use weft_proto::v1::{
+    AckFrame, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
+};
+
+use super::frames::Frames;
+use super::tokens::{self, Place, place};
+use super::{ANSWER_BYTES_MAX, Opener};
+
+/// How long an answer that has room waits for more events.
+const GATHER_TIME: Duration = Duration::from_millis(5);
+/// How long an ack waits to be committed, failover included.
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A consumer of a group.
+pub struct Consumer {
+    /// The id of its topic.
+    pub topic: u32,
+    frames: Frames,
+    /// Delivered, and not fetched yet: with when they came.
+    waiting: VecDeque<(Instant, Delivery)>,
+    /// Events that may still come unasked.
+    credit: u64,
+    /// The most that the client has polled for: so many are let come ahead. With fewer, owners that have no more credit would
+    /// wait for those that have some left, and no events.
+    ahead: u64,
+    ack_deadline: Duration,
+    /// Fetched by the client and not settled, with their deadlines.
+    fetched: BTreeMap<Place, Instant>,
+    /// Ack frames sent.
+    acks: u64,
+}
+
+impl Consumer {
+    /// Joins a group. `open`: without credit, which each poll gives.
+    ///
+    /// # Errors
+    /// Those of a subscription.
+    pub async fn join(
+        opener: &Opener,
+        caller: Caller,
+        open: SubscribeOpen,
+        events_max: usize,
+    ) -> Result<Consumer, Error> {
+        let credit = events_max as u64;
+        let (frames, opened) = Frames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
+        let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
+        let topic = opened.topic.map_or(0, |topic| topic.id);
+        let (waiting, fetched) = (VecDeque::new(), BTreeMap::new());
+        Ok(Consumer { topic, frames, waiting, credit, ahead: credit, ack_deadline, fetched, acks: 0 })
+    }
+
+    /// Takes what comes while the client is busy. What it does not fetch within half the ack deadline goes back: others get it,
+    /// and it counts as no failure. Dropped at any time, it forgets nothing.
+    pub async fn tend(&mut self) -> Infallible {
+        loop {
+            let now = Instant::now();
+            let release_at = match self.waiting.front() {
+                Some(_) if self.bytes() > ANSWER_BYTES_MAX => Some(now),
+                Some((came, _)) => Some(*came + self.ack_deadline / 2),
+                None => None,
+            };
+            tokio::select! {
+                biased;
+                () = sleep_until(release_at.unwrap_or(now)), if release_at.is_some() => self.release().await,
+                frame = self.frames.while_open() => self.take(frame),
+            }
+        }
+    }
+
+    /// Gives back all that waits.
+    async fn release(&mut self) {
+        let Some(room) = self.frames.room().await else { return self.waiting.clear() };
+        let places = self.waiting.drain(..).map(|(_, delivery)| place(&delivery)).collect();
+        let nack = NackFrame { ranges: tokens::ranges(places), release: true, ..NackFrame::default() };
+        room.send(Ok(SubscribeRequest { frame: Some(Request::Nack(nack)) }));
+    }
+
+    /// Bytes of events that wait for the client.
+    pub fn bytes(&self) -> usize {
+        self.waiting.iter().map(|(_, delivery)| delivery.event.len() + size_of::<Delivery>()).sum()
+    }
+
+    /// The next events, at most `events_max`, once there is one. None at `until`, and when the node stops: what would come
+    /// then could not be acked.
+    ///
+    /// # Errors
+    /// The subscription has ended.
+    pub async fn poll(
+        &mut self,
+        events_max: usize,
+        until: Instant,
+        stop: &CancellationToken,
+    ) -> Result<Vec<Delivery>, Error> {
+        self.wait(events_max, until, stop).await?;
+        Ok(self.fetch(events_max).await)
+    }
+
+    /// Waits until there is an event; not beyond `until`, and not while the node stops. Dropped at any time, it forgets nothing.
+    ///
+    /// # Errors
+    /// The subscription has ended.
+    pub async fn wait(&mut self, events_max: usize, until: Instant, stop: &CancellationToken) -> Result<(), Error> {
+        // What has waited here for longer than its deadline is somebody else's by now.
+        let now = Instant::now();
+        self.waiting.retain(|(came, _)| now.duration_since(*came) < self.ack_deadline);
+        self.fetched.retain(|_, until| *until > now);
+        self.ahead = self.ahead.max(events_max as u64);
+        let more = self.ahead.saturating_sub(self.credit + self.waiting.len() as u64);
+        if more > 0 {
+            self.frames.send(Request::Credit(more)).await;
+            self.credit += more;
+        }
+        while self.waiting.is_empty() {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return Ok(()),
+                frame = self.frames.next() => self.take(frame?),
+                () = sleep_until(until) => return Ok(()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes what is there or comes within a moment, at most `events_max` events: partitions have several owners, and each answers
+    /// for itself. Call it once there is an event.
+    pub async fn fetch(&mut self, events_max: usize) -> Vec<Delivery> {
+        let until = Instant::now() + GATHER_TIME;
+        while self.waiting.len() < events_max && self.bytes() < ANSWER_BYTES_MAX {
+            let frame = match self.frames.ready() {
+                Some(frame) => frame,
+                None if self.waiting.is_empty() => break,
+                None => tokio::select! {
+                    biased;
+                    frame = self.frames.while_open() => frame,
+                    () = sleep_until(until) => break,
+                },
+            };
+            self.take(frame);
+        }
+        let (mut events, mut bytes, now) = (Vec::new(), 0, Instant::now());
+        let mut waited = Vec::new();
+        while events.len() < events_max
+            && bytes < ANSWER_BYTES_MAX
+            && let Some((came, delivery)) = self.waiting.pop_front()
+        {
+            bytes += delivery.event.len();
+            if now.duration_since(came) > self.ack_deadline / 10 {
+                waited.push(place(&delivery));
+            }
+            self.fetched.insert(place(&delivery), now + self.ack_deadline);
+            events.push(delivery);
+        }
+        // The client has all of the deadline.
+        if !waited.is_empty() {
+            self.frames.send(Request::Extend(ExtendFrame { ranges: tokens::ranges(waited) })).await;
+        }
+        events
+    }
+
+    /// Gives back what was fetched and has reached no client: others get it, and it counts as no failure.
+    pub(crate) async fn give_back(&mut self, events: &[Delivery]) {
+        let release = |ranges| Request::Nack(NackFrame { ranges, release: true, ..NackFrame::default() });
+        // What it does not have any more is somebody else's already.
+        let _ = self.tell(events.iter().map(place).collect(), release).await;
+    }
+
+    /// From when an event is fetched until it must be acked.
+    pub fn ack_deadline(&self) -> Duration {
+        self.ack_deadline
+    }
+
+    fn take(&mut self, frame: Response) {
+        match frame {
+            Response::Deliveries(frame) => {
+                let now = Instant::now();
+                self.credit = self.credit.saturating_sub(frame.deliveries.len() as u64);
+                self.waiting.extend(frame.deliveries.into_iter().map(|delivery| (now, delivery)));
+            }
+            // What an older owner delivered is void.
+            Response::Epoch(now) => {
+                self.waiting.retain(|(_, it)| it.partition != now.partition || it.epoch >= now.epoch);
+            }
+            _ => {}
+        }
+    }
+
+    /// Acks events, and waits until that is committed.
+    ///
+    /// # Errors
+    /// The first refusal; all that is not refused is acked.
+    pub async fn ack(&mut self, places: Vec<Place>, result: Bytes) -> Result<(), Error> {
+        for place in &places {
+            self.fetched.remove(place);
+        }
+        let ranges = tokens::ranges(places);
+        self.acks += 1;
+        let request_id = self.acks;
+        self.frames.send(Request::Ack(AckFrame { request_id, ranges, result })).await;
+        let answered = async {
+            loop {
+                match self.frames.next().await? {
+                    Response::Ack(answer) if answer.request_id == request_id => return Ok::<_, Error>(answer.refused),
+                    frame => self.take(frame),
+                }
+            }
+        };
+        let late = |_| error(ErrorCode::Deadline, "the ack is not committed yet; acking once more does no harm");
+        let refused: Vec<_> = timeout(ACK_TIMEOUT, answered).await.map_err(late)??;
+        refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
+    }
+
+    /// Nacks, parks or extends what the client still has; the owner is told at once.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION`: some of it the client has no more. The rest is done.
+    pub async fn tell(
+        &mut self,
+        places: Vec<Place>,
+        request: impl Fn(Vec<OffsetRange>) -> Request,
+    ) -> Result<(), Error> {
+        let now = Instant::now();
+        let has = |place: &Place| self.fetched.get(place).is_some_and(|until| *until > now);
+        let (held, gone): (Vec<Place>, Vec<Place>) = places.into_iter().partition(has);
+        if !held.is_empty() {
+            let request = request(tokens::ranges(held.clone()));
+            let extended = matches!(request, Request::Extend(_)).then(|| now + self.ack_deadline);
+            for place in held {
+                self.fetched.remove(&place);
+                self.fetched.extend(extended.map(|until| (place, until)));
+            }
+            self.frames.send(request).await;
+        }
+        let Some((partition, _, offset)) = gone.first() else { return Ok(()) };
+        let message = format!(
+            "the event at offset {offset} of partition {partition} is not with this client any more: it was settled, or its ack \
+             deadline has passed"
+        );
+        Err(error(ErrorCode::FailedPrecondition, message))
+    }
+}

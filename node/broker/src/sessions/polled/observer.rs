@@ -1,0 +1,142 @@
+//! A client as an observer. Where it is stands in its calls, so that it can go on anywhere.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use weft_api::error;
+use weft_batch::{Batch, COMPRESSIONS};
+use weft_cluster::caller::Caller;
+use weft_proto::v1::subscribe_request::Frame as Request;
+use weft_proto::v1::subscribe_response::Frame as Response;
+use weft_proto::v1::{Error, ErrorCode, PackedFrame, SubscribeOpen};
+
+use super::Opener;
+use super::frames::Frames;
+
+/// An observer of a topic.
+pub struct Observer {
+    frames: Frames,
+    filter: String,
+    /// Where the client is, by partition.
+    offsets: BTreeMap<u32, u64>,
+    waiting: VecDeque<Seen>,
+    /// It was to read until the end, and is there.
+    over: bool,
+}
+
+/// An event that waits for the client.
+pub struct Seen {
+    pub partition: u32,
+    pub offset: u64,
+    pub epoch: u64,
+    /// When it was stored: log time in milliseconds.
+    pub stored_ms: i64,
+    /// Where the client is when it has this.
+    pub next: u64,
+    /// The event, encoded.
+    pub record: Bytes,
+}
+
+impl Observer {
+    /// Begins to observe.
+    ///
+    /// # Errors
+    /// Those of a subscription.
+    pub async fn open(opener: &Opener, caller: Caller, open: SubscribeOpen) -> Result<Observer, Error> {
+        let filter = open.filter.clone();
+        // What waits for the client stays as it is stored: so it takes less, and all observers share it.
+        let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
+        let (frames, opened) = Frames::open(opener, caller, open).await?;
+        Ok(Observer { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
+    }
+
+    /// Whether a client that wants to go on there can do so with this one.
+    pub fn is_at(&self, offsets: &BTreeMap<u32, u64>, filter: &str) -> bool {
+        self.offsets == *offsets && self.filter == filter
+    }
+
+    /// Bytes of events that wait for the client.
+    pub fn bytes(&self) -> usize {
+        self.waiting.iter().map(|seen| seen.record.len() + size_of::<Seen>()).sum()
+    }
+
+    /// The next events, at most `events_max`, and none behind `bytes_max` bytes, once there is one; none at `until`, and when the
+    /// node stops.
+    ///
+    /// # Errors
+    /// The subscription has ended.
+    pub async fn read(
+        &mut self,
+        events_max: usize,
+        bytes_max: usize,
+        until: Instant,
+        stop: &CancellationToken,
+    ) -> Result<Vec<Seen>, Error> {
+        while self.waiting.is_empty() && !self.over {
+            let frame = tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                frame = self.frames.next() => frame?,
+                () = sleep_until(until) => break,
+            };
+            self.take(frame).await?;
+        }
+        while self.waiting.len() < events_max
+            && self.bytes() < bytes_max
+            && let Some(frame) = self.frames.ready()
+        {
+            self.take(frame).await?;
+        }
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while events.len() < events_max
+            && bytes < bytes_max
+            && let Some(seen) = self.waiting.pop_front()
+        {
+            bytes += seen.record.len();
+            self.offsets.insert(seen.partition, seen.next);
+            events.push(seen);
+        }
+        Ok(events)
+    }
+
+    /// Where the client is, by partition.
+    pub fn offsets(&self) -> &BTreeMap<u32, u64> {
+        &self.offsets
+    }
+
+    /// Whether one that was to read until the end has done so.
+    pub fn is_over(&self) -> bool {
+        self.over && self.waiting.is_empty()
+    }
+
+    async fn take(&mut self, frame: Response) -> Result<(), Error> {
+        let PackedFrame { partition, from_offset, packed, places } = match frame {
+            Response::Packed(frame) => frame,
+            frame => {
+                self.over |= matches!(frame, Response::End(_));
+                return Ok(());
+            }
+        };
+        // It is off the session's hands.
+        self.frames.send(Request::Credit(packed.len() as u64)).await;
+        let wrong = |wrong| error(ErrorCode::Corrupt, format!("a stored batch cannot be read: {wrong}"));
+        let batch = Batch::parse(packed).map_err(wrong)?;
+        let (first, end) = (batch.header().base_offset, batch.header().base_offset + u64::from(batch.count()));
+        let (epoch, stored_ms) = (batch.header().term, batch.header().log_time_ms);
+        let wanted = |place: u32| {
+            first + u64::from(place) >= from_offset && (places.is_empty() || places.binary_search(&place).is_ok())
+        };
+        let before = self.waiting.len();
+        for (place, record) in batch.records().map_err(wrong)?.filter(|(place, _)| wanted(*place)) {
+            let offset = first + u64::from(place);
+            self.waiting.push_back(Seen { partition, offset, epoch, stored_ms, next: offset + 1, record });
+        }
+        // What the filter passes over behind the last is passed with it.
+        if let Some(last) = self.waiting.iter_mut().skip(before).next_back() {
+            last.next = end;
+        }
+        Ok(())
+    }
+}

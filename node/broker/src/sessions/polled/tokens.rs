@@ -1,0 +1,118 @@
+//! Tokens of deliveries: `NAMESPACE/TOPIC/GROUP/ID.PARTITION.EPOCH.OFFSET`, with the topic's id, since its name may be another
+//! topic's later, and the dispatch with the epoch. Clients give them back as they are.
+
+use std::collections::BTreeMap;
+
+use weft_api::checks::ACK_RANGES_MAX;
+use weft_api::{error, over};
+use weft_cluster::delivery::{join_dispatch, split_dispatch};
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange};
+
+use super::{Group, Named};
+
+/// A delivery of a topic: partition, epoch with the dispatch, offset.
+pub type Place = (u32, u64, u64);
+
+/// Where a delivery was.
+pub fn place(delivery: &Delivery) -> Place {
+    (delivery.partition, join_dispatch(delivery.epoch, delivery.dispatch), delivery.offset)
+}
+
+/// `topic`: its id.
+pub fn write(group: &Group, topic: u32, delivery: &Delivery) -> String {
+    let Group { topic: Named { namespace, name: of }, name } = group;
+    let (partition, epoch, offset) = place(delivery);
+    format!("{namespace}/{of}/{name}/{topic}.{partition}.{epoch}.{offset}")
+}
+
+/// What tokens name, by group and the id of its topic.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` or `TOO_LARGE`.
+pub fn read(tokens: &[String]) -> Result<BTreeMap<(Group, u32), Vec<Place>>, Error> {
+    if tokens.len() > ACK_RANGES_MAX {
+        let message = format!("the call names {} events; name at most {ACK_RANGES_MAX}", tokens.len());
+        return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
+    }
+    let mut groups = BTreeMap::<_, Vec<Place>>::new();
+    for token in tokens {
+        let wrong = || {
+            let message = format!("{} is no token: use that of the delivery, as it is", shown(token));
+            error(ErrorCode::InvalidArgument, message)
+        };
+        let (group, place) = one(token).ok_or_else(wrong)?;
+        groups.entry(group).or_default().push(place);
+    }
+    Ok(groups)
+}
+
+fn one(token: &str) -> Option<((Group, u32), Place)> {
+    let [namespace, topic, name, place] = token.split('/').collect::<Vec<_>>()[..] else { return None };
+    let [id, partition, epoch, offset] = place.split('.').collect::<Vec<_>>()[..] else { return None };
+    let topic = Named { namespace: namespace.to_owned(), name: topic.to_owned() };
+    let group = Group { topic, name: name.to_owned() };
+    Some(((group, id.parse().ok()?), (partition.parse().ok()?, epoch.parse().ok()?, offset.parse().ok()?)))
+}
+
+/// The same places as ranges.
+pub fn ranges(mut places: Vec<Place>) -> Vec<OffsetRange> {
+    places.sort_unstable();
+    let mut ranges = Vec::<OffsetRange>::new();
+    for (partition, epoch, offset) in places {
+        let (epoch, dispatch) = split_dispatch(epoch);
+        match ranges.last_mut() {
+            Some(last)
+                if (last.partition, last.epoch, last.dispatch) == (partition, epoch, dispatch)
+                    && offset <= last.last.saturating_add(1) =>
+            {
+                last.last = offset;
+            }
+            _ => ranges.push(OffsetRange { partition, epoch, first: offset, last: offset, dispatch }),
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(partition: u32, epoch: u64, offset: u64) -> String {
+        dispatched(partition, epoch, offset, 0)
+    }
+
+    fn dispatched(partition: u32, epoch: u64, offset: u64, dispatch: u32) -> String {
+        let topic = Named { namespace: "default".into(), name: "orders".into() };
+        let delivery = Delivery { partition, epoch, offset, dispatch, ..Delivery::default() };
+        write(&Group { topic, name: "g".into() }, 3, &delivery)
+    }
+
+    #[test]
+    fn neighbours_are_one_range() {
+        let tokens = [token(1, 5, 8), token(0, 5, 7), token(1, 5, 7), token(1, 6, 9), token(1, 5, 8)];
+        let ((_, topic), places) = read(&tokens).expect("tokens").pop_first().expect("a group");
+        assert_eq!(topic, 3);
+        let ranges = ranges(places);
+        let shown: Vec<_> = ranges.iter().map(|it| (it.partition, it.epoch, it.first, it.last)).collect();
+        assert_eq!(shown, [(0, 5, 7, 7), (1, 5, 7, 8), (1, 6, 9, 9)]);
+        for wrong in ["", "a/b/c/1.2.3", "a/b/c/1.2.3.x", "a/b/1.2.3.4", "a/b/c/d/1.2.3.4"] {
+            assert_eq!(read(&[wrong.to_owned()]).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument));
+        }
+    }
+
+    #[test]
+    fn deliveries_from_before_a_seek_are_told_from_those_after_it() {
+        let tokens = [dispatched(0, 5, 7, 1), dispatched(0, 5, 8, 2), dispatched(0, 5, 9, 2)];
+        let (_, places) = read(&tokens).expect("tokens").pop_first().expect("a group");
+        let range = |first, last, dispatch| OffsetRange { partition: 0, epoch: 5, first, last, dispatch };
+        assert_eq!(ranges(places), [range(7, 7, 1), range(8, 9, 2)]);
+    }
+
+    #[test]
+    fn fuzz_tokens_of_deliveries() {
+        weft_fuzz::run(&[token(1, 2, 3).into_bytes()], |input| {
+            let _ = read(&[String::from_utf8_lossy(input).into_owned()]);
+        });
+    }
+}

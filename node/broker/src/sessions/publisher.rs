@@ -1,0 +1,493 @@
+//! Publish streams: packed batches pass through, single events are packed with what else waits; answers are
+//! gathered into one message per wake-up.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, Stream, StreamExt};
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::mpsc::Sender;
+use weft_api::ProtocolError;
+use weft_api::checks;
+use weft_batch::{BATCH_BYTES_MAX, Batch, Compression, Header, Producer};
+use weft_cluster::access::On;
+use weft_cluster::caller::{Caller, Trace};
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster::registry::COMPRESSION;
+use weft_cluster::rejections::bad_batch;
+use weft_host::Stage;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{
+    Ack, Error, ErrorCode, Event, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen,
+    PublishStreamRequest, PublishStreamResponse, Receipt, publish_answer, publish_stream_request,
+};
+use weft_telemetry::Span;
+
+use super::budget::{EVENT_BYTES, Reservation};
+use super::handled::{Waited, Waits};
+use super::packing::{Packed, Packing};
+use super::publish::each;
+use super::quota::{batch_makes_room, makes_room};
+use super::{Sessions, first_frame, named, traces};
+use crate::forward::Publisher;
+
+/// Batches of one partition under way, before single events wait to be packed together.
+const PACKED_UNDER_WAY_MAX: usize = 2;
+/// Frames read before what they ask for is sent out.
+const FRAMES_PER_TURN: usize = 64;
+/// Single events packed before others have their turn on this thread.
+const EVENTS_PER_TURN: usize = 2_000;
+/// What a batch that its producer has packed counts as there: after as many as a turn has frames, others have theirs.
+const EVENTS_PER_BATCH: usize = EVENTS_PER_TURN / FRAMES_PER_TURN;
+/// Answers in one message.
+const ANSWERS_MAX: usize = 4096;
+
+type Frame = publish_stream_request::Frame;
+/// What a frame waits for.
+type PendingPermit = BoxFuture<'static, Result<OwnedSemaphorePermit, Error>>;
+type Responses<E> = Sender<Result<PublishStreamResponse, E>>;
+
+/// Serves one publish stream until the client ends it and all is answered.
+pub(super) async fn serve<E: ProtocolError>(
+    events: &Sessions,
+    caller: Caller,
+    mut requests: impl Stream<Item = Result<PublishStreamRequest, E>> + Send + Unpin,
+    responses: &Responses<E>,
+) -> Result<(), E> {
+    let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
+    let Some(Frame::Open(open)) = first.frame else {
+        return Err(E::of(invalid("the first frame of a publish stream is `open`")));
+    };
+    let mut stream = Publishing::open(events, caller, open).await.map_err(E::of)?;
+    let (mut reading, mut leaving) = (true, false);
+    let mut waiting: Option<(Frame, PendingPermit)> = None;
+    // Once for the stream: to begin to wait takes locks that all streams share.
+    let (mut gone, mut stopped) = (pin!(responses.closed()), pin!(events.inner.stop.cancelled()));
+    loop {
+        if stream.packed >= EVENTS_PER_TURN {
+            stream.packed = 0;
+            tokio::task::yield_now().await;
+        }
+        stream.dispatch();
+        if !stream.respond(responses).await {
+            return Ok(());
+        }
+        if !reading && waiting.is_none() && stream.is_idle() {
+            return if leaving { Err(E::of(events.leaving())) } else { Ok(()) };
+        }
+        let may_read = reading && waiting.is_none() && stream.reserved.bytes() < stream.bytes_max;
+        tokio::select! {
+            biased;
+            answers = Stage::Forward.of(stream.publisher.answers()) => stream.answered(answers),
+            Some((asked, waited)) = stream.under_way.next(), if !stream.under_way.is_empty() => {
+                stream.waited(asked, waited);
+            }
+            permit = async { waiting.as_mut().expect("checked below").1.as_mut().await }, if waiting.is_some() => {
+                let (frame, _) = waiting.take().expect("it was just polled");
+                match permit {
+                    Ok(permit) => {
+                        stream.reserved.add(permit);
+                        stream.take(frame).map_err(E::of)?;
+                    }
+                    Err(refusal) => stream.refuse(frame, &refusal),
+                }
+            }
+            first = requests.next(), if may_read => {
+                reading = read_turn(first.transpose(), &mut requests, |message| {
+                    waiting = stream.admit(message).map_err(E::of)?;
+                    let goes_on = waiting.is_none() && stream.packed < EVENTS_PER_TURN;
+                    Ok(goes_on && stream.reserved.bytes() < stream.bytes_max)
+                })?;
+            }
+            () = &mut gone => return Ok(()),
+            // What was read is answered, the rest is for another node.
+            () = &mut stopped, if reading => (reading, leaving) = (false, true),
+        }
+    }
+}
+
+/// Hands the first message and what else has arrived to `take`, while it says that it takes more, up to
+/// [`FRAMES_PER_TURN`]. Nothing is read that is not handed over. False at the stream's end.
+fn read_turn<T, E>(
+    first: Result<Option<T>, E>,
+    requests: &mut (impl Stream<Item = Result<T, E>> + Unpin),
+    mut take: impl FnMut(T) -> Result<bool, E>,
+) -> Result<bool, E> {
+    let mut next = first;
+    for turn in 1.. {
+        let Some(message) = next? else { return Ok(false) };
+        if !take(message)? || turn == FRAMES_PER_TURN {
+            break;
+        }
+        let Some(ready) = requests.next().now_or_never() else { break };
+        next = ready.transpose();
+    }
+    Ok(true)
+}
+
+fn invalid(message: &str) -> Error {
+    weft_api::error(ErrorCode::InvalidArgument, message)
+}
+
+/// What an event takes while it has no answer.
+fn bytes_of(event: &Event) -> usize {
+    EVENT_BYTES + event.encoded_len()
+}
+
+/// What an answer of the publisher is for, and the room that it gives back.
+struct Asked {
+    ids: Ids,
+    bytes: usize,
+    /// Of the batch, or of the first of its single events that has one.
+    span: Option<Arc<Span>>,
+}
+
+impl Asked {
+    fn trace(&self) -> Option<&Trace> {
+        self.span.as_deref().map(Span::trace)
+    }
+}
+
+enum Ids {
+    Batch(u64),
+    Events(Vec<Name>),
+}
+
+impl Ids {
+    fn count(&self) -> usize {
+        match self {
+            Ids::Batch(_) => 1,
+            Ids::Events(names) => names.len(),
+        }
+    }
+}
+
+/// A single event: its request id, and the room that it has taken.
+struct Name {
+    id: u64,
+    bytes: usize,
+    /// That of its frame, which ends when all of the frame is answered.
+    span: Option<Arc<Span>>,
+}
+
+/// One stream of publishes.
+struct Publishing<'a> {
+    events: &'a Sessions,
+    caller: Caller,
+    topic: TopicRecord,
+    ack: Ack,
+    publisher: Publisher<Asked>,
+    /// With HANDLED.
+    waits: Option<Waits>,
+    /// Committed; groups are waited for.
+    under_way: FuturesUnordered<BoxFuture<'static, (Asked, Waited)>>,
+    packing: Packing<Name>,
+    reserved: Reservation,
+    bytes_max: usize,
+    /// Single events since others had their turn.
+    packed: usize,
+    answers: Vec<PublishAnswer>,
+    /// The last batch of each partition that was refused for the quota, if it had numbers, and why.
+    refused: BTreeMap<u32, (Producer, Error)>,
+}
+
+impl<'a> Publishing<'a> {
+    async fn open(events: &'a Sessions, caller: Caller, open: PublishOpen) -> Result<Publishing<'a>, Error> {
+        let ack = checks::ack(open.ack)?;
+        let topic = events.topic(&open.namespace, &open.topic).await?;
+        events.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+        let waits = events.waits(&caller, &topic, ack, (&open.groups, open.handled_timeout_ms)).await?;
+        let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
+        let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
+        let config = &events.inner.config;
+        // A stream outlives the request that has opened it: its events have traces of their own.
+        let publisher = events.inner.forward.publisher(caller.traced(Trace::default())).traced_by(Asked::trace);
+        Ok(Publishing {
+            events,
+            ack,
+            publisher: publisher.waits_for(groups),
+            caller,
+            waits,
+            under_way: FuturesUnordered::new(),
+            packing: Packing::new(topic.clone(), bytes(config.batch_bytes_max), events.compression(), 0),
+            reserved: events.inner.budget.reservation(),
+            bytes_max: bytes(config.stream_bytes_max),
+            packed: 0,
+            answers: Vec::new(),
+            refused: BTreeMap::new(),
+            topic,
+        })
+    }
+
+    fn is_idle(&self) -> bool {
+        self.publisher.is_idle()
+            && self.under_way.is_empty()
+            && self.answers.is_empty()
+            && self.packing.partitions().is_empty()
+    }
+
+    /// Takes a frame if there is room for it; else returns it with the wait for room.
+    fn admit(&mut self, message: PublishStreamRequest) -> Result<Option<(Frame, PendingPermit)>, Error> {
+        let frame = message.frame.ok_or_else(|| invalid("a frame of the publish stream is empty"))?;
+        let bytes = match &frame {
+            Frame::Open(_) => return Err(invalid("`open` comes once")),
+            Frame::Batch(batch) => {
+                self.packed += EVENTS_PER_BATCH;
+                if let Some(refusal) = self.missing_before(batch) {
+                    self.answer(batch.request_id, Err(refusal));
+                    return Ok(None);
+                }
+                EVENT_BYTES + batch.packed.len()
+            }
+            Frame::Events(frame) => frame.events.iter().map(bytes_of).sum(),
+        };
+        // One frame of a stream waits at a time: its client is not read on.
+        let makes_room = || match &frame {
+            Frame::Open(_) => false,
+            Frame::Batch(batch) => batch_makes_room(&self.topic, &batch.packed),
+            Frame::Events(frame) => makes_room(&self.topic, &frame.events),
+        };
+        let quota = self.events.quota(&self.caller, &self.topic.namespace, bytes, makes_room);
+        if quota == Ok(Duration::ZERO) && self.reserved.try_add(bytes) {
+            self.take(frame)?;
+            return Ok(None);
+        }
+        let room = self.events.clone().room(self.caller.clone(), self.topic.namespace.clone(), bytes, quota);
+        Ok(Some((frame, room.boxed())))
+    }
+
+    /// Why the batch before this one was refused, if it was: the shard would refuse this one for the gap, and its client has sent it
+    /// before it knew. It takes nothing of the quota.
+    fn missing_before(&mut self, batch: &PublishBatch) -> Option<Error> {
+        let (missing, refusal) = self.refused.get(&batch.partition)?;
+        let producer = Header::read(&batch.packed).ok().and_then(|header| header.producer);
+        let is_behind = |it: Producer| {
+            (it.id, it.epoch) == (missing.id, missing.epoch) && it.first_sequence > missing.first_sequence
+        };
+        if producer.is_some_and(is_behind) {
+            return Some(refusal.clone());
+        }
+        self.refused.remove(&batch.partition);
+        None
+    }
+
+    /// Answers all that a frame holds: its namespace has no quota left for it.
+    fn refuse(&mut self, frame: Frame, refusal: &Error) {
+        match frame {
+            Frame::Batch(batch) => {
+                if batch.partition < self.topic.partitions
+                    && let Ok(Header { producer: Some(producer), .. }) = Header::read(&batch.packed)
+                {
+                    self.refused.insert(batch.partition, (producer, refusal.clone()));
+                }
+                self.answer(batch.request_id, Err(refusal.clone()));
+            }
+            Frame::Events(PublishEvents { first_request_id, events }) => {
+                let ids = (0..events.len() as u64).filter_map(|place| first_request_id.checked_add(place));
+                ids.for_each(|id| self.answer(id, Err(refusal.clone())));
+            }
+            Frame::Open(_) => {}
+        }
+    }
+
+    fn take(&mut self, frame: Frame) -> Result<(), Error> {
+        let TopicRecord { namespace, name, .. } = &self.topic;
+        self.events.check(&self.caller, Permission::Publish, On::Topic(namespace, name))?;
+        match frame {
+            Frame::Batch(batch) => self.take_batch(batch),
+            Frame::Events(frame) => self.take_events(frame)?,
+            Frame::Open(_) => return Err(invalid("`open` comes once")),
+        }
+        Ok(())
+    }
+
+    fn take_batch(&mut self, batch: PublishBatch) {
+        let bytes = EVENT_BYTES + batch.packed.len();
+        if let Err(error) = self.check(&batch) {
+            self.reserved.release(bytes);
+            self.answer(batch.request_id, Err(error));
+            return;
+        }
+        let partition = PartitionId { topic: TopicId(self.topic.id), index: batch.partition };
+        // What came before goes before.
+        self.send_packed(partition);
+        let span = traces::begin_batch(self.events.inner.forward.tracer(), &self.topic.name, &batch.packed);
+        let asked = Asked { ids: Ids::Batch(batch.request_id), bytes, span: span.map(Arc::new) };
+        let deadline = self.events.inner.forward.publish_deadline();
+        self.publisher.push(partition, batch.packed, self.ack, deadline, asked);
+    }
+
+    /// The owner checks the batch itself; here what decides where it goes, whether it can be decompressed, and whether its events
+    /// fit the topic's schema: owners do not know that.
+    fn check(&mut self, batch: &PublishBatch) -> Result<(), Error> {
+        let (partitions, bytes) = (self.topic.partitions, batch.packed.len());
+        if batch.partition >= partitions {
+            let message = format!("the topic has {partitions} partitions, there is no {}", batch.partition);
+            return Err(weft_api::error(ErrorCode::UnknownPartition, message));
+        }
+        if bytes > BATCH_BYTES_MAX {
+            let message = format!("a batch of {bytes} bytes, at most {BATCH_BYTES_MAX}");
+            return Err(weft_api::over(ErrorCode::TooLarge, "batch_bytes_max", BATCH_BYTES_MAX as u64, message));
+        }
+        let schema = self.events.schema_of(TopicId(self.topic.id));
+        let is_compressed = Header::read(&batch.packed).is_ok_and(|header| header.compression != Compression::None);
+        if is_compressed {
+            self.events.inner.forward.view().registry.knows(COMPRESSION)?;
+        }
+        if is_compressed || schema.is_some() {
+            // That takes as long as many small frames do: others have their turn after it.
+            self.packed = EVENTS_PER_TURN;
+            // Once it is stored, all who read the partition must be able to: owners do not decompress it to see whether they can.
+            let plain = Batch::parse(batch.packed.clone()).and_then(|batch| batch.plain()).map_err(bad_batch)?;
+            schema.map_or(Ok(()), |schema| schema.check_batch(&plain))?;
+        }
+        Ok(())
+    }
+
+    fn take_events(&mut self, mut frame: PublishEvents) -> Result<(), Error> {
+        let now = self.events.inner.host.wall();
+        let schema = self.events.schema_of(TopicId(self.topic.id));
+        self.packed += frame.events.len().max(1);
+        let span =
+            traces::begin_events(self.events.inner.forward.tracer(), &self.topic.name, &frame.events).map(Arc::new);
+        for (place, event) in frame.events.iter_mut().enumerate() {
+            let id = frame.first_request_id.checked_add(place as u64);
+            let id = id.ok_or_else(|| invalid("the request ids run over"))?;
+            let name = Name { id, bytes: bytes_of(event), span: span.clone() };
+            if let Some(span) = &span {
+                traces::go_on(span.trace(), event);
+            }
+            let packed = match schema.as_ref().map_or(Ok(()), |schema| schema.check(event)) {
+                Ok(()) => self.packing.push(event, now, name),
+                Err(error) => Err((name, error)),
+            };
+            match packed {
+                Ok(Some(full)) => self.push(full),
+                Ok(None) => {}
+                Err((name, error)) => {
+                    self.reserved.release(name.bytes);
+                    self.answer(name.id, Err(error));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what is packed, unless enough of its partition is under way: then more may join it.
+    fn dispatch(&mut self) {
+        for partition in self.packing.partitions() {
+            if self.publisher.waiting(partition) < PACKED_UNDER_WAY_MAX {
+                self.send_packed(partition);
+            }
+        }
+    }
+
+    fn send_packed(&mut self, partition: PartitionId) {
+        if let Some(packed) = self.packing.take(partition.index) {
+            self.push(packed);
+        }
+    }
+
+    fn push(&mut self, packed: Packed<Name>) {
+        let bytes = packed.names.iter().map(|name| name.bytes).sum();
+        let span = packed.names.iter().find_map(|name| name.span.clone());
+        let asked = Asked { ids: Ids::Events(packed.names), bytes, span };
+        let deadline = self.events.inner.forward.publish_deadline();
+        self.publisher.push(packed.partition, packed.batch, self.ack, deadline, asked);
+    }
+
+    fn answered(&mut self, answers: Vec<(Asked, Result<Receipt, Error>)>) {
+        for (mut asked, outcome) in answers {
+            match (outcome, &self.waits) {
+                (Ok(receipt), Some(waits)) => {
+                    // Its events are stored, and take no room here any more; what they are named by does.
+                    let left = asked.ids.count() * EVENT_BYTES;
+                    self.reserved.release(asked.bytes.saturating_sub(left));
+                    asked.bytes = asked.bytes.min(left);
+                    let outcome = self.events.outcome(waits, receipt);
+                    self.under_way.push(outcome.map(|waited| (asked, waited)).boxed());
+                }
+                (outcome, _) => self.told(asked, outcome),
+            }
+        }
+    }
+
+    fn waited(&mut self, asked: Asked, waited: Waited) {
+        if waited.leaving && matches!(asked.ids, Ids::Batch(_)) {
+            // Without an answer its producer sends it again, to a node that can tell what became of it.
+            return self.reserved.release(asked.bytes);
+        }
+        self.told(asked, Ok(waited.receipt));
+    }
+
+    fn told(&mut self, asked: Asked, outcome: Result<Receipt, Error>) {
+        self.reserved.release(asked.bytes);
+        match asked.ids {
+            Ids::Batch(id) => self.answer(id, outcome),
+            Ids::Events(names) => {
+                let mut each = each(outcome);
+                for (place, name) in names.into_iter().enumerate() {
+                    self.answer(name.id, each(place));
+                }
+            }
+        }
+    }
+
+    fn answer(&mut self, request_id: u64, outcome: Result<Receipt, Error>) {
+        let metrics = &self.events.inner.metrics;
+        let result = match outcome {
+            Ok(receipt) => {
+                metrics.receipts.inc();
+                publish_answer::Result::Receipt(receipt)
+            }
+            Err(error) => {
+                metrics.errors.inc();
+                publish_answer::Result::Error(named(error, &self.topic.name))
+            }
+        };
+        self.answers.push(PublishAnswer { request_id, result: Some(result) });
+    }
+
+    /// Sends the answers that there are. False when the client has gone.
+    async fn respond<E>(&mut self, responses: &Responses<E>) -> bool {
+        while !self.answers.is_empty() {
+            let rest = self.answers.split_off(self.answers.len().min(ANSWERS_MAX));
+            let answers = std::mem::replace(&mut self.answers, rest);
+            if responses.send(Ok(PublishStreamResponse { answers })).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_frame_that_is_read_is_taken() {
+        let frames = FRAMES_PER_TURN * 2 + 3;
+        let mut requests = futures::stream::iter((0..frames).map(Ok::<_, Error>));
+        let mut taken = Vec::new();
+        let mut turns = 0;
+        loop {
+            turns += 1;
+            let first = requests.next().now_or_never().expect("an iterator is ready").transpose();
+            let more = read_turn(first, &mut requests, |frame| {
+                taken.push(frame);
+                Ok(frame != 10)
+            });
+            if !more.expect("no frame is an error") {
+                break;
+            }
+        }
+        assert_eq!(taken, (0..frames).collect::<Vec<_>>());
+        assert_eq!(turns, 3, "0..=10, then FRAMES_PER_TURN, and the rest with the end");
+    }
+}

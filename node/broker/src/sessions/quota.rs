@@ -1,0 +1,347 @@
+//! Room for publishes: in the quota of their namespace, and among all that this node publishes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep};
+use weft_batch::Batch;
+use weft_cluster::caller::{Caller, Proof};
+use weft_cluster::quota;
+use weft_cluster::retention::compaction::is_tombstone;
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Error, Event};
+
+use super::Sessions;
+
+/// Before a quota is asked again that has too many waiting for it.
+const AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// Whether events say of keys of a compacted topic that they are gone, and nothing else. That makes room, so it goes into a namespace
+/// that is full.
+pub(super) fn makes_room(topic: &TopicRecord, events: &[Event]) -> bool {
+    is_compacted(topic) && events.iter().all(is_tombstone)
+}
+
+/// The same of a batch that its producer has packed.
+pub(super) fn batch_makes_room(topic: &TopicRecord, packed: &Bytes) -> bool {
+    let is_one = |(_, record): (u32, Bytes)| Event::decode(record).is_ok_and(|event| is_tombstone(&event));
+    let is_all = |batch: Batch| batch.records().is_ok_and(|mut records| records.all(is_one));
+    is_compacted(topic) && Batch::parse(packed.clone()).is_ok_and(is_all)
+}
+
+fn is_compacted(topic: &TopicRecord) -> bool {
+    topic.retention.is_some_and(|retention| retention.compacted())
+}
+
+impl Sessions {
+    /// Has the caller's connection count for a namespace.
+    ///
+    /// # Errors
+    /// `OVERLOADED`: as many do as its quota allows.
+    pub(super) fn connect(&self, caller: &Caller, namespace: &str) -> Result<(), Error> {
+        quota::connect(&self.inner.forward.view(), caller, namespace).inspect_err(|_| {
+            self.inner.metrics.over_quota.inc();
+        })
+    }
+
+    /// Takes the bytes of a publish from the quota of its namespace, and says how long it has to wait for them. `makes_room`: it is let
+    /// into a namespace that is full; nobody asks while there is room.
+    ///
+    /// # Errors
+    /// `OVERLOADED`: for longer than `events.publish_timeout`, or until its topics hold less. Nothing is taken then.
+    pub fn quota(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        bytes: usize,
+        makes_room: impl FnOnce() -> bool,
+    ) -> Result<Duration, Error> {
+        self.quota_within(caller, namespace, (bytes, self.inner.config.publish_timeout), makes_room)
+    }
+
+    fn quota_within(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        (bytes, wait_max): (usize, Duration),
+        makes_room: impl FnOnce() -> bool,
+    ) -> Result<Duration, Error> {
+        let ((rates, since), view) = (&self.inner.quotas, self.inner.forward.view());
+        // What nodes publish by themselves comes of what was taken before.
+        if view.registry.quota(namespace).is_none() || caller.proof == Proof::Node {
+            return Ok(Duration::ZERO);
+        }
+        if let Err(refusal) = quota::store(&view, namespace)
+            && !makes_room()
+        {
+            return Err(refusal);
+        }
+        let taken = (bytes, u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX));
+        rates.publish(&view, namespace, taken, wait_max)
+    }
+
+    /// Waits until the quota of a namespace has room for a publish of these bytes, at most for `wait_max`. `makes_room`: as of `quota`.
+    ///
+    /// # Errors
+    /// As of `quota`.
+    pub async fn within_quota(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        (bytes, wait_max): (usize, Duration),
+        makes_room: bool,
+    ) -> Result<(), Error> {
+        let pause = self.quota_within(caller, namespace, (bytes, wait_max), || makes_room);
+        let pause = pause.inspect_err(|_| self.inner.metrics.refused_by_quota())?;
+        if !pause.is_zero() {
+            self.inner.metrics.quota_waits.inc();
+            sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for room for a part of a stream. `quota`: what that has said of it. A client that gives up leaves no debt to those who come
+    /// after it: nothing is taken that would wait for longer than a single publish may.
+    ///
+    /// # Errors
+    /// `OVERLOADED`: its turn does not come within `events.publish_timeout`.
+    pub async fn room(
+        self,
+        caller: Caller,
+        namespace: String,
+        bytes: usize,
+        mut quota: Result<Duration, Error>,
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        let (metrics, wait_max) = (&self.inner.metrics, self.inner.config.publish_timeout);
+        let waits = if quota == Ok(Duration::ZERO) { &metrics.publish_waits } else { &metrics.quota_waits };
+        waits.inc();
+        let until = Instant::now() + wait_max;
+        let pause = loop {
+            match quota {
+                Ok(pause) => break pause,
+                Err(refusal) => {
+                    let turn = Duration::from_millis(refusal.retry_after_ms.into()).saturating_sub(wait_max);
+                    if Instant::now() + turn >= until {
+                        metrics.refused_by_quota();
+                        return Err(refusal);
+                    }
+                    sleep(AGAIN_AFTER).await;
+                }
+            }
+            quota = self.quota(&caller, &namespace, bytes, || false);
+        };
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        Ok(self.inner.budget.clone().wait(bytes).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::{StreamExt, stream};
+    use tokio::sync::mpsc;
+    use tokio_util::sync::CancellationToken;
+    use weft_batch::{Limits, Packer, Producer, TOMBSTONE};
+    use weft_cluster::access::On;
+    use weft_cluster::connections::Connections;
+    use weft_cluster::quota::Silent;
+    use weft_cluster::view::ClusterView;
+    use weft_host::testing::MemoryDisk;
+    use weft_proto::internal::v1::registry_command::Command;
+    use weft_proto::internal::v1::{DeleteTopic, SetQuota};
+    use weft_proto::v1::publish_stream_request::Frame;
+    use weft_proto::v1::{
+        ErrorCode, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen, PublishRequest,
+        PublishStreamRequest, Quota, ReplyEvent, Retention, publish_answer,
+    };
+
+    use super::*;
+    use crate::files::{About, CHUNK_BYTES, Files, Handling};
+    use crate::forward::testing::{Node, node};
+    use crate::sessions::polled::{Named, Opener};
+    use crate::sessions::{EventsConfig, Inboxes};
+    use weft_auth::Audit;
+
+    /// A node with a topic `t`, whose namespace may publish so many bytes in a second.
+    async fn bounded(publish_bytes_per_second: u64) -> (Node, Sessions) {
+        bounded_by(Quota { publish_bytes_per_second, ..Quota::default() }).await
+    }
+
+    /// The same with any quota.
+    async fn bounded_by(quota: Quota) -> (Node, Sessions) {
+        let node = node(&MemoryDisk::default()).await;
+        node.topic(1).await;
+        node.propose(Command::SetQuota(SetQuota { quota: Some(quota) })).await;
+        let is_bounded = |view: &Arc<ClusterView>| view.registry.quota("").is_some();
+        drop(node.registry.view().wait_for(is_bounded).await.expect("the node runs"));
+        let sessions = Sessions::new(
+            node.forward.clone(),
+            node.registry.clone(),
+            EventsConfig::default(),
+            node.host.clone(),
+            Inboxes::default(),
+            CancellationToken::new(),
+            Audit::default(),
+        );
+        (node, sessions)
+    }
+
+    /// How long one more byte has to wait.
+    fn debt(sessions: &Sessions) -> Duration {
+        let (rates, since) = &sessions.inner.quotas;
+        let taken = (1, u64::try_from(since.elapsed().as_micros()).expect("a test is short"));
+        rates.publish(&sessions.inner.forward.view(), "", taken, Duration::MAX).expect("however long")
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_gives_up_leaves_no_debt() {
+        let (node, sessions) = bounded(1).await;
+        let caller = Caller::anonymous();
+        assert_eq!(sessions.quota(&caller, "", 8, || false), Ok(Duration::ZERO), "it lasts for 8 s");
+        let frame = |frame: Frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) });
+        let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
+        let events = Frame::Events(PublishEvents { first_request_id: 0, events: vec![Event::default()] });
+        let frames = stream::iter([frame(open), frame(events)]).chain(stream::pending());
+        let (responses, _answers) = mpsc::channel(1);
+        let waits = async {
+            while sessions.metrics().quota_waits.get() == 0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::select! {
+            ended = sessions.publish_stream(caller, frames, &responses) => panic!("nothing has ended it: {ended:?}"),
+            () = waits => {}
+        }
+        let left = debt(&sessions);
+        assert!(left < Duration::from_secs(100), "{left:?}");
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn whoever_would_wait_for_too_long_is_told_for_what_and_until_when() {
+        let (node, sessions) = bounded(1).await;
+        let caller = Caller::anonymous();
+        assert_eq!(sessions.quota(&caller, "", 100, || false), Ok(Duration::ZERO), "it lasts for 100 s");
+        let check = |refusal: &Error| {
+            let quota = (refusal.code(), &*refusal.limit, refusal.limit_max);
+            assert_eq!(quota, (ErrorCode::Overloaded, "quota.publish_bytes_per_second", 1));
+            assert!((50_000..100_000).contains(&refusal.retry_after_ms), "{refusal:?}");
+        };
+        let request = PublishRequest { topic: "t".into(), events: vec![Event::default()], ..PublishRequest::default() };
+        check(&sessions.publish(caller.clone(), request, None).await.expect_err("there is no room for long"));
+
+        let batch = |request_id, first_sequence| {
+            let mut packer = Packer::new(Limits::default());
+            packer.push(&Event::default(), 1).expect("an empty event fits");
+            let packed = packer.finish(None, Some(Producer { id: 7, epoch: 1, first_sequence })).expect("it has one");
+            Frame::Batch(PublishBatch { request_id, partition: 0, packed })
+        };
+        let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
+        let events = Frame::Events(PublishEvents { first_request_id: 0, events: vec![Event::default(); 2] });
+        let frames = [open, events, batch(7, 0), batch(8, 1)];
+        let frames = frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
+        let (responses, mut answers) = mpsc::channel(8);
+        sessions.publish_stream(caller, stream::iter(frames), &responses).await.expect("it goes on to its end");
+        drop(responses);
+        let mut refused = Vec::new();
+        while let Some(response) = answers.recv().await {
+            for PublishAnswer { request_id, result } in response.expect("each is answered").answers {
+                let Some(publish_answer::Result::Error(refusal)) = result else { panic!("{request_id} has a receipt") };
+                check(&refusal);
+                refused.push(request_id);
+            }
+        }
+        assert_eq!(refused, [0, 1, 7, 8]);
+        // The last one does not ask: without the one before it no shard would take it.
+        assert_eq!((sessions.metrics().over_quota.get(), sessions.metrics().overloaded.get()), (3, 3));
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_reply_of_a_handler_counts() {
+        let (node, sessions) = bounded(1).await;
+        assert_eq!(sessions.quota(&Caller::anonymous(), "", 1_000, || false), Ok(Duration::ZERO), "it lasts for long");
+        let reply = ReplyEvent { reply_to: "topic/default/t".into(), event: Some(Event::default()) };
+        let refusal = sessions.reply(&Caller::handler("other", "asked"), reply).await.expect_err("there is no room");
+        assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.publish_bytes_per_second"));
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn whoever_comes_over_one_connection_too_many_is_refused() {
+        let (node, sessions) = bounded_by(Quota { connections_max: 1, ..Quota::default() }).await;
+        let all = Connections::default();
+        let connections = [all.open(), all.open()];
+        let [first, second] = connections.each_ref().map(|it| Caller { via: it.via(), ..Caller::anonymous() });
+        assert_eq!(sessions.check(&first, Permission::Subscribe, On::Topic("", "t")), Ok(()));
+        let request = PublishRequest { topic: "t".into(), events: vec![Event::default()], ..PublishRequest::default() };
+        let refusal = sessions.publish(second, request, None).await.expect_err("there is one already");
+        assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.connections_max"));
+        assert_eq!(sessions.metrics().over_quota.get(), 1);
+        node.stop().await;
+    }
+
+    #[test]
+    fn tombstones_alone_make_room() {
+        let gone = Event { key: "k".into(), r#type: TOMBSTONE.into(), ..Event::default() };
+        let changed = Event { data: "x".into(), ..gone.clone() };
+        for (compacted, events, expected) in [
+            (true, vec![gone.clone(), gone.clone()], true),
+            (true, vec![gone.clone(), changed], false),
+            (false, vec![gone], false),
+        ] {
+            let retention = Some(Retention { compacted: Some(compacted), ..Retention::default() });
+            let topic = TopicRecord { retention, ..TopicRecord::default() };
+            let mut packer = Packer::new(Limits::default());
+            for event in &events {
+                packer.push(event, 1).expect("it fits");
+            }
+            let packed = packer.finish(None, None).expect("it has some");
+            assert_eq!([makes_room(&topic, &events), batch_makes_room(&topic, &packed)], [expected; 2], "{events:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_namespace_publishes_no_more_than_it_may_store_until_a_topic_goes() {
+        let (node, sessions) = bounded_by(Quota { stored_bytes_max: 10, ..Quota::default() }).await;
+        let event = Event { data: vec![7; 100].into(), ..Event::default() };
+        let request = PublishRequest { topic: "t".into(), events: vec![event], ..PublishRequest::default() };
+        let publish = || sessions.publish(Caller::anonymous(), request.clone(), None);
+        publish().await.expect("it stores nothing yet");
+        let told = async |is_full: bool| {
+            let is_told = || node.forward.view().registry.quota("").is_some_and(|it| (it.stored_bytes > 0) == is_full);
+            while !is_told() {
+                sessions.tell_stored(&mut Silent::default()).await;
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        told(true).await;
+        let refusal = publish().await.expect_err("it stores too much");
+        assert_eq!((refusal.code(), &*refusal.limit), (ErrorCode::Overloaded, "quota.stored_bytes_max"));
+        node.propose(Command::DeleteTopic(DeleteTopic { name: "t".into(), ..DeleteTopic::default() })).await;
+        told(false).await;
+        node.topic(1).await;
+        publish().await.expect("there is room again");
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn the_bytes_of_files_count() {
+        let (node, sessions) = bounded(2_000).await;
+        let files = Files::new(Opener { sessions: sessions.clone(), tasks: node.tasks.clone() });
+        let topic = Named { namespace: String::new(), name: "t".into() };
+        let begun = files.begin(&Caller::anonymous(), &topic, (About::default(), None), &Handling::default()).await;
+        let mut upload = begun.expect("a little is free");
+        let chunk = Ok::<_, Error>(Bytes::from(vec![7; CHUNK_BYTES]));
+        upload.receive(stream::iter([chunk])).await.expect("it is the first one");
+        let left = debt(&sessions);
+        assert!(left > Duration::from_secs(100), "{left:?}");
+        drop(upload);
+        node.stop().await;
+    }
+}

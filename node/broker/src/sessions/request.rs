@@ -1,0 +1,214 @@
+//! Request and reply: a request is an event whose header says where replies go, to an inbox of the node that was asked. An
+//! inbox lives as long as somebody waits at it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use weft_api::checks;
+use weft_api::checks::{ALL_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX};
+use weft_batch::REPLY_TO;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_net::budget::{Budget, Grant};
+use weft_proto::v1::{
+    Ack, Error, ErrorCode, Event, PublishRequest, ReplyEvent, RequestEvent, RequestReplies, publish_result,
+};
+
+use super::{Sessions, publish};
+
+/// What the header `REPLY_TO` begins with where replies go to a topic: `topic/NAMESPACE/NAME`.
+const TO_TOPIC: &str = "topic/";
+/// What a reply takes beside its bytes.
+const REPLY_BYTES: usize = 256;
+/// Replies of this age need no look at who is there.
+const LOOK_AFTER: Duration = Duration::from_millis(5);
+/// Whoever was cut off by a failover has so long to come back, before it is said that nobody is there.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(1);
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where replies are waited for at this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Inboxes {
+    open: Arc<Mutex<BTreeMap<u64, Sender>>>,
+    /// Bytes of replies that wait for others, over all inboxes.
+    budget: Budget,
+    bytes: Gauge,
+}
+
+/// The way into an inbox, and what it may hold.
+#[derive(Clone)]
+struct Sender {
+    replies: mpsc::UnboundedSender<Reply>,
+    budget: Budget,
+}
+
+/// A reply with its bytes, of the inbox and of the node.
+struct Reply {
+    event: Event,
+    _grants: [Grant; 2],
+}
+
+impl Default for Inboxes {
+    fn default() -> Inboxes {
+        let bytes = Gauge::default();
+        Inboxes { open: Arc::default(), budget: Budget::new(ALL_REPLIES_BYTES_MAX, bytes.clone()), bytes }
+    }
+}
+
+impl Inboxes {
+    /// Bytes of replies that wait for others or for their asker.
+    pub(super) fn bytes(&self) -> Gauge {
+        self.bytes.clone()
+    }
+
+    /// Hands a reply to who waits for it.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if nobody does; `OVERLOADED` if the asker, or all of this node, have as many bytes of replies as they may.
+    pub fn deliver(&self, inbox: u64, event: Event) -> Result<(), Error> {
+        let open = self.open.lock().get(&inbox).cloned();
+        let gone = || weft_api::error(ErrorCode::NotFound, "nobody waits for this reply any more");
+        let Sender { replies, budget } = open.ok_or_else(gone)?;
+        let bytes = (event.encoded_len() + REPLY_BYTES) as u64;
+        let grants = budget.take(bytes).and_then(|ours| Some([ours, self.budget.take(bytes)?]));
+        let _grants = grants.ok_or_else(|| {
+            let message = "the replies that are there already take all the room: send this one again";
+            weft_api::over(ErrorCode::Overloaded, "replies_bytes_max", REPLIES_BYTES_MAX, message)
+        })?;
+        replies.send(Reply { event, _grants }).map_err(|_| gone())
+    }
+
+    fn open(&self, id: u64) -> Inbox {
+        let (replies, replies_out) = mpsc::unbounded_channel();
+        let budget = Budget::new(REPLIES_BYTES_MAX, Gauge::default());
+        self.open.lock().insert(id, Sender { replies, budget });
+        Inbox { inboxes: self.clone(), id, replies: replies_out }
+    }
+}
+
+/// An inbox; dropped, it takes no more replies.
+struct Inbox {
+    inboxes: Inboxes,
+    id: u64,
+    replies: mpsc::UnboundedReceiver<Reply>,
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.inboxes.open.lock().remove(&self.id);
+    }
+}
+
+pub(super) async fn request(events: &Sessions, caller: Caller, request: RequestEvent) -> Result<RequestReplies, Error> {
+    let (timeout, replies_max) = checks::request(&request)?;
+    let deadline = Instant::now() + timeout;
+    let me = events.inner.forward.view().me;
+    let mut inbox = events.inner.inboxes.open(events.inner.host.random_id());
+    let ack = if request.ack() == Ack::Unspecified { Ack::Accepted.into() } else { request.ack };
+    let RequestEvent { topic: name, namespace, event, .. } = request;
+    let mut event = event.unwrap_or_default();
+    event.headers.insert(REPLY_TO.to_owned(), format!("{:016x}.{:016x}", me.0, inbox.id));
+    let topic = events.topic(&namespace, &name).await?;
+    let publishing =
+        PublishRequest { topic: name.clone(), namespace, ack, events: vec![event], ..PublishRequest::default() };
+    let published = publish::publish(events, caller.clone(), publishing, Some(timeout)).await?;
+    let partition = match published.results.into_iter().next().and_then(|result| result.result) {
+        Some(publish_result::Result::Receipt(receipt)) => receipt.partition,
+        Some(publish_result::Result::Error(error)) => return Err(error),
+        None => return Err(weft_api::error(ErrorCode::Internal, "the publish has no outcome")),
+    };
+    let partition = PartitionId { topic: TopicId(topic.id), index: partition };
+    let mut nobody = Box::pin(nobody_there(events, &caller, partition));
+    let mut replies = Vec::new();
+    let answer =
+        |replies: Vec<Reply>| RequestReplies { replies: replies.into_iter().map(|reply| reply.event).collect() };
+    loop {
+        tokio::select! {
+            biased;
+            Some(reply) = inbox.replies.recv() => {
+                replies.push(reply);
+                if replies.len() == replies_max {
+                    return Ok(answer(replies));
+                }
+            }
+            () = &mut nobody, if replies.is_empty() => {
+                let message = format!("topic {name} has no group and no observer: the request stays there unanswered");
+                return Err(weft_api::error(ErrorCode::NoResponder, message));
+            }
+            () = tokio::time::sleep_until(deadline) => {
+                if replies.is_empty() {
+                    let message = format!("no reply within {timeout:?}; the request may still be handled");
+                    return Err(weft_api::error(ErrorCode::Deadline, message));
+                }
+                return Ok(answer(replies));
+            }
+        }
+    }
+}
+
+/// Resolves if a partition has no observer, and its topic no group: a group keeps the request for whoever consumes later.
+async fn nobody_there(events: &Sessions, caller: &Caller, partition: PartitionId) {
+    tokio::time::sleep(LOOK_AFTER).await;
+    let forward = &events.inner.forward;
+    while forward.view().registry.groups_of(partition.topic).next().is_none() {
+        let stats = forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
+        // Of an owner that does not answer nothing is known.
+        let Some(stat) = stats.first().filter(|stat| stat.observers.is_empty() && stat.groups.is_empty()) else {
+            break;
+        };
+        let left = RETURN_TIMEOUT.saturating_sub(Duration::from_millis(stat.acting_ms));
+        if left.is_zero() {
+            return;
+        }
+        tokio::time::sleep(left).await;
+    }
+    std::future::pending().await
+}
+
+pub(super) async fn reply(events: &Sessions, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
+    let invalid = || {
+        let message = format!("reply_to is {:?}: use the header {REPLY_TO} of the event as it is", reply.reply_to);
+        weft_api::error(ErrorCode::InvalidArgument, message)
+    };
+    if let Some((namespace, topic)) = reply.reply_to.strip_prefix(TO_TOPIC).and_then(|to| to.split_once('/')) {
+        return reply_to_topic(events, caller, namespace, topic, reply.event.unwrap_or_default()).await;
+    }
+    let (node, inbox) = reply.reply_to.split_once('.').ok_or_else(invalid)?;
+    let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| invalid());
+    let (node, inbox) = (NodeId(number(node)?), number(inbox)?);
+    let event = reply.event.unwrap_or_default();
+    checks::event(&event, weft_cluster::registry::limits::EVENT_BYTES_MAX)?;
+    if node == events.inner.forward.view().me {
+        return events.inner.inboxes.deliver(inbox, event);
+    }
+    events.inner.forward.reply(caller, node, inbox, event.encode_to_vec().into()).await
+}
+
+/// A reply to a topic is an event like any other.
+async fn reply_to_topic(
+    events: &Sessions,
+    caller: &Caller,
+    namespace: &str,
+    topic: &str,
+    reply: Event,
+) -> Result<(), Error> {
+    let (topic, namespace) = (topic.to_owned(), namespace.to_owned());
+    let publishing = PublishRequest {
+        topic,
+        namespace,
+        ack: Ack::Committed.into(),
+        events: vec![reply],
+        ..PublishRequest::default()
+    };
+    let published = publish::publish(events, caller.clone(), publishing, None).await?;
+    match published.results.into_iter().next().and_then(|result| result.result) {
+        Some(publish_result::Result::Error(error)) => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,73 @@
+//! What namespaces store that have a quota for it. The node that leads the registry asks the owners of their partitions now and then, and
+//! tells the registry once publishes are to be refused, and once they are to go on.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster::quota::{self, Silent};
+use weft_cluster::registry::State;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{BytesStored, NamespaceBytes};
+
+use super::Sessions;
+
+/// How often owners are asked.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How long they may take.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
+/// Partitions that are asked for at once.
+const PARTITIONS_MAX: usize = 1_024;
+
+impl Sessions {
+    /// Tells the registry what namespaces store for as long as the node runs.
+    pub async fn keep_stored(self) {
+        let mut silent = Silent::default();
+        loop {
+            sleep(LOOK_EVERY).await;
+            self.tell_stored(&mut silent).await;
+        }
+    }
+
+    /// Looks once, if this node leads the registry.
+    pub(super) async fn tell_stored(&self, silent: &mut Silent) {
+        let view = self.inner.forward.view();
+        let leads = view.registry_leader == Some(view.me);
+        let bounded = view.registry.quotas().filter(|quota| leads && quota.stored_bytes_max > 0);
+        let bounded: Vec<String> = bounded.map(|quota| quota.namespace.clone()).collect();
+        silent.keep(&bounded);
+        let (mut all, mut news) = (Vec::new(), Vec::new());
+        for namespace in bounded {
+            let (bytes, is_all) = self.stored_by(&view.registry, &namespace).await;
+            let counts = silent.counts(&namespace, is_all);
+            let stored = NamespaceBytes { namespace, bytes };
+            let record = view.registry.quota(&stored.namespace);
+            if record.is_some_and(|record| quota::is_news(record, bytes, counts)) {
+                news.push(stored.clone());
+            }
+            all.push(stored);
+        }
+        self.inner.metrics.stored(all);
+        if news.is_empty() {
+            return;
+        }
+        let command = Command::BytesStored(BytesStored { stored: news });
+        if let Err(refused) = self.propose(&self.inner.registry.own(), command).await {
+            tracing::debug!(reason = refused.message, "the registry is told later what namespaces store");
+        }
+    }
+
+    /// Bytes that the topics of a namespace hold, and whether all owners have said theirs.
+    async fn stored_by(&self, registry: &State, namespace: &str) -> (u64, bool) {
+        let all = |(topic, partitions): (TopicId, u32)| (0..partitions).map(move |index| PartitionId { topic, index });
+        let topics = registry.topics(namespace).map(|topic| (TopicId(topic.id), topic.partitions));
+        let partitions: Vec<PartitionId> = topics.flat_map(all).collect();
+        let (caller, mut bytes, mut told) = (self.inner.registry.own(), 0, 0);
+        for some in partitions.chunks(PARTITIONS_MAX) {
+            let sizes = self.inner.forward.sizes(&caller, some, SIZES_TIMEOUT).await;
+            bytes += sizes.iter().map(|size| size.bytes).sum::<u64>();
+            told += sizes.len();
+        }
+        (bytes, told == partitions.len())
+    }
+}

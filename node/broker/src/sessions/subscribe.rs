@@ -1,0 +1,438 @@
+//! Opening a subscription: the checks, the group, where an observer begins; then the loop between the client and
+//! the shards.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use tokio::sync::mpsc::Sender;
+use tokio::time::Instant;
+use weft_api::ProtocolError;
+use weft_api::checks;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::delivery::Config;
+use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster::registry::State;
+use weft_cluster::view::ClusterView;
+use weft_proto::internal::v1::{
+    CreateGroup, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
+};
+use weft_proto::v1::{
+    Error, ErrorCode, GroupSettings, Permission, StartAt, SubscribeOpen, SubscribeOpened, SubscribeRequest,
+    SubscribeResponse, Topic, subscribe_request, subscribe_response,
+};
+
+use super::credit::Split;
+use super::feed::{self, Feed};
+use super::subscription::Subscription;
+use super::{Sessions, first_frame};
+use crate::forward::DeliverySpec;
+
+/// Credit of a subscriber that names none.
+const GROUP_CREDIT_DEFAULT: u64 = 256;
+const OBSERVER_CREDIT_DEFAULT: u64 = 1 << 20;
+/// The most credit that counts: events of a group, bytes of an observer.
+const GROUP_CREDIT_MAX: u64 = 10_000;
+const OBSERVER_CREDIT_MAX: u64 = 64 << 20;
+/// Bytes of events on their way to a consumer of a group, however much credit it has.
+const GROUP_BYTES: u64 = 4 << 20;
+/// What each shard may send a consumer ahead, at least and at most: what it does not read waits here and on the links, whose
+/// window all share.
+const SHARE_BYTES_MIN: u64 = 256 << 10;
+const SHARE_BYTES_MAX: u64 = 1 << 20;
+/// How long a new group that begins now is waited for on all its shards.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the acks that a consumer sent before it left are waited for.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The feature level at which all nodes know of filters, and of observers with names.
+const FILTER_LEVEL: u32 = 2;
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
+const STATS_PAUSE: Duration = Duration::from_millis(50);
+
+type Responses<E> = Sender<Result<SubscribeResponse, E>>;
+
+/// Serves one subscription until either side ends it.
+pub(super) async fn serve<E: ProtocolError>(
+    events: &Sessions,
+    caller: Caller,
+    mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+    responses: &Responses<E>,
+) -> Result<(), E> {
+    let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
+    let Some(subscribe_request::Frame::Open(open)) = first.frame else {
+        let message = "the first frame of a subscription is `open`";
+        return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
+    };
+    let (mut subscription, opened) = open_subscription(events, caller.clone(), open).await.map_err(E::of)?;
+    let topic = opened.topic.clone().unwrap_or_default();
+    let mut opened = Some(opened);
+    let opened_by = Instant::now() + GROUP_TIMEOUT;
+    let mut reading = true;
+    let mut leaving: Option<Leaving> = None;
+    loop {
+        // Here too, for where much comes it is never the turn of `gone`.
+        if !events.inner.is_open {
+            allowed(&events.inner.forward.view(), &caller, &topic).map_err(E::of)?;
+        }
+        if let Some(error) = subscription.missed.take() {
+            return Err(E::of(error));
+        }
+        if opened.is_some() && (subscription.settled() || leaving.is_some() || Instant::now() >= opened_by) {
+            let frame = opened.take().map(subscribe_response::Frame::Opened);
+            subscription.outbox.push_front(SubscribeResponse { frame });
+        }
+        if opened.is_none() {
+            subscription.fill();
+            if subscription.is_over() && subscription.outbox.is_empty() {
+                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
+            }
+        }
+        let leave_by = leaving.as_ref().map_or(opened_by, |leaving| leaving.by);
+        let release_at = subscription.release_at();
+        let may_send = opened.is_none() && !subscription.outbox.is_empty();
+        tokio::select! {
+            biased;
+            permit = responses.reserve(), if may_send => {
+                let Ok(permit) = permit else { return Ok(()) };
+                let response = subscription.next_response().expect("it is not empty");
+                permit.send(Ok(response));
+            }
+            request = requests.next(), if reading && subscription.reads() => match request.transpose()? {
+                Some(request) => subscription.requested(request).map_err(E::of)?,
+                None => {
+                    reading = false;
+                    if subscription.leave() {
+                        leaving = Some(Leaving::new(Ok(())));
+                    }
+                }
+            },
+            frame = subscription.deliveries.next(), if subscription.takes() => match frame {
+                Some((shard, frame)) => subscription.delivered(shard, frame),
+                None => subscription.end(),
+            },
+            reads = taken(responses), if subscription.may_resume() => {
+                if !reads {
+                    return Ok(());
+                }
+                subscription.resume().await;
+            }
+            () = responses.closed() => return Ok(()),
+            () = events.inner.stop.cancelled(), if leaving.is_none() => {
+                if !subscription.leave() {
+                    return Err(E::of(events.leaving()));
+                }
+                (reading, leaving) = (false, Some(Leaving::new(Err(events.leaving()))));
+            }
+            () = tokio::time::sleep_until(leave_by), if leaving.is_some() => {
+                return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
+            }
+            () = tokio::time::sleep_until(opened_by), if opened.is_some() => {}
+            () = tokio::time::sleep_until(release_at.unwrap_or(opened_by)), if release_at.is_some() => subscription.release(),
+            // The end of the topic, of the group, or of what the caller may do is the subscription's.
+            error = gone(events, &caller, &topic, subscription.group) => return Err(E::of(error)),
+        }
+    }
+}
+
+/// Resolves when the door has taken all responses. False: nobody reads any more.
+async fn taken<E>(responses: &Responses<E>) -> bool {
+    responses.reserve_many(responses.max_capacity()).await.is_ok()
+}
+
+/// A consumer on its way out of its group.
+struct Leaving {
+    /// By when it is over, whatever is not answered then.
+    by: Instant,
+    /// What the client's stream ends with.
+    outcome: Result<(), Error>,
+}
+
+impl Leaving {
+    fn new(outcome: Result<(), Error>) -> Leaving {
+        Leaving { by: Instant::now() + LEAVE_TIMEOUT, outcome }
+    }
+}
+
+fn allowed(view: &ClusterView, caller: &Caller, topic: &Topic) -> Result<(), Error> {
+    access::check(view, caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))
+}
+
+/// Resolves when the topic or the group is no longer in the registry, or the caller may not have its events any more.
+async fn gone(events: &Sessions, caller: &Caller, topic: &Topic, group: Option<GroupId>) -> Error {
+    let mut view = events.inner.registry.view();
+    loop {
+        {
+            let view = view.borrow_and_update();
+            let registry = &view.registry;
+            if registry.topic_gone(TopicId(topic.id)) {
+                return weft_api::error(ErrorCode::UnknownTopic, format!("topic {} was deleted", topic.name));
+            }
+            if let Err(error) = allowed(&view, caller, topic) {
+                return error;
+            }
+            if group.is_some_and(|group| registry.group_gone(group)) {
+                return weft_api::error(ErrorCode::UnknownGroup, "the group was deleted");
+            }
+        }
+        if view.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+async fn open_subscription(
+    events: &Sessions,
+    caller: Caller,
+    open: SubscribeOpen,
+) -> Result<(Subscription, SubscribeOpened), Error> {
+    checks::filter(&open.filter)?;
+    if !open.name.is_empty() {
+        checks::name("observer", &open.name)?;
+    }
+    if !(open.filter.is_empty() && open.name.is_empty()) {
+        // An older owner would send what is not asked for.
+        events.inner.forward.view().registry.knows(FILTER_LEVEL)?;
+    }
+    let topic = events.topic(&open.namespace, &open.topic).await?;
+    events.check(&caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+    let consumer = events.inner.host.random_id();
+    let metrics = events.inner.metrics.clone();
+    if open.group.is_empty() {
+        return observe(events, caller, open, topic, consumer, metrics).await;
+    }
+    let group = join(events, &caller, &open, &topic).await?;
+    let credit = if open.credit == 0 { GROUP_CREDIT_DEFAULT } else { open.credit.min(GROUP_CREDIT_MAX) };
+    let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
+    let spec = spec(events, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
+        Split::share(shards, credit)
+    });
+    let deliveries = events.inner.forward.deliver(&spec);
+    let ack_deadline_ms = ack_deadline_ms(&group);
+    let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
+    let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
+    if group.start == StartAt::Now as u32 && is_new(&group, &events.inner.forward.view().registry) {
+        // "Now" is when every shard has the group: until then an event could slip by.
+        subscription.await_epochs();
+    }
+    Ok((subscription, SubscribeOpened { topic: Some(public(topic)), ack_deadline_ms, offsets: BTreeMap::new() }))
+}
+
+fn ack_deadline_ms(group: &GroupRecord) -> u32 {
+    let config = Config::of(group.settings.as_ref().unwrap_or(&GroupSettings::default()));
+    u32::try_from(config.ack_deadline.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Whether shards may not have a group yet. The join that has created it may have had no answer: then another one is the first
+/// that gets any.
+fn is_new(group: &GroupRecord, registry: &State) -> bool {
+    let age_ms = registry.log_time().0.saturating_sub(group.created_ms);
+    Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)) < GROUP_TIMEOUT
+}
+
+/// The group, which is created if it is not there.
+async fn join(
+    events: &Sessions,
+    caller: &Caller,
+    open: &SubscribeOpen,
+    topic: &TopicRecord,
+) -> Result<GroupRecord, Error> {
+    checks::name("group", &open.group)?;
+    let start = checks::group_start(open.start)? as u32;
+    let ack_deadline_ms = checks::ack_deadline_ms(open.ack_deadline_ms)?;
+    if open.partition.is_some() || open.until_end || !open.name.is_empty() || !open.offsets.is_empty() {
+        let message = "partition, offsets, until_end and name are for observers; a group gets all partitions";
+        return Err(weft_api::error(ErrorCode::InvalidArgument, message));
+    }
+    if let Some(group) = events.inner.forward.view().registry.group(TopicId(topic.id), &open.group) {
+        return Ok(group.clone());
+    }
+    let name = open.group.clone();
+    let filter = (!open.filter.is_empty()).then(|| open.filter.clone());
+    let settings = Some(GroupSettings { ack_deadline_ms, filter, ..GroupSettings::default() });
+    let command = CreateGroup { topic: topic.id, name, start, settings };
+    match events.propose(caller, registry_command::Command::CreateGroup(command)).await? {
+        registry_outcome::Outcome::Group(group) => Ok(group),
+        _ => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is not a group")),
+    }
+}
+
+async fn observe(
+    events: &Sessions,
+    caller: Caller,
+    open: SubscribeOpen,
+    topic: TopicRecord,
+    consumer: u64,
+    metrics: super::Metrics,
+) -> Result<(Subscription, SubscribeOpened), Error> {
+    let partitions = observed(&open, &topic)?;
+    let start = StartAt::try_from(open.start)
+        .map_err(|_| weft_api::error(ErrorCode::InvalidArgument, format!("start is {}; use 0 to 5", open.start)))?;
+    let since = (start == StartAt::Time).then_some(Millis(open.time_ms));
+    let stats = stats(events, &caller, &partitions, since).await?;
+    let begin = |stat: &PartitionStat| match start {
+        StartAt::Unspecified | StartAt::Now => stat.end_offset,
+        StartAt::Earliest => stat.start_offset,
+        StartAt::Offset => open.offsets.get(&stat.partition).copied().unwrap_or(open.offset),
+        StartAt::Last => stat.end_offset.saturating_sub(open.offset).max(stat.start_offset),
+        StartAt::Time => stat.since_offset,
+    };
+    let offsets: BTreeMap<u32, u64> = stats.iter().map(|stat| (stat.partition, begin(stat))).collect();
+    if let Some(stat) = stats.iter().find(|stat| offsets[&stat.partition] < stat.start_offset) {
+        let PartitionStat { partition, start_offset, .. } = stat;
+        let message = format!("offset {} is trimmed; the first held is {start_offset}", offsets[partition]);
+        return Err(weft_api::error(ErrorCode::OffsetTrimmed, message));
+    }
+    let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
+    let begins = offsets.clone();
+    // What is held may begin later by the time that an owner reads this: 0 is wherever that is.
+    let from = match start {
+        StartAt::Earliest => offsets.into_keys().map(|partition| (partition, 0)).collect(),
+        _ => offsets,
+    };
+    let spec = spec(events, caller, &topic, from, None, consumer, |shards| feed::first_bytes(events, shards));
+    // One that is to end reads on its own: the others go on.
+    let live_from = (!open.until_end).then(|| stats.iter().map(|stat| (stat.partition, stat.end_offset)).collect());
+    let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, ..spec };
+    let deliveries = events.inner.forward.deliver(&spec);
+    let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
+    subscription.compressions = open.compressions;
+    subscription.named = (!open.name.is_empty()).then(|| events.inner.names.enter(spec.topic, open.name));
+    subscription.feed = Some(Feed::new(events, spec));
+    if open.until_end {
+        let ends = stats.iter().map(|stat| (stat.partition, stat.end_offset));
+        subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
+    }
+    Ok((subscription, SubscribeOpened { topic: Some(public(topic)), ack_deadline_ms: 0, offsets: begins }))
+}
+
+fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId>, Error> {
+    let id = |index| PartitionId { topic: TopicId(topic.id), index };
+    if !open.offsets.is_empty() && (open.partition.is_some() || open.start() != StartAt::Offset) {
+        let message = "offsets go with start 3 (offset), and without a partition";
+        return Err(weft_api::error(ErrorCode::InvalidArgument, message));
+    }
+    if let Some(index) = open.partition.iter().chain(open.offsets.keys()).find(|index| **index >= topic.partitions) {
+        let message = format!("the topic has {} partitions, there is no {index}", topic.partitions);
+        return Err(weft_api::error(ErrorCode::UnknownPartition, message));
+    }
+    match open.partition {
+        None if !open.offsets.is_empty() => Ok(open.offsets.keys().copied().map(id).collect()),
+        Some(index) => Ok(vec![id(index)]),
+        None if open.start() == StartAt::Offset && topic.partitions > 1 => {
+            let message = "an offset is of one partition: name the partition";
+            Err(weft_api::error(ErrorCode::InvalidArgument, message))
+        }
+        None => Ok((0..topic.partitions).map(id).collect()),
+    }
+}
+
+/// The offsets of all these partitions, from their owners, waiting for those that are not known yet.
+async fn stats(
+    events: &Sessions,
+    caller: &Caller,
+    partitions: &[PartitionId],
+    since: Option<Millis>,
+) -> Result<Vec<PartitionStat>, Error> {
+    let until = Instant::now() + events.inner.config.open_timeout;
+    let mut found = BTreeMap::new();
+    loop {
+        let missing: Vec<_> = partitions.iter().filter(|id| !found.contains_key(&id.index)).copied().collect();
+        if missing.is_empty() {
+            return Ok(found.into_values().collect());
+        }
+        if Instant::now() >= until {
+            let message = format!("the owner of partition {} did not answer", missing[0].index);
+            return Err(weft_api::error(ErrorCode::NoOwner, message));
+        }
+        let stats = events.inner.forward.stats(caller, &missing, since, STATS_TIMEOUT).await;
+        if stats.len() < missing.len() {
+            tokio::time::sleep(STATS_PAUSE).await;
+        }
+        found.extend(stats.into_iter().map(|stat| (stat.partition, stat)));
+    }
+}
+
+fn spec(
+    events: &Sessions,
+    caller: Caller,
+    topic: &TopicRecord,
+    partitions: BTreeMap<u32, u64>,
+    group: Option<GroupId>,
+    consumer: u64,
+    credit: impl FnOnce(usize) -> u64,
+) -> DeliverySpec {
+    let view = events.inner.forward.view();
+    let topic = TopicId(topic.id);
+    let shards: std::collections::BTreeSet<_> =
+        partitions.keys().filter_map(|index| view.shard_of(PartitionId { topic, index: *index })).collect();
+    let (credit, room) = (credit(shards.len()), share_bytes(shards.len(), GROUP_BYTES));
+    DeliverySpec {
+        caller,
+        topic,
+        partitions,
+        group,
+        consumer,
+        credit,
+        room,
+        filter: String::new(),
+        live_from: None,
+        shared: false,
+        name: String::new(),
+    }
+}
+
+/// What each of `shards` may send ahead of so many bytes.
+fn share_bytes(shards: usize, bytes: u64) -> u64 {
+    Split::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
+}
+
+fn public(topic: TopicRecord) -> Topic {
+    Topic {
+        id: topic.id,
+        name: topic.name,
+        namespace: topic.namespace,
+        partitions: topic.partitions,
+        event_bytes_max: topic.event_bytes_max,
+        pool: topic.pool,
+        created_ms: topic.created_ms,
+        dedup_window_ms: topic.dedup_window_ms,
+        retention: topic.retention,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+    use weft_host::testing::MemoryDisk;
+
+    use super::super::tests::sessions;
+    use super::*;
+    use crate::forward::testing::node;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn each_join_of_a_new_group_that_begins_now_waits_for_all_its_shards() {
+        let node = node(&MemoryDisk::default()).await;
+        // More partitions than responses may wait for a client.
+        node.topic(100).await;
+        let sessions = sessions(&node);
+        let (topic, group, start) = ("t".to_owned(), "g".to_owned(), StartAt::Now.into());
+        let open = SubscribeOpen { topic, group, start, ..SubscribeOpen::default() };
+        let caller = Caller::anonymous;
+        let join = async || open_subscription(&sessions, caller(), open.clone()).await.expect("it may join").0;
+        let mut first = join().await;
+        assert!(!first.settled(), "no shard has said that it has the group");
+        while !first.settled() {
+            assert!(first.takes(), "all of them are heard");
+            let frame = timeout(TIMEOUT, first.deliveries.next()).await.expect("they come to have it");
+            let (shard, frame) = frame.expect("the node runs");
+            first.delivered(shard, frame);
+        }
+        let second = join().await;
+        assert!(!second.settled(), "it may be the first that gets an answer");
+        drop((first, second));
+        node.stop().await;
+    }
+}

@@ -1,0 +1,512 @@
+//! A subscription between a client and the shards: credit, acks on their way, epochs, and where it ends.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
+use weft_batch::{Compression, Header};
+use weft_cluster::ids::GroupId;
+use weft_cluster::rejections;
+use weft_proto::internal::v1::{deliver_request, deliver_response};
+use weft_proto::v1::{
+    AckAnswer, AckFrame, AckRefusal, Delivery, DeliveryFrame, EpochFrame, Error, ErrorCode, ExtendFrame, NackFrame,
+    OffsetRange, PackedFrame, SubscribeRequest, SubscribeResponse, subscribe_request, subscribe_response,
+};
+
+use super::Metrics;
+use super::credit::Split;
+use super::feed::Feed;
+use super::observer_names::Named;
+use crate::forward::{Deliveries, DeliverySpec, room_of};
+
+/// Responses that wait for the client before no more is taken from the shards.
+const OUTBOX_MAX: usize = 64;
+/// Bytes of events in one response; one event may exceed it.
+const FRAME_BYTES_MAX: usize = 256 << 10;
+/// Bytes of acks without an answer, and of answers that wait for the client, before no more is read of what it sends.
+const ANSWERS_BYTES_MAX: usize = 1 << 20;
+/// What an ack, or its answer, takes beside its ranges and its refusals.
+const ANSWER_BYTES: usize = 256;
+
+/// The state of one subscription.
+pub(super) struct Subscription {
+    pub(super) deliveries: Deliveries,
+    /// Of a consumer; `None`: an observer.
+    pub(super) group: Option<GroupId>,
+    /// What goes to the client next.
+    pub(super) outbox: VecDeque<SubscribeResponse>,
+    /// Bytes of the answers in it, and of the acks that have none yet.
+    answers_bytes: usize,
+    /// The client's free credit: events of a group, bytes of an observer (below 0 by the last batch).
+    credit: i64,
+    split: Split,
+    /// Of a group: the bytes that each shard may send, and how many of them have left for the client since it was told so.
+    room: u64,
+    freed: Vec<u64>,
+    /// Events beyond the client's credit, with when they came.
+    held: VecDeque<(Instant, Delivery)>,
+    /// Of a group: from when an event is delivered until it must be acked.
+    ack_deadline: Duration,
+    /// Events that each shard was given back: it may send as many again once the client takes more.
+    released: Vec<u64>,
+    epochs: BTreeMap<u32, u64>,
+    /// Partitions that have not said their epoch yet, while that is waited for.
+    unsettled: BTreeSet<u32>,
+    /// With until_end: where each partition that is not there yet ends.
+    ends: Option<BTreeMap<u32, u64>>,
+    over: bool,
+    /// On its way out of the group: what is delivered now is void.
+    left: bool,
+    acks: BTreeMap<u64, Waiting>,
+    acks_sent: u64,
+    metrics: Metrics,
+    /// Of an observer.
+    pub(super) feed: Option<Feed>,
+    /// Of an observer: how batches may be compressed that it is sent.
+    pub(super) compressions: Vec<i32>,
+    /// Of an observer that has a name.
+    pub(super) named: Option<Named>,
+    /// Why an observer gets no more: what comes next was let go before it was read.
+    pub(super) missed: Option<Error>,
+}
+
+/// An ack frame of the client, in parts at the shards.
+struct Waiting {
+    request_id: u64,
+    /// What it takes while it waits.
+    bytes: usize,
+    /// What each shard was asked, until it answers.
+    parts: BTreeMap<usize, Vec<OffsetRange>>,
+    refused: Vec<AckRefusal>,
+}
+
+impl Waiting {
+    /// A shard has answered. A refusal without a range is one of all that the shard was asked.
+    fn answered(&mut self, shard: usize, refused: Vec<AckRefusal>) {
+        let Some(asked) = self.parts.remove(&shard) else { return };
+        for refusal in refused {
+            match (refusal.range, refusal.error) {
+                (Some(range), error) => self.refused.push(AckRefusal { range: Some(range), error }),
+                (None, error) => {
+                    let error = error.unwrap_or_default();
+                    self.refused.extend(asked.iter().map(|range| refuse(*range, error.clone())));
+                }
+            }
+        }
+    }
+}
+
+impl Subscription {
+    pub(super) fn new(
+        deliveries: Deliveries,
+        spec: &DeliverySpec,
+        credit: u64,
+        ack_deadline: Duration,
+        metrics: Metrics,
+    ) -> Self {
+        Subscription {
+            group: spec.group,
+            split: Split::new(deliveries.shards(), spec.credit),
+            room: spec.room,
+            freed: vec![0; deliveries.shards()],
+            released: vec![0; deliveries.shards()],
+            ack_deadline,
+            deliveries,
+            outbox: VecDeque::new(),
+            answers_bytes: 0,
+            credit: i64::try_from(credit).unwrap_or(i64::MAX),
+            held: VecDeque::new(),
+            epochs: spec.partitions.keys().map(|index| (*index, 0)).collect(),
+            unsettled: BTreeSet::new(),
+            ends: None,
+            over: false,
+            left: false,
+            acks: BTreeMap::new(),
+            acks_sent: 0,
+            metrics,
+            feed: None,
+            compressions: Vec::new(),
+            named: None,
+            missed: None,
+        }
+    }
+
+    /// `settled` is false until every partition has said its epoch.
+    pub(super) fn await_epochs(&mut self) {
+        self.unsettled = self.epochs.keys().copied().collect();
+    }
+
+    pub(super) fn settled(&self) -> bool {
+        self.unsettled.is_empty()
+    }
+
+    /// Ends when every partition has come this far.
+    pub(super) fn end_at(&mut self, ends: BTreeMap<u32, u64>) {
+        self.ends = Some(ends);
+    }
+
+    /// All has been sent.
+    pub(super) fn is_over(&self) -> bool {
+        self.over
+    }
+
+    /// Whether more is taken from the shards now. What they say while they are waited for waits, too.
+    pub(super) fn takes(&self) -> bool {
+        (self.outbox.len() < OUTBOX_MAX || !self.settled()) && !self.over
+    }
+
+    /// Whether more is read of what the client sends: not while it leaves the answers unread.
+    pub(super) fn reads(&self) -> bool {
+        self.answers_bytes < ANSWERS_BYTES_MAX
+    }
+
+    /// What the client gets next, taken out.
+    pub(super) fn next_response(&mut self) -> Option<SubscribeResponse> {
+        let response = self.outbox.pop_front()?;
+        if let Some(feed) = &mut self.feed {
+            feed.taken();
+        }
+        match &response.frame {
+            Some(subscribe_response::Frame::Deliveries(frame)) => self.free(&frame.deliveries),
+            Some(subscribe_response::Frame::Ack(answer)) => self.answers_bytes -= bytes_of(answer),
+            _ => {}
+        }
+        Some(response)
+    }
+
+    /// These deliveries wait here no more: their shards may send as much again. They are told by halves of their room, so
+    /// that it is not said for each event.
+    fn free(&mut self, deliveries: &[Delivery]) {
+        for delivery in deliveries {
+            let Some(shard) = self.deliveries.shard_of(delivery.partition) else { continue };
+            self.freed[shard] += room_of(std::slice::from_ref(delivery));
+            if self.freed[shard] >= self.room / 2 {
+                self.deliveries.make_room(shard, std::mem::take(&mut self.freed[shard]));
+            }
+        }
+    }
+
+    /// Takes no more from the shards.
+    pub(super) fn end(&mut self) {
+        self.over = true;
+    }
+
+    /// Leaves the group, if this is a consumer of one: what the client has not acked goes to others. The answers to
+    /// its acks still come, then the deliveries end.
+    pub(super) fn leave(&mut self) -> bool {
+        if self.group.is_some() {
+            self.left = true;
+            self.held.clear();
+            self.deliveries.leave();
+        }
+        self.group.is_some()
+    }
+
+    /// When `release` has something to do. What a group's client has credit for is on its way.
+    pub(super) fn release_at(&self) -> Option<Instant> {
+        if let Some(feed) = &self.feed {
+            return feed.pause_at();
+        }
+        let oldest = self.held.front().filter(|_| self.credit <= 0);
+        oldest.map(|(came, _)| *came + self.ack_deadline / 2)
+    }
+
+    /// Gives back what the client has had no credit for: its ack deadline runs, and others may have time. An observer's feed
+    /// pauses: what it has here is in the log.
+    pub(super) fn release(&mut self) {
+        if let Some(feed) = &mut self.feed {
+            return feed.pause();
+        }
+        let (now, wait) = (Instant::now(), self.ack_deadline / 2);
+        let count = self.held.iter().take_while(|(came, _)| *came + wait <= now).count();
+        let released: Vec<Delivery> = self.held.drain(..count).map(|(_, delivery)| delivery).collect();
+        self.metrics.released_deliveries.inc_by(count as u64);
+        for (shard, ranges) in self.by_shard(released.iter().map(range_of).collect()).0 {
+            let count = ranges.len();
+            self.released[shard] += count as u64;
+            let nack = NackFrame { ranges, release: true, ..NackFrame::default() };
+            self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
+        }
+        self.free(&released);
+    }
+
+    /// Whether an observer's feed has paused, and may go on once the client has taken all that is on its way.
+    pub(super) fn may_resume(&self) -> bool {
+        self.feed.as_ref().is_some_and(Feed::may_resume) && self.outbox.is_empty() && self.credit > 0
+    }
+
+    /// Has an observer's feed go on.
+    pub(super) async fn resume(&mut self) {
+        if let Some(feed) = &mut self.feed {
+            self.deliveries = feed.resume(&mut self.deliveries).await;
+        }
+    }
+
+    /// Moves what the client's credit allows into the outbox.
+    pub(super) fn fill(&mut self) {
+        let mut frame = DeliveryFrame::default();
+        let mut bytes = 0;
+        let mut waited = Vec::new();
+        while self.credit > 0 && !self.held.is_empty() {
+            let (came, delivery) = self.held.pop_front().expect("it is not empty");
+            if came.elapsed() > self.ack_deadline / 10 {
+                waited.push(range_of(&delivery));
+            }
+            if bytes + delivery.event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
+                self.respond(subscribe_response::Frame::Deliveries(std::mem::take(&mut frame)));
+                bytes = 0;
+            }
+            bytes += delivery.event.len();
+            self.credit -= 1;
+            frame.deliveries.push(delivery);
+        }
+        if !frame.deliveries.is_empty() {
+            self.respond(subscribe_response::Frame::Deliveries(frame));
+        }
+        // The client has all of the deadline.
+        self.extend(waited);
+        // One batch at a time: what has left cannot be let go any more.
+        while self.credit > 0 && self.outbox.is_empty() {
+            let Some(((shard, again), mut frame)) = self.feed.as_mut().and_then(Feed::pop) else { break };
+            // What the client does not get it cannot give back.
+            if self.wants(&frame) {
+                frame.packed = self.readable(frame.packed);
+                self.credit -= i64::try_from(frame.packed.len()).unwrap_or(i64::MAX);
+                self.respond(subscribe_response::Frame::Packed(frame));
+            }
+            self.grant(shard, again);
+        }
+        if self.ends.as_ref().is_some_and(BTreeMap::is_empty) && !self.over {
+            self.over = true;
+            self.respond(subscribe_response::Frame::End(true));
+        }
+    }
+
+    /// A batch as the client can read it.
+    fn readable(&self, packed: Bytes) -> Bytes {
+        let reads = |header: Header| {
+            header.compression == Compression::None || self.compressions.contains(&header.compression.into())
+        };
+        match &self.feed {
+            Some(feed) if !Header::read(&packed).is_ok_and(reads) => feed.plain(packed),
+            _ => packed,
+        }
+    }
+
+    /// Whether a batch is the client's, and notes that its partition is over. An empty one says how far its filter has come.
+    fn wants(&mut self, frame: &PackedFrame) -> bool {
+        if frame.packed.is_empty() {
+            let ends = self.ends.iter_mut();
+            ends.for_each(|ends| {
+                ends.retain(|partition, end| *partition != frame.partition || *end > frame.from_offset)
+            });
+            return false;
+        }
+        let (Some(ends), Ok(header)) = (&mut self.ends, Header::read(&frame.packed)) else { return true };
+        // Without an end, and at one, it was stored after the subscription opened.
+        let Some(end) = ends.get(&frame.partition).copied() else { return false };
+        if header.end_offset() >= end {
+            ends.remove(&frame.partition);
+        }
+        // The last events before the end may have gone since.
+        header.base_offset < end
+    }
+
+    /// A frame of the client.
+    pub(super) fn requested(&mut self, request: SubscribeRequest) -> Result<(), Error> {
+        let invalid = |message: &str| Err(weft_api::error(ErrorCode::InvalidArgument, message));
+        match request.frame {
+            Some(subscribe_request::Frame::Open(_)) => return invalid("`open` comes once"),
+            None => return invalid("a frame of the subscription is empty"),
+            Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
+            Some(subscribe_request::Frame::Ack(frame)) => {
+                checks::ack_result(&frame.result)?;
+                self.ack(frame);
+            }
+            Some(subscribe_request::Frame::Nack(mut frame)) => {
+                for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
+                    let count = ranges.len();
+                    let nack = NackFrame { ranges, ..frame.clone() };
+                    // Not taken: the ack deadline gives the events out again.
+                    self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
+                }
+            }
+            Some(subscribe_request::Frame::Extend(frame)) => self.extend(frame.ranges),
+        }
+        Ok(())
+    }
+
+    fn extend(&mut self, ranges: Vec<OffsetRange>) {
+        for (shard, ranges) in self.by_shard(ranges).0 {
+            let (count, extend) = (ranges.len(), ExtendFrame { ranges });
+            self.deliveries.request(shard, deliver_request::Frame::Extend(extend), count);
+        }
+    }
+
+    fn credited(&mut self, credit: u64) {
+        self.credit = self.credit.saturating_add(i64::try_from(credit).unwrap_or(i64::MAX));
+        // An observer's shards are given as much as is passed on.
+        if self.group.is_some() {
+            for (shard, credit) in self.split.give(credit) {
+                self.grant(shard, credit);
+            }
+            for shard in 0..self.released.len() {
+                let released = std::mem::take(&mut self.released[shard]);
+                if released > 0 {
+                    self.grant(shard, released);
+                }
+            }
+        }
+    }
+
+    /// Lets a shard send as much more.
+    fn grant(&mut self, shard: usize, credit: u64) {
+        self.deliveries.grant(shard, credit);
+        self.split.given(shard, credit);
+    }
+
+    fn ack(&mut self, frame: AckFrame) {
+        let (shards, unknown) = self.by_shard(frame.ranges);
+        let confirm = frame.request_id != 0;
+        let mut waiting = Waiting { request_id: frame.request_id, bytes: 0, parts: BTreeMap::new(), refused: unknown };
+        self.acks_sent += 1;
+        let key = self.acks_sent;
+        for (shard, ranges) in shards {
+            let request_id = if confirm { key } else { 0 };
+            let part = deliver_request::Frame::Ack(AckFrame {
+                request_id,
+                ranges: ranges.clone(),
+                result: frame.result.clone(),
+            });
+            if self.deliveries.request(shard, part, ranges.len()) {
+                waiting.parts.insert(shard, ranges);
+            } else {
+                let error = rejections::overloaded("subscription_ranges_max", SUBSCRIPTION_RANGES_MAX as u64);
+                waiting.refused.extend(ranges.into_iter().map(|range| refuse(range, error.clone())));
+            }
+        }
+        if confirm {
+            waiting.bytes = ANSWER_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
+            let reads = self.reads();
+            self.answers_bytes += waiting.bytes;
+            if reads && !self.reads() {
+                self.metrics.answer_waits.inc();
+            }
+            self.acks.insert(key, waiting);
+            self.settle_ack(key);
+        }
+    }
+
+    /// Answers the client once all parts of its ack are answered.
+    fn settle_ack(&mut self, key: u64) {
+        if self.acks.get(&key).is_some_and(|waiting| waiting.parts.is_empty())
+            && let Some(Waiting { request_id, bytes, refused, .. }) = self.acks.remove(&key)
+        {
+            let answer = AckAnswer { request_id, refused };
+            self.answers_bytes = self.answers_bytes - bytes + bytes_of(&answer);
+            self.respond(subscribe_response::Frame::Ack(answer));
+        }
+    }
+
+    /// Ranges by the shard of their partition, and refusals of those that have none, or are none.
+    fn by_shard(&self, ranges: Vec<OffsetRange>) -> (BTreeMap<usize, Vec<OffsetRange>>, Vec<AckRefusal>) {
+        let (mut shards, mut unknown) = (BTreeMap::<usize, Vec<OffsetRange>>::new(), Vec::new());
+        for range in ranges {
+            if range.first > range.last {
+                let message = format!("a range from {} to {} is empty", range.first, range.last);
+                unknown.push(refuse(range, weft_api::error(ErrorCode::InvalidArgument, message)));
+                continue;
+            }
+            match self.deliveries.shard_of(range.partition) {
+                Some(shard) => shards.entry(shard).or_default().push(range),
+                None => {
+                    let message = format!("there is no partition {}", range.partition);
+                    unknown.push(refuse(range, weft_api::error(ErrorCode::UnknownPartition, message)));
+                }
+            }
+        }
+        (shards, unknown)
+    }
+
+    /// A frame of a shard.
+    pub(super) fn delivered(&mut self, shard: usize, frame: deliver_response::Frame) {
+        match frame {
+            deliver_response::Frame::Deliveries(frame) => self.hold(shard, frame),
+            deliver_response::Frame::Packed(frame) => {
+                if let Some(feed) = &mut self.feed {
+                    feed.hold(shard, frame);
+                }
+            }
+            deliver_response::Frame::Ack(AckAnswer { request_id, refused }) => {
+                if let Some(waiting) = self.acks.get_mut(&request_id) {
+                    waiting.answered(shard, refused);
+                    self.settle_ack(request_id);
+                }
+            }
+            deliver_response::Frame::Epoch(frame) => self.began(frame),
+            deliver_response::Frame::Gone(error) => self.missed = Some(error),
+        }
+    }
+
+    fn hold(&mut self, shard: usize, frame: DeliveryFrame) {
+        if self.left {
+            return;
+        }
+        let count = frame.deliveries.len() as u64;
+        self.split.used(shard, count);
+        let epochs = &self.epochs;
+        let current = |delivery: &Delivery| epochs.get(&delivery.partition).is_none_or(|now| *now <= delivery.epoch);
+        let (current, stale): (Vec<_>, Vec<_>) = frame.deliveries.into_iter().partition(current);
+        let now = Instant::now();
+        self.held.extend(current.into_iter().map(|delivery| (now, delivery)));
+        self.drop_stale(shard, &stale);
+    }
+
+    /// What an older owner sent is void, and costs the client nothing.
+    fn drop_stale(&mut self, shard: usize, stale: &[Delivery]) {
+        if !stale.is_empty() {
+            self.metrics.stale_deliveries.inc_by(stale.len() as u64);
+            self.grant(shard, stale.len() as u64);
+            self.free(stale);
+        }
+    }
+
+    /// An owner begins to act: what an older one sent is void.
+    fn began(&mut self, frame: EpochFrame) {
+        self.unsettled.remove(&frame.partition);
+        let Some(epoch) = self.epochs.get_mut(&frame.partition) else { return };
+        if *epoch >= frame.epoch {
+            return;
+        }
+        *epoch = frame.epoch;
+        let is_stale = |delivery: &Delivery| delivery.partition == frame.partition && delivery.epoch < frame.epoch;
+        let (stale, held): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.held).into_iter().partition(|(_, delivery)| is_stale(delivery));
+        self.held = held.into();
+        let stale: Vec<Delivery> = stale.into_iter().map(|(_, delivery)| delivery).collect();
+        if let Some(shard) = self.deliveries.shard_of(frame.partition) {
+            self.drop_stale(shard, &stale);
+        }
+        self.respond(subscribe_response::Frame::Epoch(frame));
+    }
+
+    fn respond(&mut self, frame: subscribe_response::Frame) {
+        self.outbox.push_back(SubscribeResponse { frame: Some(frame) });
+    }
+}
+
+fn range_of(delivery: &Delivery) -> OffsetRange {
+    let Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
+    OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
+}
+
+/// What an answer takes while it waits for the client.
+fn bytes_of(answer: &AckAnswer) -> usize {
+    ANSWER_BYTES + answer.refused.len() * (size_of::<AckRefusal>() + ANSWER_BYTES)
+}
+
+fn refuse(range: OffsetRange, error: Error) -> AckRefusal {
+    AckRefusal { range: Some(range), error: Some(error) }
+}

@@ -1,0 +1,72 @@
+//! Traces go on with events: in their headers, as W3C Trace Context has them in requests.
+
+use bytes::Bytes;
+use weft_batch::{Batch, HEADERS_MAX};
+use weft_cluster::caller::{Caller, Trace};
+use weft_proto::v1::{Event, PublishRequest};
+use weft_telemetry::{Kind, Span, TRACEPARENT, Tracer, trace_of};
+
+/// Begins what is seen of a publish. Its events go on with the trace of the request, unless they have their own; the caller that
+/// comes back is for what is done for the publish.
+pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishRequest) -> (Caller, Option<Span>) {
+    let of_request = Some(caller.trace.clone()).filter(|trace| trace.parent().is_some());
+    let parent = of_request.or_else(|| request.events.first().map(trace_of)).unwrap_or_default();
+    let span = span(tracer, &parent, &request.topic, request.events.len());
+    let caller = match &span {
+        Some(span) => caller.traced(span.trace().clone()),
+        None => caller,
+    };
+    request.events.iter_mut().for_each(|event| go_on(&caller.trace, event));
+    (caller, span)
+}
+
+/// Begins what is seen of single events that come in one frame of a stream, by the trace of the first.
+pub(super) fn begin_events(tracer: &Tracer, topic: &str, events: &[Event]) -> Option<Span> {
+    let first = events.first().filter(|_| tracer.is_on())?;
+    span(tracer, &trace_of(first), topic, events.len())
+}
+
+/// The same for a batch that its producer has packed. It is stored as it is: a trace that begins here ends at the owner.
+pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Option<Span> {
+    if !tracer.is_on() {
+        return None;
+    }
+    let batch = Batch::parse(packed.clone()).ok()?;
+    span(tracer, &trace_of(&batch.decode(0).ok()?), topic, batch.count() as usize)
+}
+
+/// Has an event go on with a trace, unless it has its own.
+pub(super) fn go_on(trace: &Trace, event: &mut Event) {
+    if let Some(parent) = trace.parent().filter(|_| event.headers.len() < HEADERS_MAX) {
+        event.headers.entry(TRACEPARENT.to_owned()).or_insert_with(|| parent.to_owned());
+    }
+}
+
+fn span(tracer: &Tracer, parent: &Trace, topic: &str, events: usize) -> Option<Span> {
+    let span = tracer.begin(parent, Kind::Producer, || format!("publish {topic}"))?;
+    let span = span.with("messaging.system", "weft").with("messaging.destination.name", topic);
+    Some(span.with("messaging.batch.message_count", events.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OF_REQUEST: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    const OF_EVENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    #[test]
+    fn events_go_on_with_the_trace_of_their_request_unless_they_have_their_own() {
+        let own = Event { headers: [(TRACEPARENT.to_owned(), OF_EVENT.to_owned())].into(), ..Event::default() };
+        let mut request = PublishRequest { events: vec![Event::default(), own], ..PublishRequest::default() };
+        let caller = Caller::anonymous().traced(Trace::received(OF_REQUEST, ""));
+        let (caller, span) = begin(&Tracer::default(), caller, &mut request);
+        assert!(span.is_none());
+        assert_eq!(caller.trace.parent(), Some(OF_REQUEST));
+        let traces: Vec<Trace> = request.events.iter().map(trace_of).collect();
+        assert_eq!([traces[0].parent(), traces[1].parent()], [Some(OF_REQUEST), Some(OF_EVENT)]);
+        let mut request = PublishRequest { events: vec![Event::default()], ..PublishRequest::default() };
+        begin(&Tracer::default(), Caller::anonymous(), &mut request);
+        assert!(request.events[0].headers.is_empty(), "nothing is added where there is no trace");
+    }
+}

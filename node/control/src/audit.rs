@@ -1,0 +1,197 @@
+//! Publishes what is noted of refusals and of administrators' changes, as events of `access.audit_topic`. Nobody waits for it.
+
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc::Receiver;
+use tokio::time::sleep;
+use weft_auth::Note;
+use weft_broker::sessions::Sessions;
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::limits::EVENT_BYTES_MAX;
+use weft_proto::internal::v1::CreateTopic;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{Ack, Error, ErrorCode, Event, PublishRequest, Retry, publish_result};
+
+use crate::metadata::Catalogue;
+
+/// Events that are published together.
+const EVENTS_MAX: usize = 100;
+/// Before what could not be published is tried again.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The way into the topic.
+pub struct Publisher {
+    pub sessions: Sessions,
+    pub catalogue: Catalogue,
+    /// A topic of the namespace `default`. It is made when there is something to publish.
+    pub topic: String,
+    /// This node.
+    pub caller: Caller,
+    pub published: Counter,
+    pub refused: Counter,
+}
+
+impl Publisher {
+    /// Makes visible what it counts.
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register("weft_audit_published", "Events published to access.audit_topic", self.published.clone());
+        registry.register(
+            "weft_audit_refused",
+            "Refusals and changes that access.audit_topic does not take: the log says why",
+            self.refused.clone(),
+        );
+    }
+
+    /// Publishes notes for as long as the node runs. While that fails they wait, and then new ones are left out. What is refused for
+    /// good holds up no others.
+    pub async fn run(self, mut notes: Receiver<Note>) {
+        while let Some(first) = notes.recv().await {
+            let mut events = vec![self.event(&first)];
+            while events.len() < EVENTS_MAX
+                && let Ok(note) = notes.try_recv()
+            {
+                events.push(self.event(&note));
+            }
+            while !events.is_empty() {
+                match self.publish(&mut events).await {
+                    Ok(()) => {}
+                    Err(failure) if is_final(&failure) => self.lose(std::mem::take(&mut events).len(), &failure),
+                    Err(failure) => {
+                        tracing::warn!(why = failure.message, topic = self.topic, "the audit waits");
+                        sleep(AGAIN_AFTER).await;
+                    }
+                }
+            }
+        }
+    }
+
+    fn lose(&self, events: usize, failure: &Error) {
+        self.refused.inc_by(events as u64);
+        tracing::warn!(why = failure.message, topic = self.topic, events, "events of the audit are not taken");
+    }
+
+    fn event(&self, note: &Note) -> Event {
+        let kind = if note.is_refusal { "weft.audit.refusal" } else { "weft.audit.change" };
+        Event {
+            key: note.who.clone().into(),
+            data: serde_json::to_vec(note).expect("texts alone are JSON").into(),
+            r#type: kind.into(),
+            source: self.caller.principal.to_string(),
+            datacontenttype: "application/json".into(),
+            time_ms: note.at.0,
+            ..Event::default()
+        }
+    }
+
+    /// Publishes events, and leaves those that are to be tried again.
+    async fn publish(&self, events: &mut Vec<Event>) -> Result<(), Error> {
+        let (topic, ack) = (self.topic.clone(), Ack::Committed.into());
+        let request = PublishRequest { topic, ack, events: events.clone(), ..PublishRequest::default() };
+        let answered = match self.sessions.publish(self.caller.clone(), request, None).await {
+            Err(refusal) if refusal.code() == ErrorCode::UnknownTopic => return self.create().await,
+            answered => answered?,
+        };
+        let (mut failed, mut last) = (Vec::new(), None);
+        for (event, answer) in std::mem::take(events).into_iter().zip(answered.results) {
+            match answer.result {
+                // A topic of somebody's own may have a schema, or take only small events: those are lost for it.
+                Some(publish_result::Result::Error(error)) if is_final(&error) => self.lose(1, &error),
+                Some(publish_result::Result::Error(error)) => {
+                    failed.push(event);
+                    last = Some(error);
+                }
+                _ => {
+                    self.published.inc();
+                }
+            }
+        }
+        *events = failed;
+        last.map_or(Ok(()), Err)
+    }
+
+    async fn create(&self) -> Result<(), Error> {
+        let (name, event_bytes_max) = (self.topic.clone(), EVENT_BYTES_MAX);
+        let create = CreateTopic { name, event_bytes_max, partitions: 1, beyond_quota: true, ..CreateTopic::default() };
+        match self.catalogue.change(&self.caller, Command::CreateTopic(create)).await {
+            // Another node was faster.
+            Err(refusal) if refusal.code() == ErrorCode::TopicExists => Ok(()),
+            made => made.map(drop),
+        }
+    }
+}
+
+/// Whether to try again is of no use. A topic that was deleted is made anew.
+fn is_final(failure: &Error) -> bool {
+    failure.retry() == Retry::Never && failure.code() != ErrorCode::UnknownTopic
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::sync::mpsc;
+    use tokio_util::sync::CancellationToken;
+    use weft_cluster::ids::Millis;
+    use weft_host::testing::MemoryDisk;
+    use weft_proto::internal::v1::SetQuota;
+    use weft_proto::v1::Quota;
+
+    use super::*;
+    use weft_auth::Audit;
+    use weft_broker::forward::testing::{Node, node};
+    use weft_broker::sessions::{EventsConfig, Inboxes};
+
+    /// Publishes two notes to a topic; how many of them are there, and how many were refused.
+    async fn published(node: &Node, topic: &str) -> (u64, u64) {
+        let (registry, host) = (node.registry.clone(), node.host.clone());
+        let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+        let sessions = Sessions::new(
+            node.forward.clone(),
+            registry.clone(),
+            config,
+            host,
+            Inboxes::default(),
+            stop,
+            Audit::default(),
+        );
+        let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
+        let (published, refused) = (Counter::default(), Counter::default());
+        let publisher = Publisher {
+            sessions,
+            catalogue,
+            topic: topic.to_owned(),
+            caller: Caller::node("n1"),
+            published: published.clone(),
+            refused: refused.clone(),
+        };
+        let (notes, taken) = mpsc::channel(2);
+        for who in ["alice", "bob"] {
+            let note = Note {
+                at: Millis(1),
+                is_refusal: true,
+                who: who.to_owned(),
+                from: String::new(),
+                what: "publish".to_owned(),
+                on: String::new(),
+                outcome: "PERMISSION_DENIED",
+                why: String::new(),
+            };
+            notes.try_send(note).expect("there is room for two");
+        }
+        drop(notes);
+        tokio::time::timeout(Duration::from_secs(20), publisher.run(taken)).await.expect("it does not try for ever");
+        (published.get(), refused.get())
+    }
+
+    #[tokio::test]
+    async fn the_audit_has_its_topic_beyond_the_quota_and_does_not_wait_for_what_is_refused_for_good() {
+        let node = node(&MemoryDisk::default()).await;
+        node.topic(1).await;
+        node.propose(Command::SetQuota(SetQuota { quota: Some(Quota { topics_max: 1, ..Quota::default() }) })).await;
+        assert_eq!(published(&node, "weft.audit").await, (2, 0));
+        assert_eq!(published(&node, "no topic has such a name").await, (0, 2));
+        node.stop().await;
+    }
+}

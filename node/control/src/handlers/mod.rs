@@ -1,0 +1,348 @@
+//! Pushes events to handlers: where a group names a service or a webhook, the owner of each shard consumes for it and calls that.
+
+mod call;
+mod concurrency;
+mod config;
+mod health;
+mod metrics;
+mod pending;
+mod push;
+mod thrift;
+mod token;
+mod validation;
+mod webhook;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use weft_api::error;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
+use weft_cluster::rejections;
+use weft_cluster::view::ClusterView;
+use weft_host::{BoxFuture, Host, Tasks};
+use weft_link::Links;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{
+    FinishEvent, GroupRecord, HandlerRecord, HandlerStat, HandlerStats, HandlerStatsAnswer,
+};
+use weft_proto::v1::{
+    Error, ErrorCode, FinishEventRequest, HandleResponse, OffsetRange, Permission, ReplyEvent, Verdict,
+};
+use weft_shard::Shards;
+
+pub use call::{Invoke, through};
+pub use config::HandlersConfig;
+pub use metrics::Metrics;
+pub use webhook::{Webhooks, roots};
+
+use concurrency::Rooms;
+use health::{Health, worse};
+use push::{Finish, Push};
+use token::Token;
+use validation::Consents;
+
+/// Bytes of events that may be with handlers, or on their way to them, over all groups; each has its share, within bounds.
+const BYTES_MAX: i64 = 128 << 20;
+const GROUP_BYTES_MIN: i64 = 64 << 10;
+const GROUP_BYTES_MAX: i64 = 2 << 20;
+/// Clients that may wait to say what became of an accepted event, at each group.
+const FINISHES_MAX: usize = 256;
+/// How long such a client is kept waiting.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+const FINISH_PAUSE: Duration = Duration::from_millis(50);
+/// How long another node may take to say how its handlers do.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Brings a handler's result to whoever asked for it.
+pub type Reply = Arc<dyn Fn(Caller, ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+
+/// Asks the webhook at a URL whether it takes events; the error says why not.
+pub type Ask = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// What pushing needs of the node.
+pub struct Parts {
+    /// The world.
+    pub host: Arc<dyn Host>,
+    /// The groups.
+    pub shards: Shards,
+    /// The way to handlers.
+    pub invoke: Invoke,
+    /// Whether webhooks are to be pushed to.
+    pub ask: Ask,
+    /// The way to whoever waits for replies.
+    pub reply: Reply,
+    /// Settings.
+    pub config: HandlersConfig,
+}
+
+struct Shared {
+    host: Arc<dyn Host>,
+    shards: Shards,
+    view: watch::Receiver<Arc<ClusterView>>,
+    invoke: Invoke,
+    consents: Consents,
+    rooms: Rooms,
+    reply: Reply,
+    /// This node, as the consumer.
+    caller: Caller,
+    /// Groups that are pushed here, once for each shard.
+    groups: AtomicUsize,
+    metrics: Metrics,
+}
+
+impl Shared {
+    /// Bytes that one group on one shard may have here.
+    fn room(&self) -> i64 {
+        let groups = self.groups.load(Ordering::Relaxed).max(1) as i64;
+        (BYTES_MAX / groups).clamp(GROUP_BYTES_MIN, GROUP_BYTES_MAX)
+    }
+
+    /// A random number from 0 to 1.
+    fn roll(&self) -> f64 {
+        let mut byte = [0; 1];
+        self.host.entropy(&mut byte);
+        f64::from(byte[0]) / 255.0
+    }
+}
+
+/// What is pushed: a group's events of the partitions of one shard.
+#[derive(Clone, Debug, PartialEq)]
+struct Spec {
+    topic: TopicId,
+    partitions: Vec<u32>,
+    group: GroupId,
+    handler: HandlerRecord,
+    namespace: String,
+    topic_name: String,
+    group_name: String,
+}
+
+struct Running {
+    spec: Arc<Spec>,
+    stop: CancellationToken,
+    finishes: mpsc::Sender<Finish>,
+    health: Arc<Health>,
+}
+
+type Table = BTreeMap<(GroupId, ShardId), Running>;
+
+/// The handlers of the groups whose shards this node owns. Cheap to clone.
+#[derive(Clone)]
+pub struct Handlers {
+    /// The way to other owners.
+    links: Links,
+    /// Who owns what, and which groups have handlers.
+    view: watch::Receiver<Arc<ClusterView>>,
+    running: Arc<Mutex<Table>>,
+}
+
+impl Handlers {
+    /// Those of this node; nothing is pushed before `start`.
+    pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> Handlers {
+        Handlers { links, view, running: Arc::default() }
+    }
+
+    /// Pushes, from now on, for as long as the node runs.
+    pub fn start(&self, parts: Parts, tasks: &Tasks) -> Metrics {
+        let Parts { host, shards, invoke, ask, reply, config } = parts;
+        let (caller, metrics) = (Caller::node(&self.links.me().name), Metrics::default());
+        let shared = Arc::new(Shared {
+            host,
+            shards,
+            view: self.view.clone(),
+            invoke,
+            consents: Consents::new(ask),
+            rooms: Rooms::new(&config),
+            reply,
+            caller,
+            groups: AtomicUsize::default(),
+            metrics: metrics.clone(),
+        });
+        tasks.spawn("handlers", self.clone().follow(shared, tasks.clone()));
+        metrics
+    }
+
+    /// Starts and ends pushing as the view says.
+    async fn follow(self, shared: Arc<Shared>, tasks: Tasks) {
+        let mut view = shared.view.clone();
+        loop {
+            let now = view.borrow_and_update().clone();
+            let mut wanted = wanted(&now);
+            self.running.lock().retain(|key, running| {
+                let stays = wanted.get(key).is_some_and(|spec| *spec == *running.spec) && !running.finishes.is_closed();
+                if stays {
+                    wanted.remove(key);
+                } else {
+                    running.stop.cancel();
+                }
+                stays
+            });
+            shared.groups.store(self.running.lock().len() + wanted.len(), Ordering::Relaxed);
+            for (key, spec) in wanted {
+                let (finishes, finishes_out) = mpsc::channel(FINISHES_MAX);
+                let (spec, stop) = (Arc::new(spec), CancellationToken::new());
+                let health = Arc::new(Health::new(spec.clone()));
+                let push = Push {
+                    shared: shared.clone(),
+                    spec: spec.clone(),
+                    health: health.clone(),
+                    finishes: finishes_out,
+                    stop: stop.clone(),
+                };
+                self.running.lock().insert(key, Running { spec, stop, finishes, health });
+                tasks.spawn("push to a handler", push.run());
+            }
+            if view.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// How the handlers do that this node pushes to.
+    pub fn stats_here(&self) -> Vec<HandlerStat> {
+        self.running.lock().iter().map(|((group, _), running)| running.health.stat(group.0)).collect()
+    }
+
+    /// How all handlers do, by group, as far as nodes answer.
+    pub async fn stats(&self) -> BTreeMap<GroupId, HandlerStat> {
+        let (links, view) = (&self.links, self.view.borrow().clone());
+        // Who takes no part in gossip owns nothing, and so pushes nothing.
+        let pushes = |node: &NodeId| *node != view.me && view.usable(*node) && !view.registry.is_apart(*node);
+        let others = view.members.keys().filter(|node| pushes(node));
+        let asked = others.map(|node| async move {
+            match links.ask(*node, Request::HandlerStats(HandlerStats {}), STATS_TIMEOUT).await {
+                Ok(Some(Response::HandlerStats(HandlerStatsAnswer { stats }))) => Some(stats),
+                _ => None,
+            }
+        });
+        let theirs = join_all(asked).await.into_iter().flatten().flatten();
+        let mut all = BTreeMap::new();
+        for stat in self.stats_here().into_iter().chain(theirs) {
+            let group = GroupId(stat.group);
+            let known = all.remove(&group).unwrap_or_default();
+            all.insert(group, worse(known, stat));
+        }
+        all
+    }
+
+    /// Says what has become of an accepted event, to the owner that has given it out.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`; `STALE_EPOCH` or `FAILED_PRECONDITION` if it is not with its handler any more; `NO_OWNER` if no owner
+    /// answers in time; `OUTCOME_UNKNOWN`.
+    pub async fn finish(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
+        let partition = Token::read(&request.token)?.partition;
+        check(&request)?;
+        {
+            let view = self.view.borrow();
+            let topic = view.registry.topic_by_id(partition.topic);
+            let on = topic.map_or(On::Cluster, |topic| On::Topic(&topic.namespace, &topic.name));
+            access::check(&view, caller, Permission::Subscribe, on)?;
+        }
+        let until = Instant::now() + FINISH_TIMEOUT;
+        loop {
+            let (me, owner) = {
+                let view = self.view.borrow();
+                (view.me, view.owner_of(partition).map(|owner| owner.node))
+            };
+            let outcome = match owner {
+                Some(owner) if owner == me => self.finish_here(caller, request.clone()).await,
+                Some(owner) => self.finish_at(owner, caller, request.clone()).await,
+                None => Err(rejections::no_owner(partition)),
+            };
+            match outcome {
+                Err(error)
+                    if matches!(error.code(), ErrorCode::NotOwner | ErrorCode::NoOwner)
+                        && Instant::now() + FINISH_PAUSE < until =>
+                {
+                    tokio::time::sleep(FINISH_PAUSE).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// The same as the owner.
+    ///
+    /// # Errors
+    /// As of `finish`; `NOT_OWNER`.
+    pub async fn finish_here(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
+        let Token { partition, group, offset, epoch, dispatch } = Token::read(&request.token)?;
+        let response = check(&request)?;
+        tracing::trace!(%caller, %partition, offset, "an accepted event is settled");
+        let shard = self.view.borrow().shard_of(partition).ok_or_else(|| rejections::elsewhere(None))?;
+        let finishes = self.running.lock().get(&(group, shard)).map(|running| running.finishes.clone());
+        let finishes = finishes.ok_or_else(|| rejections::elsewhere(None))?;
+        let (reply, outcome) = oneshot::channel();
+        let range = OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
+        let finish = Finish { range, response, reply };
+        finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
+        let lost = || error(ErrorCode::OutcomeUnknown, "the owner was lost before this was known to be committed");
+        match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
+            Ok(Ok(outcome)) => outcome,
+            _ => Err(lost()),
+        }
+    }
+
+    async fn finish_at(&self, owner: NodeId, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
+        let finish = FinishEvent { request: Some(request), caller: caller.to_wire() };
+        match self.links.ask(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
+            Ok(Some(Response::Done(_))) => Ok(()),
+            Ok(Some(Response::Error(error))) => Err(error),
+            _ => Err(error(ErrorCode::OutcomeUnknown, "the owner did not answer: this may or may not be committed")),
+        }
+    }
+}
+
+/// The response of a request, if it can be meant.
+fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
+    let response = request.response.clone().unwrap_or_default();
+    let invalid = |message: String| Err(error(ErrorCode::InvalidArgument, message));
+    if response.verdict() == Verdict::Unspecified {
+        return invalid(format!("verdict is {}; use 1 (handled) to 4 (accepted: still at it)", response.verdict));
+    }
+    if response.result.is_some() {
+        return invalid("an event that was accepted is replied to with Events.Reply, not with a result".into());
+    }
+    Ok(response)
+}
+
+/// What this node is to push, as its view has it.
+fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), Spec> {
+    let mut wanted = BTreeMap::<_, Spec>::new();
+    for (GroupRecord { id, topic, name, .. }, handler) in view.registry.handled_groups() {
+        let (group, topic) = (GroupId(*id), TopicId(*topic));
+        let Some(record) = view.registry.topic_by_id(topic) else { continue };
+        for index in 0..record.partitions {
+            let partition = PartitionId { topic, index };
+            let here = view
+                .shard_of(partition)
+                .filter(|shard| view.owner_of_shard(*shard).is_some_and(|owner| owner.node == view.me));
+            let Some(shard) = here else { continue };
+            let spec = wanted.entry((group, shard)).or_insert_with(|| Spec {
+                topic,
+                partitions: Vec::new(),
+                group,
+                handler: handler.clone(),
+                namespace: record.namespace.clone(),
+                topic_name: record.name.clone(),
+                group_name: name.clone(),
+            });
+            spec.partitions.push(index);
+        }
+    }
+    wanted
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,349 @@
+//! Handlers of a whole node without its doors; the calls end in the test.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use prost::Message;
+use weft_batch::{Limits, Packer};
+use weft_broker::forward::testing::{Node, node};
+use weft_cluster::registry::HANDLE;
+use weft_cluster::route;
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{BindHandler, ConfigureService, CreateGroup, InstanceRecord, PushEvent, PutInstance};
+use weft_proto::v1::{Ack, Balance, Event, HandleBatchResponse, HandlerState};
+
+use super::call::{Invocation, Unheard};
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SERVICE: &str = "shop.Billing";
+/// Calls that an instance has at a time.
+const CALLS_MAX: u32 = 8;
+/// A group whose calls nobody answers.
+const STUCK: &str = "stuck";
+
+type Answer = Result<Vec<Verdict>, Unheard>;
+
+struct World {
+    node: Node,
+    handlers: Handlers,
+    topic: TopicId,
+    group: GroupId,
+    /// Events of each call.
+    pushed: Arc<Mutex<Vec<Vec<PushEvent>>>>,
+    /// Whether webhooks take events.
+    agreed: Arc<AtomicBool>,
+    /// Calls without an answer.
+    stuck: Arc<AtomicUsize>,
+    /// Answers are held back.
+    slow: Arc<AtomicBool>,
+    metrics: Metrics,
+}
+
+impl World {
+    /// A group whose handler answers the calls, which are counted from 0, as told.
+    async fn start(answer: impl Fn(usize, &[PushEvent]) -> Answer + Send + Sync + 'static) -> World {
+        let node = node(&MemoryDisk::default()).await;
+        let topic = node.topic(1).await;
+        let group = node.group(topic).await;
+        let pushed = Arc::<Mutex<Vec<Vec<PushEvent>>>>::default();
+        let (noted, stuck) = (pushed.clone(), Arc::<AtomicUsize>::default());
+        let (held, slow) = (stuck.clone(), Arc::<AtomicBool>::default());
+        let waits = slow.clone();
+        let invoke: Invoke = Arc::new(move |invocation: Invocation| -> BoxFuture<'static, Result<Bytes, Unheard>> {
+            if invocation.request.group == STUCK {
+                held.fetch_add(1, Ordering::SeqCst);
+                return Box::pin(std::future::pending());
+            }
+            let (events, one) = (invocation.request.events, invocation.handler.method == HANDLE);
+            let mut noted = noted.lock();
+            let verdicts = answer(noted.len(), &events);
+            noted.push(events);
+            let response = |verdict: Verdict| HandleResponse { verdict: verdict.into(), ..HandleResponse::default() };
+            let answer = verdicts.map(|verdicts| {
+                let responses: Vec<HandleResponse> = verdicts.into_iter().map(response).collect();
+                match &responses[..] {
+                    [response] if one => Bytes::from(response.encode_to_vec()),
+                    _ => HandleBatchResponse { responses }.encode_to_vec().into(),
+                }
+            });
+            let waits = waits.clone();
+            Box::pin(async move {
+                while waits.load(Ordering::SeqCst) {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+                answer
+            })
+        });
+        let (shards, links) = node.rooms();
+        let handlers = Handlers::new(links, node.registry.view());
+        let reply: Reply = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
+        let agreed = Arc::<AtomicBool>::default();
+        let asked = agreed.clone();
+        let ask: Ask = Arc::new(move |_| {
+            let agreed = asked.load(Ordering::SeqCst);
+            Box::pin(std::future::ready(if agreed { Ok(()) } else { Err("it does not agree".to_owned()) }))
+        });
+        let (host, config) = (node.host.clone(), HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() });
+        let metrics = handlers.start(Parts { host, shards, invoke, ask, reply, config }, &node.tasks);
+        let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
+        world.bind("g", SERVICE, "HandleBatch").await;
+        world
+    }
+
+    async fn bind(&self, group: &str, service: &str, method: &str) {
+        let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
+        let bind = BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), instead_of: None };
+        self.node.propose(Command::BindHandler(bind)).await;
+    }
+
+    async fn register(&self) {
+        self.register_at("h:1").await;
+    }
+
+    async fn register_at(&self, address: &str) {
+        let home = self.node.registry.view().borrow().me.0;
+        let instance = InstanceRecord { home, address: address.into(), healthy: true, ..InstanceRecord::default() };
+        let put = PutInstance { service: SERVICE.into(), instance: Some(instance), ..PutInstance::default() };
+        self.node.propose(Command::PutInstance(put)).await;
+    }
+
+    /// Stores events, each with a key of its own.
+    async fn store(&self, count: usize) {
+        let mut packer = Packer::new(Limits::default());
+        for number in 0..count {
+            let event = Event { key: number.to_string().into(), data: "x".into(), ..Event::default() };
+            packer.push(&event, 1).expect("it fits");
+        }
+        let packed = packer.finish(None, None).expect("some events");
+        let mut publisher = self.node.forward.publisher(Caller::anonymous());
+        let partition = PartitionId { topic: self.topic, index: 0 };
+        publisher.push(partition, packed, Ack::Committed, self.node.forward.publish_deadline(), ());
+        assert!(publisher.answers().await.into_iter().all(|((), outcome)| outcome.is_ok()));
+    }
+
+    async fn acked(&self) -> u64 {
+        let partition = PartitionId { topic: self.topic, index: 0 };
+        let stats = self.node.forward.stats(&Caller::anonymous(), &[partition], None, TIMEOUT).await;
+        let groups = stats.into_iter().flat_map(|stat| stat.groups);
+        groups.filter(|group| group.group == self.group.0).map(|group| group.acked_below).sum()
+    }
+
+    async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
+        let began = Instant::now();
+        while !holds().await {
+            let state = self.handlers.stats_here();
+            assert!(began.elapsed() < TIMEOUT, "{what}: {state:?}, {} acked", self.acked().await);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    fn state(&self) -> HandlerState {
+        self.handlers.stats_here().first().map_or(HandlerState::Unspecified, HandlerStat::state)
+    }
+
+    /// How often each event was pushed, with the attempts that were said.
+    fn attempts(&self) -> BTreeMap<u64, Vec<u32>> {
+        let mut attempts = BTreeMap::<u64, Vec<u32>>::new();
+        for event in self.pushed.lock().iter().flatten() {
+            attempts.entry(event.offset).or_default().push(event.attempt);
+        }
+        attempts
+    }
+}
+
+/// What is logged, as text.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl std::io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+fn all(verdict: Verdict, events: &[PushEvent]) -> Answer {
+    Ok(vec![verdict; events.len()])
+}
+
+#[tokio::test]
+async fn events_wait_for_an_instance_and_are_handled_once() {
+    let world = World::start(|turn, events| match turn {
+        // Nobody could be reached: not a failure of the events.
+        0..3 => Err(Unheard { sent: false, reason: "no way".into() }),
+        _ => all(Verdict::Handled, events),
+    })
+    .await;
+    world.store(1_200).await;
+    world.until("it waits", async || world.state() == HandlerState::Waiting).await;
+    assert!(world.pushed.lock().is_empty() && world.acked().await == 0);
+    world.register().await;
+    world.until("all is handled", async || world.acked().await == 1_200).await;
+    assert_eq!(world.state(), HandlerState::Ready);
+    let attempts = world.attempts();
+    assert_eq!(attempts.len(), 1_200);
+    assert!(attempts.values().flatten().all(|attempt| *attempt == 1), "no failure is counted");
+    let calls = world.pushed.lock().len();
+    assert!(calls < 50, "{calls} calls: they are batched, and none is made in vain");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn events_wait_until_a_webhook_takes_them() {
+    let world = World::start(|_, events| all(Verdict::Handled, events)).await;
+    world.bind("g", "https://shop.example/events", HANDLE).await;
+    world.store(3).await;
+    let refused = || world.handlers.stats_here().iter().any(|stat| stat.problem == "it does not agree");
+    world.until("it is refused", async || refused()).await;
+    assert_eq!((world.state(), world.attempts().len()), (HandlerState::Waiting, 0));
+    world.agreed.store(true, Ordering::SeqCst);
+    world.until("all is handled", async || world.acked().await == 3).await;
+    assert!(world.attempts().values().all(|attempts| *attempts == [1]), "no failure is counted");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_group_whose_calls_are_stuck_leaves_others_half_of_an_instance() {
+    let world = World::start(|_, events| all(Verdict::Handled, events)).await;
+    let create = CreateGroup { topic: world.topic.0, name: STUCK.into(), ..CreateGroup::default() };
+    world.node.propose(Command::CreateGroup(create)).await;
+    world.bind(STUCK, SERVICE, HANDLE).await;
+    world.register().await;
+    world.store(100).await;
+    // A third is what one shard of a group may have of its half.
+    let share = CALLS_MAX.div_ceil(3) as usize;
+    world.until("it has its share", async || world.stuck.load(Ordering::SeqCst) == share).await;
+    world.until("the other's events are handled", async || world.acked().await == 100).await;
+    assert_eq!(world.stuck.load(Ordering::SeqCst), share, "it gets no more");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn what_fails_is_tried_again() {
+    let world = World::start(|turn, events| match turn {
+        0 => Err(Unheard { sent: true, reason: "Internal".into() }),
+        1 => Ok(Vec::new()),
+        _ => all(Verdict::Handled, events),
+    })
+    .await;
+    world.register().await;
+    world.store(3).await;
+    world.until("all is handled", async || world.acked().await == 3).await;
+    let attempts = world.attempts();
+    assert!(attempts.values().any(|attempts| *attempts == [1, 2, 3]), "{attempts:?}");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_batch_goes_where_the_keys_of_its_events_lead() {
+    let world = World::start(|_, events| all(Verdict::Handled, events)).await;
+    for address in ["h:3", "h:2", "h:1"] {
+        world.register_at(address).await;
+    }
+    let balance = Balance::Keyed.into();
+    let keyed = ConfigureService { service: SERVICE.into(), balance, ..ConfigureService::default() };
+    world.node.propose(Command::ConfigureService(keyed)).await;
+    let mut views = world.node.registry.view();
+    let service = |view: &ClusterView| route::service(view, "", SERVICE).cloned();
+    let is_keyed = |view: &Arc<ClusterView>| service(view).is_ok_and(|it| it.record().balance() == Balance::Keyed);
+    let view = views.wait_for(is_keyed).await.expect("the node runs").clone();
+    world.store(300).await;
+    world.until("all is handled", async || world.acked().await == 300).await;
+
+    let service = service(&view).expect("it is registered");
+    let instances: Vec<_> = route::callable(&view, &service).collect();
+    let instance = |event: &PushEvent| route::of_key(&instances, call::key_of(&call::decoded(&event.event))?);
+    let calls: Vec<BTreeSet<_>> = world.pushed.lock().iter().map(|call| call.iter().map(instance).collect()).collect();
+    assert!(calls.iter().all(|of| of.len() == 1 && !of.contains(&None)), "{calls:?}");
+    assert_eq!(calls.into_iter().flatten().collect::<BTreeSet<_>>().len(), 3, "each has its keys");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn the_log_says_whose_handler_fails() {
+    let log = Log::default();
+    let written = log.clone();
+    let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(move || written.clone()).finish();
+    let _of_this_thread = tracing::subscriber::set_default(logged);
+    let world = World::start(|_, _| Err(Unheard { sent: true, reason: "no".into() })).await;
+    world.register().await;
+    world.store(1).await;
+    world.until("it fails", async || world.state() == HandlerState::Failing).await;
+    let text = String::from_utf8_lossy(&log.0.lock()).into_owned();
+    let line = text.lines().find(|line| line.contains("a handler fails")).expect("it is logged");
+    assert!(line.contains(r#"topic="t" group="g" problem="no""#), "{line}");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn what_is_accepted_is_finished_later() {
+    let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
+    world.register().await;
+    world.store(2).await;
+    world.until("both are pushed", async || world.attempts().len() == 2).await;
+    let tokens: Vec<String> = world.pushed.lock().iter().flatten().map(|event| event.token.clone()).collect();
+    let finish = async |token: &str, verdict: Verdict| {
+        let response = Some(HandleResponse { verdict: verdict.into(), ..HandleResponse::default() });
+        let request = FinishEventRequest { token: token.to_owned(), response };
+        world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
+    };
+    assert_eq!(world.acked().await, 0);
+    assert_eq!(finish(&tokens[0], Verdict::Accepted).await, Ok(()), "its deadline begins anew");
+    assert_eq!(finish(&tokens[0], Verdict::Handled).await, Ok(()));
+    assert_eq!(finish(&tokens[0], Verdict::Handled).await, Ok(()), "said twice");
+    assert_eq!(finish(&tokens[0], Verdict::Park).await, Err(ErrorCode::FailedPrecondition));
+    assert_eq!(finish("x", Verdict::Handled).await, Err(ErrorCode::InvalidArgument));
+    assert_eq!(finish(&tokens[1], Verdict::Unspecified).await, Err(ErrorCode::InvalidArgument));
+    let stale = tokens[1].rsplit_once('.').map(|(token, _)| format!("{token}.0")).expect("it has parts");
+    assert_eq!(finish(&stale, Verdict::Handled).await, Err(ErrorCode::StaleEpoch));
+    assert_eq!(world.acked().await, 1);
+    assert_eq!(finish(&tokens[1], Verdict::Retry).await, Ok(()));
+    world.until("it comes again", async || world.attempts().values().any(|attempts| *attempts == [1, 2])).await;
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn who_finishes_before_the_answer_is_read_makes_room_at_once() {
+    let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
+    world.slow.store(true, Ordering::SeqCst);
+    world.register().await;
+    world.store(1).await;
+    world.until("it is pushed", async || !world.attempts().is_empty()).await;
+    let token = world.pushed.lock()[0][0].token.clone();
+    let response = Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() });
+    assert_eq!(world.handlers.finish(&Caller::anonymous(), FinishEventRequest { token, response }).await, Ok(()));
+    world.slow.store(false, Ordering::SeqCst);
+    let Metrics { calls_open, accepted, handled, .. } = &world.metrics;
+    world.until("it has room", async || (calls_open.get(), accepted.get(), handled.get()) == (0, 0, 1)).await;
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn what_is_said_before_the_answer_is_read_counts() {
+    for (verdict, attempts, acked) in [(Verdict::Retry, vec![1, 2], 0), (Verdict::Park, vec![1], 1)] {
+        let world = World::start(|_, events| all(Verdict::Accepted, events)).await;
+        world.slow.store(true, Ordering::SeqCst);
+        world.register().await;
+        world.store(1).await;
+        world.until("it is pushed", async || !world.attempts().is_empty()).await;
+        let token = world.pushed.lock()[0][0].token.clone();
+        let finish = async |verdict: Verdict| {
+            let response = Some(HandleResponse { verdict: verdict.into(), ..HandleResponse::default() });
+            let request = FinishEventRequest { token: token.clone(), response };
+            world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
+        };
+        assert_eq!(finish(Verdict::Accepted).await, Ok(()), "still at it");
+        assert_eq!(finish(verdict).await, Ok(()));
+        assert_eq!(finish(Verdict::Park).await, Err(ErrorCode::FailedPrecondition), "it is finished");
+        world.slow.store(false, Ordering::SeqCst);
+        world.until("it counts", async || (&world.attempts()[&0], world.acked().await) == (&attempts, acked)).await;
+        world.node.stop().await;
+    }
+}

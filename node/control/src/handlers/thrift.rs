@@ -1,0 +1,180 @@
+//! Handlers that are Thrift services: the same events and answers as `weft.thrift` has them.
+
+use prost::Message;
+use tokio::time::timeout_at;
+use weft_cluster::caller::Caller;
+use weft_mesh::{Call, Calls, Failure, Thrift, ThriftRequest};
+use weft_proto::internal::v1::PushEvent;
+use weft_proto::v1::{Event, HandleResponse};
+use weft_thrift::{EventContext, HANDLE, handle_arguments, handle_result};
+use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
+
+use super::call::{Invocation, Unheard, key_of, lost};
+
+/// Values of an answer: those of one event, and more than enough.
+const VALUES_MAX: usize = 1_000;
+
+/// Has a handler of the service `plain`, which is that of the invocation without "thrift:", handle its event.
+///
+/// # Errors
+/// It has not answered, or nothing that can be read.
+pub(super) async fn handle(
+    calls: &Calls<Thrift>,
+    caller: Caller,
+    invocation: Invocation,
+    plain: &str,
+) -> Result<HandleResponse, Unheard> {
+    let Invocation { namespace, handler, mut request, deadline } = invocation;
+    let wrong =
+        |what: String| Unheard { sent: true, reason: format!("{} answers {HANDLE} with {what}", handler.service) };
+    let PushEvent { partition, offset, attempt, event, token } =
+        request.events.pop().ok_or_else(|| wrong("nothing: there is no event".into()))?;
+    let event = Event::decode(event).map_err(|error| wrong(format!("nothing: the event cannot be read: {error}")))?;
+    let context = EventContext { topic: request.topic, group: request.group, partition, offset, attempt, token };
+    let call = Call {
+        caller,
+        client: "",
+        namespace: &namespace,
+        service: &handler.service,
+        method: HANDLE,
+        deadline: Some(deadline),
+        idempotent: false,
+        once: false,
+        key: key_of(&event),
+        hops: 0,
+    };
+    let head = ThriftRequest::new(plain, HANDLE, Protocol::Binary, false).within(&call.caller.trace);
+    let exchange = Box::pin(calls.exchange(&call, &head, handle_arguments(event, context).into()));
+    let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(Failure::late()));
+    let answer = whole.map_err(|failure| lost(failure, &handler.service))?;
+    if answer.head.kind == MessageType::Exception {
+        let exception = Exception::read(Protocol::Binary, &answer.data).map_err(|error| wrong(error.to_string()))?;
+        // One that lacks the method has not looked at the event: that waits for an instance that has it.
+        let sent = exception.kind != ExceptionType::UnknownMethod as i32;
+        return Err(Unheard { sent, ..wrong(exception.message) });
+    }
+    handle_result(&answer.data, Limits { values_max: VALUES_MAX, ..Limits::default() }).map_err(wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Duration;
+
+    use bytes::{Bytes, BytesMut};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+    use tokio::time::Instant;
+    use weft_cluster::registry::State;
+    use weft_proto::internal::v1::{HandlerRecord, PushRequest};
+    use weft_proto::v1::{Balance, Verdict};
+    use weft_thrift::{Form, Value};
+    use weft_thrift_wire::{Head, Messages, Transport, Tree};
+
+    use super::*;
+    use weft_mesh::CallsConfig;
+    use weft_mesh::testing::{MemoryNet, Node, authority, record, view};
+
+    fn invocation(service: &str) -> Invocation {
+        let event = Event { key: "k".into(), data: "tea".into(), ..Event::default() };
+        let event = PushEvent { offset: 7, attempt: 2, event: event.encode_to_vec().into(), ..PushEvent::default() };
+        Invocation {
+            namespace: "default".into(),
+            handler: HandlerRecord { service: service.into(), method: "Handle".into(), structured: false },
+            request: PushRequest { topic: "orders".into(), events: vec![event], ..PushRequest::default() },
+            deadline: Instant::now() + Duration::from_secs(30),
+        }
+    }
+
+    /// An instance that answers events; counts them.
+    fn serve(net: &MemoryNet, port: u16, respond: Respond) -> Arc<AtomicU32> {
+        let (mut taken, heard) = (net.take(port), Arc::<AtomicU32>::default());
+        let counted = heard.clone();
+        tokio::spawn(async move {
+            while let Some(io) = taken.recv().await {
+                tokio::spawn(answer(io, respond, counted.clone()));
+            }
+        });
+        heard
+    }
+
+    type Respond = fn(Head<'_>, &Bytes) -> Vec<u8>;
+
+    async fn answer(mut io: DuplexStream, respond: Respond, heard: Arc<AtomicU32>) {
+        let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+        loop {
+            let Ok(message) = messages.next(&mut buffer) else {
+                match io.read_buf(&mut buffer).await {
+                    Ok(bytes) if bytes > 0 => continue,
+                    _ => return,
+                }
+            };
+            let (head, body) = Head::split(&message.payload).expect("a call");
+            assert_eq!(head.name, HANDLE);
+            let answer = respond(head, &body);
+            heard.fetch_add(1, Ordering::Relaxed);
+            io.write_all(&message.envelope.wrap(answer)).await.expect("taken");
+        }
+    }
+
+    /// The event comes back as the result.
+    fn handled(head: Head<'_>, body: &Bytes) -> Vec<u8> {
+        let Ok(Tree::Struct(arguments)) = Tree::read(head.protocol, body, Limits::default()) else { panic!() };
+        let event = Event::read(arguments[0].1.clone(), Form::Plain).expect("an event");
+        let response = HandleResponse { verdict: Verdict::Handled.into(), result: Some(event), ..Default::default() };
+        let result = Tree::Struct(vec![(0, response.write(Form::Plain).expect("a struct"))]).write(head.protocol);
+        Head { kind: MessageType::Reply, ..head }.join(&result)
+    }
+
+    fn unknown(head: Head<'_>, _: &Bytes) -> Vec<u8> {
+        let exception = Exception { kind: ExceptionType::UnknownMethod as i32, message: "no such method".into() };
+        Head { kind: MessageType::Exception, ..head }.join(&exception.write(head.protocol))
+    }
+
+    #[tokio::test]
+    async fn events_of_a_key_go_to_one_instance_where_the_service_is_balanced_so() {
+        let net = MemoryNet::new();
+        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        let ports = [80, 81, 82, 83];
+        let mut keyed = view(node.id(), &ports.map(|port| record(port.into(), node.id(), port)), &[]);
+        let mut state = keyed.registry.to_proto();
+        state.services[0].balance = Balance::Keyed.into();
+        keyed.registry = Arc::new(State::from_proto(state).expect("a good state"));
+        node.view.send_replace(Arc::new(keyed));
+        let heard = ports.map(|port| serve(&net, port, handled));
+        for _ in 0..12 {
+            let said = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
+            said.expect("an answer");
+        }
+        let mut counts = heard.map(|count| count.load(Ordering::Relaxed));
+        counts.sort_unstable();
+        assert_eq!(counts, [0, 0, 0, 12]);
+    }
+
+    #[tokio::test]
+    async fn an_instance_that_lacks_the_method_has_not_looked_at_the_event() {
+        let net = MemoryNet::new();
+        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
+        serve(&net, 80, unknown);
+        let said = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
+        assert!(said.is_err_and(|unheard| !unheard.sent && unheard.reason.contains("no such method")));
+    }
+
+    #[tokio::test]
+    async fn an_event_goes_to_an_instance_and_its_answer_comes_back() {
+        let net = MemoryNet::new();
+        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
+        serve(&net, 80, handled);
+        let said =
+            handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await.expect("an answer");
+        assert_eq!((said.verdict(), said.result.map(|event| event.data)), (Verdict::Handled, Some("tea".into())));
+
+        // Nobody serves it: the event waits, and counts no failure.
+        let nobody = handle(&node.calls, Caller::anonymous(), invocation("thrift:Nobody"), "Nobody").await;
+        assert!(nobody.is_err_and(|unheard| !unheard.sent));
+    }
+}

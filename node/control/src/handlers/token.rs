@@ -1,0 +1,71 @@
+//! The token of an event that is with a handler.
+
+use weft_api::error;
+use weft_cluster::delivery::{join_dispatch, split_dispatch};
+use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_proto::v1::{Error, ErrorCode};
+
+/// Which delivery is meant: of a group, and under which dispatch of which epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Token {
+    pub(super) partition: PartitionId,
+    pub(super) group: GroupId,
+    pub(super) offset: u64,
+    pub(super) epoch: Epoch,
+    pub(super) dispatch: u32,
+}
+
+impl Token {
+    /// As handlers are given it.
+    pub(super) fn write(&self) -> String {
+        let Token { partition, group, offset, epoch, dispatch } = self;
+        let epoch = join_dispatch(epoch.0, *dispatch);
+        format!("{:x}.{:x}.{:x}.{offset:x}.{epoch:x}", partition.topic.0, partition.index, group.0)
+    }
+
+    /// Reads what a client sends.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`.
+    pub(super) fn read(text: &str) -> Result<Token, Error> {
+        let parts: Option<Vec<u64>> = text.split('.').map(|part| u64::from_str_radix(part, 16).ok()).collect();
+        let token = parts.and_then(|parts| {
+            let [topic, index, group, offset, epoch] = parts[..] else { return None };
+            let small = |number: u64| u32::try_from(number).ok();
+            let partition = PartitionId { topic: TopicId(small(topic)?), index: small(index)? };
+            let (epoch, dispatch) = split_dispatch(epoch);
+            Some(Token { partition, group: GroupId(small(group)?), offset, epoch: Epoch(epoch), dispatch })
+        });
+        token.ok_or_else(|| {
+            let text = weft_cluster::registry::names::shown(text);
+            error(ErrorCode::InvalidArgument, format!("{text} is no token: use that of the event, as it is"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_read_as_they_are_written() {
+        let partition = PartitionId { topic: TopicId(u32::MAX), index: 7 };
+        for (dispatch, epoch) in [(0, "b"), (2, "20000000b")] {
+            let token = Token { partition, group: GroupId(9), offset: u64::MAX, epoch: Epoch(11), dispatch };
+            assert_eq!(token.write(), format!("ffffffff.7.9.ffffffffffffffff.{epoch}"));
+            assert_eq!(Token::read(&token.write()), Ok(token));
+        }
+        for wrong in ["", "1.2.3.4", "1.2.3.4.5.6", "1.2.3.4.x", "100000000.2.3.4.5"] {
+            assert_eq!(Token::read(wrong).map_err(|error| error.code()), Err(ErrorCode::InvalidArgument), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn fuzz_tokens() {
+        weft_fuzz::run(&[b"1.2.3.4.5".to_vec(), b"ffffffff.7.9.ffffffffffffffff.b".to_vec()], |input| {
+            if let Ok(token) = Token::read(&String::from_utf8_lossy(input)) {
+                assert_eq!(Token::read(&token.write()), Ok(token));
+            }
+        });
+    }
+}

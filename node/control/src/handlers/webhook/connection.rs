@@ -1,0 +1,120 @@
+//! Connections to webhooks, as hyper's client wants them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use rustls::RootCertStore;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use weft_cluster::registry::Webhook;
+use weft_host::{BoxFuture, Connection, Host};
+use weft_net::endpoint::{Dialer, Endpoint, Speaks, Wire};
+
+use crate::handlers::HandlersConfig;
+
+/// How long it may take to open one: its name, TCP, TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens connections. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Connector {
+    host: Arc<dyn Host>,
+    tls_ca: PathBuf,
+    local: bool,
+    /// Speaks TLS. Made when the first webhook wants that: what a machine trusts is some 150 certificates.
+    secure: Arc<OnceCell<Dialer>>,
+}
+
+impl Connector {
+    pub(super) fn new(host: Arc<dyn Host>, config: &HandlersConfig) -> Connector {
+        let (tls_ca, local) = (config.webhook_tls_ca.clone(), config.webhook_local);
+        Connector { host, tls_ca, local, secure: Arc::default() }
+    }
+
+    async fn open(&self, url: &str) -> Result<TokioIo<Wire>, String> {
+        let Webhook { tls, address } = Webhook::read(url)?;
+        let Connection { io, remote } = self.host.connect_to(&address).await?;
+        // A name may lead anywhere, and elsewhere each time: what counts is where the connection has come to.
+        if !self.local && is_local(remote) {
+            return Err(format!("{remote} is local to this machine, and handlers.webhook_local is false"));
+        }
+        if !tls {
+            return Ok(TokioIo::new(Wire::new(io, ())));
+        }
+        let endpoint = Endpoint { address, tls, tls_ca_pem: String::new(), tls_name: String::new() };
+        let io = self.dialer().await?.secure(io, &endpoint, Speaks::Http1).await?;
+        Ok(TokioIo::new(Wire::new(io, ())))
+    }
+
+    async fn dialer(&self) -> Result<&Dialer, String> {
+        let make = || async {
+            let (host, tls_ca) = (self.host.clone(), self.tls_ca.clone());
+            let roots = self.host.run_blocking(move || roots(&*host, &tls_ca)).await?;
+            Ok(Dialer::believing(self.host.clone(), roots))
+        };
+        self.secure.get_or_try_init(make).await
+    }
+}
+
+/// Who may sign the certificates of webhooks: those in `tls_ca`, a PEM file, or, if it is empty, whom this machine trusts.
+///
+/// # Errors
+/// One sentence with the key to look at.
+pub fn roots(host: &dyn Host, tls_ca: &Path) -> Result<RootCertStore, String> {
+    let roots = match tls_ca.as_os_str().is_empty() {
+        true => weft_tls::system_roots(),
+        false => weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| error.to_string()),
+    };
+    roots.map_err(|error| format!("handlers.webhook_tls_ca: {error}"))
+}
+
+fn is_local(remote: SocketAddr) -> bool {
+    match remote.ip().to_canonical() {
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.is_unspecified(),
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified(),
+    }
+}
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Wire>;
+    type Error = String;
+    type Future = BoxFuture<'static, Result<TokioIo<Wire>, String>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move {
+            let opened = timeout(CONNECT_TIMEOUT, connector.open(&uri.to_string())).await;
+            opened.map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_addresses_are_known_in_all_their_forms() {
+        for (address, local) in [
+            ("127.0.0.2:80", true),
+            ("169.254.169.254:80", true),
+            ("[::1]:80", true),
+            ("[fe80::1]:80", true),
+            ("[::ffff:127.0.0.1]:80", true),
+            ("0.0.0.0:80", true),
+            ("10.0.0.7:80", false),
+            ("[fd00::7]:80", false),
+        ] {
+            assert_eq!(is_local(address.parse().expect("an address")), local, "{address}");
+        }
+    }
+}

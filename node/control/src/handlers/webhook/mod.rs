@@ -1,0 +1,149 @@
+//! Handlers that are webhooks: each event is a CloudEvent that is posted to a URL, and the answer's status says what became of it.
+//!
+//! Source: CloudEvents, HTTP 1.1 Web Hooks for Event Delivery, 1.0.
+
+mod connection;
+mod request;
+mod response;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioTimer;
+use tokio::time::{Instant, timeout_at};
+use weft_cluster::caller::{Caller, Trace};
+use weft_cluster::registry::{self, Webhook};
+use weft_host::{Host, Tasks};
+use weft_net::endpoint::Spawner;
+use weft_proto::internal::v1::BindHandler;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::HandleResponse;
+use weft_registry::Registry;
+
+use super::call::{Invocation, Unheard};
+use super::token::Token;
+use super::{Ask, HandlersConfig};
+use connection::Connector;
+pub use connection::roots;
+
+/// How long a webhook may take to say whether it takes events.
+const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the registry may take to end the binding of one that is gone.
+const UNBIND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of an answer that are read: a longer one is no result.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// A connection without requests is closed after this.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The way to webhooks. Cheap to clone.
+#[derive(Clone)]
+pub struct Webhooks {
+    client: Client<Connector, Full<Bytes>>,
+    origin: Arc<str>,
+    registry: Registry,
+    /// This node, which ends bindings to webhooks that are gone.
+    caller: Caller,
+}
+
+impl Webhooks {
+    /// Those that this node calls.
+    pub fn new(
+        host: Arc<dyn Host>,
+        registry: Registry,
+        caller: Caller,
+        config: &HandlersConfig,
+        tasks: &Tasks,
+    ) -> Webhooks {
+        let client = Client::builder(Spawner(tasks.clone(), "connection to a webhook"))
+            .timer(TokioTimer::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(config.calls_max as usize)
+            .build(Connector::new(host, config));
+        Webhooks { client, origin: config.webhook_origin.as_str().into(), registry, caller }
+    }
+
+    /// Asks a webhook whether it takes events from here: nobody is to be flooded who does not want it.
+    ///
+    /// # Errors
+    /// It cannot be asked, or does not agree: one sentence.
+    ///
+    /// Source: the specification's §4, abuse protection.
+    async fn consent(&self, url: &str) -> Result<(), String> {
+        let Webhook { address, .. } = Webhook::read(url)?;
+        let request = request::consent(url, &self.origin).map_err(|wrong| wrong.to_string())?;
+        let answer = self.exchange(&address, request, Instant::now() + CONSENT_TIMEOUT).await;
+        let answer = answer.map_err(|unheard| unheard.reason)?;
+        if response::agrees(&answer, &self.origin) {
+            return Ok(());
+        }
+        Err(format!(
+            "{address} does not say that it takes events: it has to answer OPTIONS with WebHook-Allowed-Origin: {} and a status \
+             of 2xx, and its status is {}",
+            self.origin,
+            answer.status()
+        ))
+    }
+
+    /// The same for whoever pushes.
+    pub fn asking(&self) -> Ask {
+        let webhooks = self.clone();
+        Arc::new(move |url| {
+            let webhooks = webhooks.clone();
+            Box::pin(async move { webhooks.consent(&url).await })
+        })
+    }
+
+    /// Posts the event of an invocation, as part of `trace`. A webhook that is gone for good is not called for its group again.
+    ///
+    /// # Errors
+    /// It has not answered, or with a status that says that it has failed.
+    pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, Unheard> {
+        let Invocation { handler, request, deadline, .. } = invocation;
+        let wrong = |reason: String| Unheard { sent: true, reason };
+        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(wrong)?;
+        let post = request::post(&handler, &request, trace).map_err(wrong)?;
+        let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
+        // What is longer is no result, and what does not end is none either: the status has said it all.
+        let body = timeout_at(deadline, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
+        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
+        if head.status != StatusCode::GONE {
+            return response::read(&address, &head, body);
+        }
+        let topic = request.events.first().and_then(|pushed| Token::read(&pushed.token).ok());
+        let topic = topic.map_or(0, |token| token.partition.topic.0);
+        let group = request.group.clone();
+        let bind = BindHandler { topic, group: request.group, handler: None, instead_of: Some(handler) };
+        let command = registry::command(Command::BindHandler(bind));
+        if let Err(error) = self.registry.propose(&self.caller, command, UNBIND_TIMEOUT).await {
+            // It is asked again, and says so again.
+            tracing::debug!(address, group, error = error.message, "a webhook is gone, and its binding stays for now");
+        }
+        // The event stays with its group, and counts no failure.
+        Err(Unheard { sent: false, reason: format!("{address} is gone (410): its group is pushed no more") })
+    }
+
+    async fn exchange(
+        &self,
+        address: &str,
+        request: Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Response<Incoming>, Unheard> {
+        match timeout_at(deadline, self.client.request(request)).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(failure)) => {
+                let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);
+                Err(Unheard { sent: !failure.is_connect(), reason: format!("{address}: {why}") })
+            }
+            Err(_) => Err(Unheard { sent: true, reason: format!("{address} has not answered in time") }),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! What webhooks are sent.
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
+use http::{HeaderMap, Request};
+use http_body_util::Full;
+use prost::Message;
+use weft_cluster::caller::Trace;
+use weft_formats::cloudevents::{self, Delivered, JSON};
+use weft_proto::internal::v1::{HandlerRecord, PushRequest};
+use weft_proto::v1::Event;
+use weft_telemetry::TRACEPARENT;
+
+use crate::handlers::token::Token;
+
+const AGENT: &str = "weft";
+/// By which a webhook that has only accepted the event says later what has become of it.
+const TOKEN: HeaderName = HeaderName::from_static("weft-token");
+
+/// Asks whether events may come from `origin`.
+pub(super) fn consent(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
+    Request::options(url).header(USER_AGENT, AGENT).header("webhook-request-origin", origin).body(Full::default())
+}
+
+/// The one event of `pushed` as a CloudEvent, in the form that the handler wants, and as part of `trace`.
+///
+/// # Errors
+/// One sentence: why there is nothing to send.
+pub(super) fn post(
+    handler: &HandlerRecord,
+    pushed: &PushRequest,
+    trace: &Trace,
+) -> Result<Request<Full<Bytes>>, String> {
+    let one = pushed.events.first().ok_or("there is no event")?;
+    let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
+    let delivered = Delivered {
+        namespace: &pushed.namespace,
+        topic: &pushed.topic,
+        partition: one.partition,
+        offset: one.offset,
+        epoch: Token::read(&one.token).map_or(0, |token| token.epoch.0),
+        attempt: Some(one.attempt),
+        event: &event,
+    };
+    let mut headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static(AGENT))]);
+    let body: Bytes = if handler.structured {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+        let mut document = Vec::new();
+        cloudevents::write_json(&delivered, &mut document);
+        document.into()
+    } else {
+        cloudevents::write_headers(&delivered, &mut headers);
+        event.data.clone()
+    };
+    if let Ok(token) = HeaderValue::from_str(&one.token) {
+        headers.insert(TOKEN, token);
+    }
+    if let Some(parent) = trace.parent().and_then(|parent| HeaderValue::from_str(parent).ok()) {
+        headers.insert(TRACEPARENT, parent);
+    }
+    // Of an event without data hyper would say no length, and many servers answer that with 411 or fail.
+    headers.insert(CONTENT_LENGTH, body.len().into());
+    let request = Request::post(&handler.service).body(Full::new(body));
+    let mut request = request.map_err(|error| format!("the webhook's URL cannot be used: {error}"))?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}

@@ -1,0 +1,175 @@
+//! Webhooks of a whole node without its doors: a server on this machine gets the events.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, Method};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::{Value, json};
+use weft_broker::forward::testing::{Node, node};
+use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
+use weft_proto::v1::{Event, Verdict};
+
+use super::*;
+
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// What a server was sent.
+type Heard = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
+
+struct World {
+    node: Node,
+    webhooks: Webhooks,
+    topic: TopicId,
+    address: SocketAddr,
+    heard: Heard,
+}
+
+impl World {
+    /// A server that answers the requests, which are counted from 0, as told.
+    async fn start(answer: impl Fn(usize) -> Response + Clone + Send + Sync + 'static) -> World {
+        let node = node(&MemoryDisk::default()).await;
+        let topic = node.topic(1).await;
+        node.group(topic).await;
+        let mut listener = node.host.listen(ANY_PORT).await.expect("a port");
+        let (address, heard) = (listener.local_addr(), Heard::default());
+        let noted = heard.clone();
+        let serve = Router::new().fallback(move |request: Request| async move {
+            let (head, body) = request.into_parts();
+            let body = to_bytes(body, 1 << 20).await.expect("a body");
+            let mut noted = noted.lock();
+            noted.push((head.method, head.uri.to_string(), head.headers, body));
+            answer(noted.len() - 1)
+        });
+        tokio::spawn(async move {
+            while let Ok(connection) = listener.accept().await {
+                let service = TowerToHyperService::new(serve.clone());
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(connection.io), service));
+            }
+        });
+        let (host, registry) = (node.host.clone(), node.registry.clone());
+        let webhooks = Webhooks::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
+        World { node, webhooks, topic, address, heard }
+    }
+
+    fn handler(&self, structured: bool) -> HandlerRecord {
+        let service = format!("http://{}/events?key=1", self.address);
+        HandlerRecord { service, method: "Handle".into(), structured }
+    }
+
+    async fn push(&self, handler: HandlerRecord) -> Result<HandleResponse, Unheard> {
+        self.push_data(handler, "tea").await
+    }
+
+    async fn push_data(&self, handler: HandlerRecord, data: &'static str) -> Result<HandleResponse, Unheard> {
+        let event =
+            Event { id: "7".into(), data: data.into(), datacontenttype: "text/plain".into(), ..Event::default() };
+        let partition = PartitionId { topic: self.topic, index: 0 };
+        let token = Token { partition, group: GroupId(1), offset: 17, epoch: Epoch(3), dispatch: 1 }.write();
+        let event =
+            PushEvent { offset: 17, attempt: 2, event: event.encode_to_vec().into(), token, ..PushEvent::default() };
+        let request =
+            PushRequest { topic: "orders".into(), namespace: "default".into(), group: "g".into(), events: vec![event] };
+        let deadline = Instant::now() + Duration::from_secs(30);
+        self.webhooks
+            .handle(Invocation { namespace: "default".into(), handler, request, deadline }, &Trace::default())
+            .await
+    }
+
+    fn bound(&self) -> bool {
+        self.node.registry.view().borrow().registry.handled_groups().next().is_some()
+    }
+}
+
+#[tokio::test]
+async fn events_are_posted_and_the_answer_is_the_result() {
+    let world = World::start(|_| "paid".into_response()).await;
+    for structured in [false, true] {
+        let said = world.push(world.handler(structured)).await.expect("an answer");
+        assert_eq!((said.verdict(), said.result.map(|event| event.data)), (Verdict::Handled, Some("paid".into())));
+    }
+    let heard = world.heard.lock().clone();
+    let (method, path, headers, body) = &heard[0];
+    assert_eq!((method.as_str(), path.as_str(), &body[..]), ("POST", "/events?key=1", &b"tea"[..]));
+    for (name, value) in
+        [("ce-id", "7"), ("ce-weftoffset", "17"), ("ce-weftattempt", "2"), ("content-type", "text/plain")]
+    {
+        assert_eq!(headers[name], value);
+    }
+    let (_, _, headers, body) = &heard[1];
+    assert_eq!(headers["content-type"], "application/cloudevents+json");
+    for (_, _, headers, _) in &heard {
+        let token = Token::read(headers["weft-token"].to_str().expect("text")).expect("a token");
+        assert_eq!(token.offset, 17, "by it the event may be finished later");
+    }
+    let document: Value = serde_json::from_slice(body).expect("JSON");
+    assert_eq!((&document["id"], &document["weftepoch"]), (&json!("7"), &json!("3")));
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn an_event_without_data_has_a_length() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    world.push_data(world.handler(false), "").await.expect("an answer");
+    assert_eq!(world.heard.lock()[0].2["content-length"], "0");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_webhook_that_is_gone_is_unbound_and_its_successor_is_not() {
+    let world = World::start(|_| StatusCode::GONE.into_response()).await;
+    let bind = |handler| BindHandler { topic: world.topic.0, group: "g".into(), handler, instead_of: None };
+    world.node.propose(Command::BindHandler(bind(Some(world.handler(true))))).await;
+    let gone = world.push(world.handler(false)).await.expect_err("it takes nothing");
+    assert!(!gone.sent && gone.reason.contains("410"), "{}", gone.reason);
+    assert!(world.bound(), "the group has another handler by now");
+    assert!(world.push(world.handler(true)).await.is_err());
+    let mut view = world.node.registry.view();
+    view.wait_for(|view| view.registry.handled_groups().next().is_none()).await.expect("the node runs");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn nobody_is_sent_events_who_does_not_agree() {
+    let world = World::start(|turn| match turn {
+        0 => [("webhook-allowed-origin", "weft")].into_response(),
+        _ => StatusCode::METHOD_NOT_ALLOWED.into_response(),
+    })
+    .await;
+    let url = world.handler(false).service;
+    assert_eq!(world.webhooks.consent(&url).await, Ok(()));
+    let refused = world.webhooks.consent(&url).await.expect_err("it says nothing");
+    assert!(refused.contains("WebHook-Allowed-Origin: weft"), "{refused}");
+    let (method, _, headers, _) = world.heard.lock()[0].clone();
+    assert_eq!((method, &headers["webhook-request-origin"]), (Method::OPTIONS, &HeaderValue::from_static("weft")));
+    // Nobody listens: the events would wait, and count no failure.
+    let closed = world.node.host.listen(ANY_PORT).await.expect("a port").local_addr();
+    let url = format!("http://{closed}/");
+    assert!(world.webhooks.consent(&url).await.is_err());
+    let nobody = world.push(HandlerRecord { service: url, ..world.handler(false) }).await;
+    assert!(nobody.is_err_and(|unheard| !unheard.sent));
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn webhooks_on_this_machine_are_a_matter_of_configuration() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    let World { node, .. } = &world;
+    let config = HandlersConfig { webhook_local: false, ..HandlersConfig::default() };
+    let webhooks = Webhooks::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
+    let refused = webhooks.consent(&world.handler(false).service).await.expect_err("it is local");
+    assert!(refused.contains("handlers.webhook_local"), "{refused}");
+    assert!(world.heard.lock().is_empty(), "it is told nothing");
+    world.node.stop().await;
+}

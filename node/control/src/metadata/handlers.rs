@@ -1,0 +1,198 @@
+//! Which services and webhooks the events of groups are pushed to, in no protocol.
+
+use std::sync::Arc;
+
+use weft_api::{checks, error};
+use weft_batch::{is_webhook, shown_url};
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{GroupId, TopicId};
+use weft_cluster::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
+use weft_cluster::view::ClusterView;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    BindHandler, ConfigureGroup, CreateGroup, GroupRecord, HandlerRecord, HandlerStat, TopicRecord,
+};
+use weft_proto::v1::{self, ErrorCode, GroupSettings, Permission};
+
+use super::topics::unknown_topic;
+use super::{Catalogue, unexpected};
+use crate::handlers::Handlers;
+
+/// The handlers of all groups. Cheap to clone.
+///
+/// Each method but `finish` is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+#[derive(Clone)]
+pub struct Bindings {
+    catalogue: Catalogue,
+    handlers: Handlers,
+}
+
+impl Bindings {
+    /// Of this node.
+    pub fn new(catalogue: Catalogue, handlers: Handlers) -> Bindings {
+        Bindings { catalogue, handlers }
+    }
+
+    /// Binds a group to a handler, in place of the one it had. A group that is new is created.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn bind(&self, caller: &Caller, request: v1::BindHandlerRequest) -> Result<v1::Handler, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured } = request;
+        checks::topic(&namespace, &topic)?;
+        checks::name("group", &group)?;
+        checks::filter(&filter)?;
+        let start = checks::group_start(start)? as u32;
+        let handler = record(service, method, structured);
+        check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
+        if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
+            let message =
+                format!("Thrift services get one event at a time: bind {}/{}", handler.service, weft_thrift::HANDLE);
+            return Err(error(ErrorCode::InvalidArgument, message));
+        }
+        let record = self.topic(&namespace, &topic).await?;
+        let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
+        let create = CreateGroup { topic: record.id, name: group.clone(), start, settings: Some(settings.clone()) };
+        let Outcome::Group(known) = self.catalogue.change(caller, Command::CreateGroup(create)).await? else {
+            return Err(unexpected());
+        };
+        if settings.filter.is_some() && known.settings.as_ref().is_none_or(|now| now.filter != settings.filter) {
+            let change = ConfigureGroup { topic: record.id, name: group.clone(), settings: Some(settings) };
+            self.catalogue.change(caller, Command::ConfigureGroup(change)).await?;
+        }
+        let bind = BindHandler { topic: record.id, group, handler: Some(handler.clone()), instead_of: None };
+        let Outcome::Group(bound) = self.catalogue.change(caller, Command::BindHandler(bind)).await? else {
+            return Err(unexpected());
+        };
+        let stat = match known.handler.as_ref() == Some(&handler) {
+            true => self.handlers.stats().await.remove(&GroupId(bound.id)),
+            false => None,
+        };
+        let stat = stat.unwrap_or_else(|| fresh(self.catalogue.view().registry.log_time().0));
+        Ok(shown(&record, &bound, &handler, Some(&stat)))
+    }
+
+    /// Pushes no more events of a group.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
+    pub async fn unbind(&self, caller: &Caller, request: v1::UnbindHandlerRequest) -> Result<(), v1::Error> {
+        self.catalogue.settled()?;
+        let v1::UnbindHandlerRequest { topic, namespace, group } = request;
+        checks::topic(&namespace, &topic)?;
+        checks::name("group", &group)?;
+        let record = self.topic(&namespace, &topic).await?;
+        let bind = BindHandler { topic: record.id, group, handler: None, instead_of: None };
+        self.catalogue.change(caller, Command::BindHandler(bind)).await.map(drop)
+    }
+
+    /// The handlers of a topic, or of all topics of a namespace, and how they do.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn list(&self, caller: &Caller, request: v1::ListHandlersRequest) -> Result<Vec<v1::Handler>, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::ListHandlersRequest { namespace, topic } = request;
+        checks::name("namespace", names::namespace_or_default(&namespace))?;
+        if !topic.is_empty() {
+            checks::topic(&namespace, &topic)?;
+        }
+        let registry = self.catalogue.newest().await;
+        if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
+            return Err(unknown_topic(&namespace, &topic));
+        }
+        let (stats, view) = (self.handlers.stats().await, self.catalogue.view());
+        let listed = registry.handled_groups().filter_map(|(group, handler)| {
+            let of = registry.topic_by_id(TopicId(group.topic))?;
+            let meant =
+                of.namespace == names::namespace_or_default(&namespace) && (topic.is_empty() || of.name == topic);
+            meant.then(|| seen_by(caller, &view, of, shown(of, group, handler, stats.get(&GroupId(group.id)))))
+        });
+        let mut listed: Vec<v1::Handler> = listed.collect();
+        listed.sort_by(|one, other| (&one.topic, &one.group).cmp(&(&other.topic, &other.group)));
+        Ok(listed)
+    }
+
+    /// Says what has become of an event that its handler had only accepted.
+    ///
+    /// # Errors
+    /// `STALE_EPOCH` or `FAILED_PRECONDITION`: it is not with the handler any more.
+    pub async fn finish(&self, caller: &Caller, request: v1::FinishEventRequest) -> Result<(), v1::Error> {
+        let finished = self.handlers.finish(caller, request).await;
+        finished.inspect_err(|failure| self.catalogue.noted(caller, "finish event", failure))
+    }
+
+    async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, v1::Error> {
+        let registry: Arc<State> = self.catalogue.with(|registry| registry.topic(namespace, name).is_some()).await?;
+        registry.topic(namespace, name).cloned().ok_or_else(|| unknown_topic(namespace, name))
+    }
+}
+
+/// How a handler does that nobody has called yet.
+fn fresh(now_ms: i64) -> HandlerStat {
+    let problem = "it was bound just now: its first call is to come".to_owned();
+    HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
+}
+
+/// A handler as the registry has it. The method of Thrift services has its name in `weft.thrift` elsewhere, and webhooks have none.
+fn record(service: String, method: String, structured: bool) -> HandlerRecord {
+    let method = if only_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
+    HandlerRecord { service, method, structured }
+}
+
+/// Its method, as clients know it.
+pub(super) fn method(handler: &HandlerRecord) -> &str {
+    only_method(&handler.service).unwrap_or(&handler.method)
+}
+
+/// What clients call the method of a handler that has no other.
+fn only_method(service: &str) -> Option<&'static str> {
+    if is_webhook(service) { Some("") } else { service.starts_with(names::THRIFT).then_some(weft_thrift::HANDLE) }
+}
+
+/// What a caller is told of a handler. The URL of a webhook may hold a key: whoever may choose it sees all of it.
+fn seen_by(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
+    match access::check(view, caller, Permission::Admin, On::Topic(&topic.namespace, &topic.name)) {
+        Ok(()) => handler,
+        Err(_) => v1::Handler { service: shown_url(&handler.service), ..handler },
+    }
+}
+
+fn shown(topic: &TopicRecord, group: &GroupRecord, handler: &HandlerRecord, stat: Option<&HandlerStat>) -> v1::Handler {
+    let HandlerStat { state, problem, since_ms, .. } = stat.cloned().unwrap_or_default();
+    v1::Handler {
+        topic: topic.name.clone(),
+        group: group.name.clone(),
+        service: handler.service.clone(),
+        method: method(handler).to_owned(),
+        state,
+        problem,
+        since_ms,
+        structured: handler.structured,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::testing::FakeRegistry;
+
+    #[test]
+    fn keys_of_webhooks_are_for_those_who_may_bind_them() {
+        let fake = FakeRegistry::founded();
+        let topic = TopicRecord { namespace: "default".into(), name: "orders".into(), ..TopicRecord::default() };
+        let seen = |caller: &Caller, service: &str| {
+            let handler = v1::Handler { service: service.into(), ..v1::Handler::default() };
+            seen_by(caller, &fake.view.borrow(), &topic, handler).service
+        };
+        let (anybody, url) = (Caller::anonymous(), "https://shop.example/events?key=5ec2e7");
+        assert_eq!(seen(&anybody, url), url, "access is not enforced");
+        fake.change(|view| view.enforces_access = true);
+        assert_eq!(seen(&anybody, url), "https://shop.example/events?(left out)");
+        assert_eq!(seen(&anybody, "shop.Billing"), "shop.Billing");
+        assert_eq!(seen(&Caller::node("n1"), url), url);
+    }
+}

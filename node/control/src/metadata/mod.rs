@@ -1,0 +1,218 @@
+//! What doors ask of the registry, in no protocol: changes that the next request here sees, and the newest state there is.
+
+pub mod access;
+pub mod cluster;
+pub mod handlers;
+pub mod schedules;
+pub mod schemas;
+pub mod services;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+pub mod topics;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use weft_api::error;
+use weft_auth::{Audit, is_refusal};
+use weft_cluster::access::{self as rules, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::{self, State};
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome};
+use weft_proto::v1::{self, ErrorCode, Permission};
+use weft_registry::Registry;
+
+/// How long a change of the registry may take, failover included.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a read waits for the registry's leader before it does without.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is needed of the registry.
+pub trait Backend: Send + Sync + 'static {
+    /// Whether this node knows its cluster well enough, since its start, to speak of it.
+    fn settled(&self) -> Result<(), v1::Error>;
+    /// Runs a command of `caller`; a refusal is an `Err`.
+    fn propose<'a>(
+        &'a self,
+        caller: &'a Caller,
+        command: RegistryCommand,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>>;
+    /// A state that holds all that was committed before the call.
+    fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>>;
+}
+
+impl Backend for Registry {
+    fn settled(&self) -> Result<(), v1::Error> {
+        Registry::settled(self)
+    }
+
+    fn propose<'a>(
+        &'a self,
+        caller: &'a Caller,
+        command: RegistryCommand,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>> {
+        Box::pin(Registry::propose(self, caller, command, timeout))
+    }
+
+    fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>> {
+        Box::pin(Registry::read(self, timeout))
+    }
+}
+
+/// The registry, and this node's view of the cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Catalogue {
+    registry: Arc<dyn Backend>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    audit: Audit,
+}
+
+impl Catalogue {
+    /// Of this node.
+    pub fn new(registry: Arc<dyn Backend>, view: watch::Receiver<Arc<ClusterView>>) -> Catalogue {
+        Catalogue { registry, view, audit: Audit::default() }
+    }
+
+    /// The same, that has noted what administrators change, and what others may not.
+    pub fn audited(self, audit: Audit) -> Catalogue {
+        Catalogue { audit, ..self }
+    }
+
+    /// What this node knows now.
+    pub fn view(&self) -> Arc<ClusterView> {
+        self.view.borrow().clone()
+    }
+
+    /// The same, and its changes.
+    pub(crate) fn views(&self) -> watch::Receiver<Arc<ClusterView>> {
+        self.view.clone()
+    }
+
+    /// Refuses what is asked of a node that does not know its cluster yet: its client goes on to another one.
+    ///
+    /// # Errors
+    /// `NOT_READY`.
+    pub fn settled(&self) -> Result<(), v1::Error> {
+        self.registry.settled()
+    }
+
+    /// Refuses what the caller's roles do not allow.
+    ///
+    /// # Errors
+    /// As of `cluster::access::check`.
+    pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), v1::Error> {
+        self.audit.check(&self.view.borrow(), caller, wants, on)
+    }
+
+    /// Notes what another room has refused a caller for want of a right.
+    fn noted(&self, caller: &Caller, what: &str, failure: &v1::Error) {
+        if is_refusal(failure) {
+            self.audit.note(caller, what, String::new, Some(failure));
+        }
+    }
+
+    /// The same as `check` for a change of the registry.
+    async fn check_change(&self, caller: &Caller, command: &Command) -> Result<(), v1::Error> {
+        let view = self.view();
+        if view.is_open() {
+            return Ok(());
+        }
+        let mut registry = view.registry.clone();
+        if rules::needs(&registry, command).is_none() {
+            // It may be about what is new.
+            registry = self.newest().await;
+        }
+        let missing = || error(ErrorCode::NotFound, "what this is about is not there any more");
+        let (wants, on) = rules::needs(&registry, command).ok_or_else(missing)?;
+        rules::check(&view, caller, wants, on)?;
+        let parks_in = rules::parks_in(&registry, command);
+        parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
+    }
+
+    /// Runs a command and waits until this node's own copy has it, so that the next request here sees it.
+    pub async fn change(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
+        if !self.audit.follows(caller) {
+            return self.run(caller, command).await;
+        }
+        // Written before: what is deleted has no name afterwards.
+        let registry = self.view().registry.clone();
+        let (what, on) = (rules::deed(&command), rules::object(&registry, &command));
+        let is_administration = rules::needs(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
+        let changed = self.run(caller, command).await;
+        let failure = changed.as_ref().err();
+        if is_administration || failure.is_some_and(is_refusal) {
+            self.audit.note(caller, what, || on, failure);
+        }
+        changed
+    }
+
+    async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
+        self.check_change(caller, &command).await?;
+        let command = registry::command(command);
+        let RegistryOutcome { index, outcome } = self.registry.propose(caller, command, CHANGE_TIMEOUT).await?;
+        let seen = |view: &Arc<ClusterView>| view.registry.applied().is_some_and(|applied| applied.index >= index);
+        let mut view = self.view.clone();
+        let waited = tokio::time::timeout(CHANGE_TIMEOUT, view.wait_for(seen)).await;
+        if !matches!(waited, Ok(Ok(_))) {
+            tracing::warn!(index, "the registry's change is committed, but this node's copy does not follow");
+        }
+        match outcome {
+            Some(Outcome::Error(error)) => Err(error),
+            Some(outcome) => Ok(outcome),
+            None => Err(unexpected()),
+        }
+    }
+
+    /// All that was committed before the call.
+    pub async fn read(&self) -> Result<Arc<State>, v1::Error> {
+        self.registry.read(READ_TIMEOUT).await
+    }
+
+    /// The newest registry if its leader answers, else the one that is here.
+    pub async fn newest(&self) -> Arc<State> {
+        self.read().await.unwrap_or_else(|_| self.view().registry.clone())
+    }
+
+    /// This node's copy of the registry, or the newest if what is looked for may be newer than the copy.
+    pub async fn with(&self, has: impl Fn(&State) -> bool) -> Result<Arc<State>, v1::Error> {
+        let registry = self.view().registry.clone();
+        if has(&registry) { Ok(registry) } else { self.read().await }
+    }
+}
+
+/// The outcome of another command.
+fn unexpected() -> v1::Error {
+    error(ErrorCode::Internal, "the registry's answer does not fit its command")
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::internal::v1::{CreateGroup, CreateTopic};
+    use weft_proto::v1::GroupSettings;
+
+    use super::testing::FakeRegistry;
+    use super::*;
+
+    #[tokio::test]
+    async fn no_group_parks_events_in_the_audit() {
+        let fake = FakeRegistry::founded();
+        let (name, event_bytes_max) = ("orders".to_owned(), 1 << 20);
+        fake.run(Command::CreateTopic(CreateTopic { name, partitions: 1, event_bytes_max, ..CreateTopic::default() }));
+        fake.change(|view| view.audit_topic = "audit".into());
+        let (catalogue, anybody) = (fake.catalogue(), Caller::anonymous());
+        let parking = |name: &str| {
+            let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
+            Command::CreateGroup(CreateGroup { topic: 1, name: "g".into(), start: 1, settings: Some(settings) })
+        };
+        let refused = catalogue.change(&anybody, parking("audit")).await.expect_err("its events would be there");
+        assert_eq!(refused.code(), ErrorCode::PermissionDenied, "{}", refused.message);
+        catalogue.change(&anybody, parking("parked")).await.expect("any other topic will do");
+    }
+}

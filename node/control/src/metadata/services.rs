@@ -1,0 +1,219 @@
+//! Users' services and their instances, as clients register and look them up, in no protocol.
+
+mod describe;
+mod descriptors;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weft_api::{checks, error};
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::registry::{Service, names};
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{ConfigureService, InstanceRecord, PutInstance};
+use weft_proto::v1::{self, ErrorCode, Permission};
+
+use super::{Catalogue, unexpected};
+use crate::instances::Instances;
+
+/// Instances and their home nodes.
+pub trait Backend: Send + Sync + 'static {
+    /// Registers an instance; this node becomes its home.
+    fn register<'a>(&'a self, caller: &'a Caller, put: PutInstance)
+    -> BoxFuture<'a, Result<InstanceRecord, v1::Error>>;
+    /// Keeps a lease; its time in milliseconds.
+    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>>;
+    /// Takes an instance out.
+    fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>>;
+}
+
+impl Backend for Instances {
+    fn register<'a>(
+        &'a self,
+        caller: &'a Caller,
+        put: PutInstance,
+    ) -> BoxFuture<'a, Result<InstanceRecord, v1::Error>> {
+        Box::pin(Instances::register(self, caller, put))
+    }
+
+    fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
+        Box::pin(Instances::renew(self, caller, id))
+    }
+
+    fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(Instances::deregister(self, caller, id))
+    }
+}
+
+/// All services, and the instances whose home this node is. Cheap to clone.
+///
+/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+#[derive(Clone)]
+pub struct Services {
+    catalogue: Catalogue,
+    instances: Arc<dyn Backend>,
+}
+
+impl Services {
+    /// Of this node.
+    pub fn new(catalogue: Catalogue, instances: Arc<dyn Backend>) -> Services {
+        Services { catalogue, instances }
+    }
+
+    /// Registers an instance, or changes its settings; this node becomes its home.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, or as the registry refuses it.
+    pub async fn register(
+        &self,
+        caller: &Caller,
+        request: v1::RegisterInstanceRequest,
+    ) -> Result<v1::RegisterInstanceResponse, v1::Error> {
+        self.catalogue.settled()?;
+        let put = checks::register_instance(request)?;
+        self.catalogue.check(caller, Permission::Register, On::Service(&put.namespace, &put.service))?;
+        let record = self.instances.register(caller, put).await?;
+        let home = self.catalogue.view().name_of(NodeId(record.home));
+        let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
+        Ok(v1::RegisterInstanceResponse { instance: id, home, ttl_ms, healthy, reason })
+    }
+
+    /// Keeps an instance's lease; its time in milliseconds.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`: it is registered no more.
+    pub async fn renew(&self, caller: &Caller, id: InstanceId) -> Result<u32, v1::Error> {
+        self.catalogue.settled()?;
+        self.check_instance(caller, id).await?;
+        self.instances.renew(caller, id).await
+    }
+
+    /// Takes an instance out, by its id or by its address.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` or `UNKNOWN_SERVICE`: there is none.
+    pub async fn deregister(&self, caller: &Caller, request: v1::DeregisterInstanceRequest) -> Result<(), v1::Error> {
+        self.catalogue.settled()?;
+        checks::deregister_instance(&request)?;
+        let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
+        if instance != 0 {
+            self.check_instance(caller, InstanceId(instance)).await?;
+            return self.instances.deregister(caller, InstanceId(instance)).await;
+        }
+        let registry = self.catalogue.read().await?;
+        let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
+        self.catalogue.check(caller, Permission::Register, On::Service(&namespace, &known.record().name))?;
+        let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
+        self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
+    }
+
+    /// Sets how calls of a service are balanced, which methods may run more than once for one call, where calls have their key,
+    /// which requests an HTTP service takes, and what a gRPC service says of itself.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, or as the registry refuses it.
+    pub async fn configure(
+        &self,
+        caller: &Caller,
+        request: v1::ConfigureServiceRequest,
+    ) -> Result<v1::Service, v1::Error> {
+        self.catalogue.settled()?;
+        let request = checks::configure_service(request)?;
+        let descriptors = match request.set_descriptors {
+            true => {
+                let registry = self.catalogue.newest().await;
+                descriptors::checked(&request.descriptors, registry.service(&request.namespace, &request.service))?
+            }
+            false => Bytes::new(),
+        };
+        let command = ConfigureService {
+            namespace: request.namespace,
+            service: request.service,
+            balance: request.balance,
+            idempotent_methods: request.idempotent_methods,
+            set_idempotent_methods: request.set_idempotent_methods,
+            call_keys: request.call_keys,
+            set_call_keys: request.set_call_keys,
+            routes: request.routes,
+            set_routes: request.set_routes,
+            descriptors,
+            set_descriptors: request.set_descriptors,
+            timeout_ms: request.timeout_ms,
+        };
+        let Outcome::Service(record) = self.catalogue.change(caller, Command::ConfigureService(command)).await? else {
+            return Err(unexpected());
+        };
+        let view = self.catalogue.view();
+        let known = view.registry.service(&record.namespace, &record.name);
+        Ok(describe::service(&view, &record, known))
+    }
+
+    /// The services of a namespace, by name; with `*` those of all.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: that is no namespace.
+    pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Service>, v1::Error> {
+        self.catalogue.settled()?;
+        let all = namespace == names::ALL_NAMESPACES;
+        if !all {
+            checks::name("namespace", names::namespace_or_default(namespace))?;
+        }
+        let view = self.newest().await;
+        let shown = |service: &Service| describe::service(&view, service.record(), Some(service));
+        Ok(match all {
+            true => view.registry.services_all().map(shown).collect(),
+            false => view.registry.services(namespace).map(shown).collect(),
+        })
+    }
+
+    /// A service with its instances, by its name or by one of its gRPC service names.
+    ///
+    /// # Errors
+    /// `UNKNOWN_SERVICE`.
+    pub async fn describe(&self, namespace: &str, service: &str) -> Result<v1::ServiceDescription, v1::Error> {
+        self.catalogue.settled()?;
+        checks::service(namespace, service)?;
+        let view = self.newest().await;
+        let registry = &view.registry;
+        let known = registry.service(namespace, service).or_else(|| registry.service_of_grpc(namespace, service));
+        Ok(describe::description(&view, known.ok_or_else(|| unknown_service(namespace, service))?))
+    }
+
+    /// The descriptors that a service of this name is registered with.
+    ///
+    /// # Errors
+    /// `caller` may not call it; `UNKNOWN_SERVICE`.
+    pub fn descriptors(&self, caller: &Caller, namespace: &str, name: &str) -> Result<bytes::Bytes, v1::Error> {
+        self.catalogue.check(caller, Permission::Call, On::Service(namespace, name))?;
+        let view = self.catalogue.view();
+        let known = view.registry.service(namespace, name).ok_or_else(|| unknown_service(namespace, name))?;
+        Ok(known.record().descriptors.clone())
+    }
+
+    /// Refuses a caller who may not register instances of the service that this one is of.
+    async fn check_instance(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
+        if !self.catalogue.view().enforces_access {
+            return Ok(());
+        }
+        let registry = self.catalogue.with(|registry| registry.instance(id).is_some()).await?;
+        let missing = || error(ErrorCode::NotFound, format!("no instance has the id {id}"));
+        let InstanceRecord { namespace, service, .. } = &**registry.instance(id).ok_or_else(missing)?;
+        self.catalogue.check(caller, Permission::Register, On::Service(namespace, service))
+    }
+
+    /// The newest registry that can be had, with this node's view of the members.
+    async fn newest(&self) -> ClusterView {
+        let registry = self.catalogue.newest().await;
+        ClusterView { registry, ..ClusterView::clone(&self.catalogue.view()) }
+    }
+}
+
+fn unknown_service(namespace: &str, service: &str) -> v1::Error {
+    let namespace = names::namespace_or_default(namespace);
+    error(ErrorCode::UnknownService, format!("there is no service {namespace}/{service}"))
+}

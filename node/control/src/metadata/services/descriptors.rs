@@ -1,0 +1,59 @@
+//! What a gRPC service is registered with, so that its instances need no reflection.
+
+use bytes::Bytes;
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use weft_api::error;
+use weft_cluster::registry::{Service, names};
+use weft_proto::v1::{Error, ErrorCode};
+
+/// A `google.protobuf.FileDescriptorSet` as it is kept: without comments. `known`: the service that it is for.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`: it cannot be read, an import is missing, or it is of other services.
+pub(super) fn checked(set: &Bytes, known: Option<&Service>) -> Result<Bytes, Error> {
+    let invalid = |message| error(ErrorCode::InvalidArgument, message);
+    if set.is_empty() {
+        return Ok(Bytes::new());
+    }
+    let unreadable = |_| invalid("the descriptors are no google.protobuf.FileDescriptorSet".to_owned());
+    let mut read = FileDescriptorSet::decode(&set[..]).map_err(unreadable)?;
+    for file in &mut read.file {
+        file.source_code_info = None;
+    }
+    let kept = read.encode_to_vec().into();
+    let pool = weft_schemas::pool(read.file).map_err(|fault| {
+        invalid(format!("the descriptors cannot be used: {fault}; write them with `protoc --include_imports`"))
+    })?;
+    let services: Vec<String> = pool.services().map(|service| service.full_name().to_owned()).collect();
+    let called = known.map(Service::grpc_services).unwrap_or_default();
+    // What is wrong with another service the registry says.
+    let is_grpc = known.is_some_and(|known| names::is_grpc(&known.record().name));
+    if is_grpc && !called.iter().any(|name| services.contains(name)) {
+        return Err(invalid(format!("the descriptors are of {services:?}, and calls name {called:?}")));
+    }
+    Ok(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_types::{FileDescriptorProto, SourceCodeInfo};
+
+    use super::*;
+
+    #[test]
+    fn descriptors_are_whole_and_kept_without_comments() {
+        let file = FileDescriptorProto { name: Some("shop.proto".into()), ..Default::default() };
+        let checked = |file: FileDescriptorProto| {
+            let set = FileDescriptorSet { file: vec![file] };
+            checked(&set.encode_to_vec().into(), None).map_err(|refusal| refusal.message)
+        };
+        let bare = checked(file.clone()).expect("it is good");
+        let commented = FileDescriptorProto { source_code_info: Some(SourceCodeInfo::default()), ..file.clone() };
+        assert_eq!(checked(commented), Ok(bare));
+        let cut = checked(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
+        assert!(cut.as_ref().is_err_and(|why| why.contains("--include_imports")), "{cut:?}");
+        let text = super::checked(&Bytes::from_static(b"syntax"), None);
+        assert!(text.is_err_and(|refusal| refusal.message.contains("FileDescriptorSet")));
+    }
+}

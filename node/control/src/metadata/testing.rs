@@ -1,0 +1,157 @@
+//! A registry of one process, and its services over a pipe.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint, Server};
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{Epoch, Generation, LogPosition, NodeId, ShardId};
+use weft_cluster::registry::State;
+use weft_cluster::view::{ClusterView, Member, MemberState, Owner};
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    Bootstrap, NodeRecord, PlanShards, PlannedShard, RegistryCommand, RegistryEntry, RegistryOutcome,
+};
+use weft_proto::v1::{self, ErrorCode};
+
+use super::{Backend, Catalogue};
+
+/// Runs commands at once.
+pub struct FakeRegistry {
+    pub state: Mutex<State>,
+    pub view: watch::Sender<Arc<ClusterView>>,
+    /// What every command is refused with.
+    pub broken: Mutex<Option<v1::Error>>,
+}
+
+impl FakeRegistry {
+    /// An empty one in this view.
+    pub fn new(view: ClusterView) -> Arc<FakeRegistry> {
+        let view = watch::Sender::new(Arc::new(view));
+        Arc::new(FakeRegistry { state: Mutex::default(), view, broken: Mutex::default() })
+    }
+
+    /// Nodes 1 to 3 alive, four shards on all of them but the last, which is on 1 and 2; node 1 owns all.
+    pub fn founded() -> Arc<FakeRegistry> {
+        let fake = FakeRegistry::new(ClusterView {
+            me: NodeId(1),
+            registry: Arc::new(State::default()),
+            registry_leader: Some(NodeId(2)),
+            members: (1..=3).map(|id| (NodeId(id), member(id, &format!("n{id}"), MemberState::Alive))).collect(),
+            owners: (0..4).map(|shard| (ShardId(shard), Owner { node: NodeId(1), epoch: Epoch(6) })).collect(),
+            cut_off: Default::default(),
+            enforces_access: false,
+            audit_topic: Default::default(),
+            as_of: Default::default(),
+        });
+        let nodes = (1..=3).map(record).collect();
+        fake.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 4, replication: 3, nodes, level: 1 }));
+        let row = |shard, nodes: &[u64]| PlannedShard { shard, nodes: nodes.to_vec(), preferred: 1 };
+        let shards = vec![row(0, &[1, 2, 3]), row(1, &[1, 2, 3]), row(2, &[1, 2, 3]), row(3, &[1, 2])];
+        fake.run(Command::PlanShards(PlanShards { base_version: 0, shards }));
+        fake
+    }
+
+    pub fn catalogue(self: &Arc<FakeRegistry>) -> Catalogue {
+        Catalogue::new(self.clone(), self.view.subscribe())
+    }
+
+    pub fn run(&self, command: Command) -> RegistryOutcome {
+        let mut state = self.state.lock();
+        let index = state.applied().map_or(1, |at| at.index + 1);
+        let command = RegistryCommand { level: 1, command: Some(command), id: 0 };
+        let entry = RegistryEntry { log_time_ms: 5, command: Some(command) };
+        let outcome = state.apply(LogPosition { term: 1, index }, &entry);
+        self.view.send_modify(|view| Arc::make_mut(view).registry = Arc::new(state.clone()));
+        outcome
+    }
+
+    pub fn change(&self, change: impl FnOnce(&mut ClusterView)) {
+        self.view.send_modify(|view| change(Arc::make_mut(view)));
+    }
+}
+
+impl Backend for FakeRegistry {
+    fn settled(&self) -> Result<(), v1::Error> {
+        match self.view.borrow().registry.cluster_id() {
+            0 => Err(error(ErrorCode::NotReady, "1 of 3 nodes")),
+            _ => Ok(()),
+        }
+    }
+
+    fn propose<'a>(
+        &'a self,
+        _: &'a Caller,
+        command: RegistryCommand,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>> {
+        Box::pin(async move {
+            if let Some(error) = self.broken.lock().clone() {
+                return Err(error);
+            }
+            let outcome = self.run(command.command.expect("a command"));
+            match outcome.outcome {
+                Some(Outcome::Error(error)) => Err(error),
+                _ => Ok(outcome),
+            }
+        })
+    }
+
+    fn read(&self, _: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>> {
+        Box::pin(async { Ok(Arc::new(self.state.lock().clone())) })
+    }
+}
+
+pub fn record(id: u64) -> NodeRecord {
+    let (name, zone) = (format!("n{id}"), format!("z{id}"));
+    NodeRecord { id, name, zone, generation: 1, level_max: 1, registry_replica_id: id, ..Default::default() }
+}
+
+pub fn member(id: u64, name: &str, state: MemberState) -> Member {
+    Member {
+        id: NodeId(id),
+        name: name.into(),
+        zone: format!("z{id}"),
+        generation: Generation(1),
+        client_address: format!("h{id}:7400"),
+        peer_address: format!("h{id}:7401"),
+        version: "0".into(),
+        disk_full: false,
+        replicas_fenced: 0,
+        state,
+    }
+}
+
+/// Serves on one end of a pipe in memory, and connects to the other.
+#[allow(clippy::disallowed_methods, reason = "a test has no Tasks")]
+pub async fn connect<S>(service: S) -> Channel
+where
+    S: tower::Service<
+            http::Request<tonic::body::Body>,
+            Response = http::Response<tonic::body::Body>,
+            Error = Infallible,
+        > + tonic::server::NamedService
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    S::Future: Send + 'static,
+{
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let incoming = futures::stream::iter([Ok::<_, std::io::Error>(far)]);
+    let incoming = futures::StreamExt::chain(incoming, futures::stream::pending());
+    tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
+    let mut near = Some(near);
+    let connector = tower::service_fn(move |_: http::Uri| {
+        let near = near.take().ok_or_else(|| std::io::Error::other("connected once"));
+        async move { near.map(TokioIo::new) }
+    });
+    Endpoint::from_static("http://n1").connect_with_connector(connector).await.expect("the door is open")
+}

@@ -1,0 +1,298 @@
+//! Topics and their groups, as clients create, look at and change them, in no protocol.
+
+mod groups;
+mod seek;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_api::{checks, error};
+use weft_broker::forward::Forward;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster::registry::{State, names};
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, Settle, TopicRecord,
+};
+use weft_proto::v1::{self, ErrorCode};
+
+use super::{CHANGE_TIMEOUT, Catalogue, unexpected};
+use groups::{described_group, subscriber};
+
+/// How long a description waits for the owners of partitions before it does without.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Partitions whose owners are asked at once what they hold.
+const TOTALS_OF_MAX: usize = 4_096;
+/// How long a creation waits until the owners have the partitions, and a change until they know it.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two questions to the owners.
+const SETTLE_PAUSE: Duration = Duration::from_millis(20);
+
+type Stats = BTreeMap<u32, PartitionStat>;
+
+/// Who owns partitions.
+pub trait Owners: Send + Sync + 'static {
+    /// What they say of partitions; those that do not answer are left out.
+    fn stats<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partitions: &'a [PartitionId],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Vec<PartitionStat>>;
+    /// Settles events of a group at the owner of their partition; returns how many that has changed.
+    fn settle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partition: PartitionId,
+        settle: Settle,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<u64, v1::Error>>;
+}
+
+impl Owners for Forward {
+    fn stats<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partitions: &'a [PartitionId],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Vec<PartitionStat>> {
+        Box::pin(async move {
+            let mut stats = Forward::stats(self, caller, partitions, None, timeout).await;
+            if let Some(partition) = partitions.first() {
+                self.name_observers(partition.topic, &mut stats, timeout).await;
+            }
+            stats
+        })
+    }
+
+    fn settle<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partition: PartitionId,
+        settle: Settle,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<u64, v1::Error>> {
+        Box::pin(Forward::settle(self, caller, partition, settle, timeout))
+    }
+}
+
+/// All topics and groups. Cheap to clone.
+///
+/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+#[derive(Clone)]
+pub struct Topics {
+    catalogue: Catalogue,
+    owners: Arc<dyn Owners>,
+}
+
+impl Topics {
+    /// Of this node.
+    pub fn new(catalogue: Catalogue, owners: Arc<dyn Owners>) -> Topics {
+        Topics { catalogue, owners }
+    }
+
+    /// Creates a topic.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `TOPIC_EXISTS`.
+    pub async fn create(&self, caller: &Caller, request: v1::CreateTopicRequest) -> Result<v1::Topic, v1::Error> {
+        self.catalogue.settled()?;
+        let request = checks::create_topic(request)?;
+        let v1::CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention } =
+            request;
+        let create = CreateTopic {
+            namespace,
+            name,
+            partitions,
+            event_bytes_max,
+            dedup_window_ms,
+            retention,
+            ..CreateTopic::default()
+        };
+        let command = Command::CreateTopic(create);
+        let Outcome::Topic(record) = self.catalogue.change(caller, command).await? else { return Err(unexpected()) };
+        self.await_owners(caller, &record).await;
+        Ok(topic(&record))
+    }
+
+    /// Changes a topic's settings.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn configure(&self, caller: &Caller, request: v1::ConfigureTopicRequest) -> Result<v1::Topic, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention } = request;
+        checks::topic(&namespace, &name)?;
+        let change = ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention };
+        let command = Command::ConfigureTopic(change);
+        let Outcome::Topic(record) = self.catalogue.change(caller, command).await? else { return Err(unexpected()) };
+        if event_bytes_max.is_some() {
+            // Clients do not send again what an owner has refused as too large.
+            self.await_owners(caller, &record).await;
+        }
+        Ok(topic(&record))
+    }
+
+    /// Deletes a topic and its events.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn delete(&self, caller: &Caller, request: v1::DeleteTopicRequest) -> Result<(), v1::Error> {
+        self.catalogue.settled()?;
+        let v1::DeleteTopicRequest { name, namespace } = request;
+        checks::topic(&namespace, &name)?;
+        self.catalogue.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
+    }
+
+    /// The topics of a namespace, by name; with `*` those of all, by id.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: that is no namespace.
+    pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Topic>, v1::Error> {
+        self.catalogue.settled()?;
+        if namespace == names::ALL_NAMESPACES {
+            return Ok(self.catalogue.newest().await.topics_all().map(topic).collect());
+        }
+        checks::name("namespace", names::namespace_or_default(namespace))?;
+        Ok(self.catalogue.newest().await.topics(namespace).map(topic).collect())
+    }
+
+    /// Waits until the owners serve the partitions, and take events as large as the topic has, so that a publish that
+    /// follows need not. The topic is so in any case: a shard without an owner delays the answer, but does not turn it
+    /// into an error.
+    async fn await_owners(&self, caller: &Caller, record: &TopicRecord) {
+        let mut missing = partitions(record);
+        let is_behind = |stat: &PartitionStat| (1..record.event_bytes_max).contains(&stat.event_bytes_max);
+        let asked = async {
+            while !missing.is_empty() {
+                for stat in self.owners.stats(caller, &missing.clone(), SETTLE_TIMEOUT).await {
+                    missing.retain(|partition| partition.index != stat.partition || is_behind(&stat));
+                }
+                if !missing.is_empty() {
+                    tokio::time::sleep(SETTLE_PAUSE).await;
+                }
+            }
+        };
+        if tokio::time::timeout(SETTLE_TIMEOUT, asked).await.is_err() {
+            tracing::warn!(topic = record.name, "not all owners of the topic's partitions know of it yet");
+        }
+    }
+
+    /// A topic, where its partitions are, and who takes its events.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn describe(
+        &self,
+        caller: &Caller,
+        request: v1::DescribeTopicRequest,
+    ) -> Result<v1::TopicDescription, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::DescribeTopicRequest { name, namespace } = request;
+        checks::topic(&namespace, &name)?;
+        let view = self.catalogue.view();
+        let registry = self.catalogue.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
+        let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
+        let stats = self.stats(caller, record).await;
+        let described = partitions(record).into_iter().map(|id| partition(&view, id, stats.get(&id.index)));
+        Ok(v1::TopicDescription {
+            topic: Some(topic(record)),
+            partitions: described.collect(),
+            groups: registry
+                .groups_of(TopicId(record.id))
+                .map(|group| described_group(&view, group, record, &stats))
+                .collect(),
+            observers: observers(&view, &registry, TopicId(record.id), &stats),
+        })
+    }
+
+    /// What the owners of these topics' partitions say, as far as they answer. Of many partitions only the first
+    /// `TOTALS_OF_MAX` are asked for.
+    pub async fn totals(&self, caller: &Caller, topics: &[v1::Topic]) -> Vec<PartitionStat> {
+        let of_topic = |topic: &v1::Topic| {
+            let id = TopicId(topic.id);
+            (0..topic.partitions).map(move |index| PartitionId { topic: id, index })
+        };
+        let asked: Vec<PartitionId> = topics.iter().flat_map(of_topic).take(TOTALS_OF_MAX).collect();
+        self.owners.stats(caller, &asked, STATS_TIMEOUT).await
+    }
+
+    /// What the owners of a topic's partitions say, by partition.
+    async fn stats(&self, caller: &Caller, topic: &TopicRecord) -> Stats {
+        let stats = self.owners.stats(caller, &partitions(topic), STATS_TIMEOUT).await;
+        stats.into_iter().map(|stat| (stat.partition, stat)).collect()
+    }
+}
+
+pub(super) fn unknown_topic(namespace: &str, name: &str) -> v1::Error {
+    let namespace = names::namespace_or_default(namespace);
+    error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{name}"))
+}
+
+fn topic(record: &TopicRecord) -> v1::Topic {
+    v1::Topic {
+        id: record.id,
+        name: record.name.clone(),
+        namespace: record.namespace.clone(),
+        partitions: record.partitions,
+        event_bytes_max: record.event_bytes_max,
+        pool: record.pool.clone(),
+        created_ms: record.created_ms,
+        dedup_window_ms: record.dedup_window_ms,
+        retention: record.retention,
+    }
+}
+
+/// Who observes a topic, and who has under a name: one subscriber is served by the owners of all its partitions.
+fn observers(view: &ClusterView, registry: &State, topic: TopicId, stats: &Stats) -> Vec<v1::Observer> {
+    let mut observers = BTreeMap::<u64, v1::Observer>::new();
+    for stat in stats.values() {
+        for ObserverStat { member, next, since_ms, .. } in &stat.observers {
+            let member = member.clone().unwrap_or_default();
+            let observer = observers.entry(member.consumer).or_insert_with(|| v1::Observer {
+                subscriber: Some(subscriber(view, &member)),
+                since_ms: *since_ms,
+                name: member.name.clone(),
+                ..v1::Observer::default()
+            });
+            observer.partitions += 1;
+            observer.behind += stat.end_offset.saturating_sub(*next);
+            observer.since_ms = observer.since_ms.min(*since_ms);
+        }
+    }
+    let mut observers: Vec<v1::Observer> = observers.into_values().collect();
+    for ObserverRecord { name, seen_ms, .. } in registry.observers_of(topic) {
+        let mut here = observers.iter_mut().filter(|observer| observer.name == *name).peekable();
+        if here.peek().is_some() {
+            here.for_each(|observer| observer.seen_ms = *seen_ms);
+            continue;
+        }
+        observers.push(v1::Observer { name: name.clone(), seen_ms: *seen_ms, ..v1::Observer::default() });
+    }
+    observers
+}
+
+fn partitions(record: &TopicRecord) -> Vec<PartitionId> {
+    (0..record.partitions).map(|index| PartitionId { topic: TopicId(record.id), index }).collect()
+}
+
+fn partition(view: &ClusterView, id: PartitionId, stat: Option<&PartitionStat>) -> v1::PartitionDescription {
+    let shard = view.shard_of(id);
+    let owner = view.owner_of(id);
+    v1::PartitionDescription {
+        partition: id.index,
+        shard: shard.map_or(0, |shard| shard.0),
+        owner: owner.map(|owner| view.name_of(owner.node)).unwrap_or_default(),
+        epoch: stat.map(|stat| stat.epoch).or(owner.map(|owner| owner.epoch.0)).unwrap_or(0),
+        replicas: shard.into_iter().flat_map(|shard| view.replicas_of(shard)).map(|node| view.name_of(node)).collect(),
+        start_offset: stat.map(|stat| stat.start_offset),
+        end_offset: stat.map(|stat| stat.end_offset),
+        bytes: stat.map(|stat| stat.bytes),
+        delayed: stat.map(|stat| stat.delayed),
+    }
+}

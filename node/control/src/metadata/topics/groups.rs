@@ -1,0 +1,286 @@
+//! The groups of topics.
+
+use std::collections::BTreeMap;
+
+use weft_api::{checks, error};
+use weft_batch::{handler_name, shown_url};
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::delivery::Config;
+use weft_cluster::flow;
+use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster::registry::{State, dead_letter_topic, names};
+use weft_cluster::view::ClusterView;
+use weft_formats::convert::Accept;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    ConfigureGroup, CreateGroup, DeleteGroup, FlowCounts, GroupMember, GroupRecord, Settle, TopicRecord,
+};
+use weft_proto::v1::{self, ErrorCode, Permission};
+
+use super::super::handlers::method;
+use super::{CHANGE_TIMEOUT, Stats, Topics, unexpected, unknown_topic};
+
+impl Topics {
+    /// The groups of a topic, or of all topics of a namespace, by topic and name.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    pub async fn groups(&self, request: v1::ListGroupsRequest) -> Result<Vec<v1::Group>, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::ListGroupsRequest { namespace, topic } = request;
+        checks::name("namespace", names::namespace_or_default(&namespace))?;
+        if !topic.is_empty() {
+            checks::topic(&namespace, &topic)?;
+        }
+        let registry = self.catalogue.newest().await;
+        let topics: Vec<&TopicRecord> = if topic.is_empty() {
+            registry.topics(&namespace).collect()
+        } else {
+            vec![registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?]
+        };
+        let of = |topic: &&TopicRecord| {
+            registry.groups_of(TopicId(topic.id)).map(|record| group(record, topic)).collect::<Vec<_>>()
+        };
+        Ok(topics.iter().flat_map(of).collect())
+    }
+
+    /// A group, how far it is, and who consumes from it.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
+    pub async fn describe_group(
+        &self,
+        caller: &Caller,
+        request: v1::DescribeGroupRequest,
+    ) -> Result<v1::GroupDescription, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::DescribeGroupRequest { topic, namespace, group } = request;
+        check(&namespace, &topic, &group)?;
+        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+        let (record, group) = find(&registry, &namespace, &topic, &group)?;
+        let stats = self.stats(caller, record).await;
+        Ok(described_group(&self.catalogue.view(), group, record, &stats))
+    }
+
+    /// How events flow through the groups of a topic, or through one.
+    ///
+    /// # Errors
+    /// As of `describe_group`.
+    pub async fn flow(
+        &self,
+        caller: &Caller,
+        request: v1::DescribeFlowRequest,
+    ) -> Result<Vec<v1::GroupFlow>, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::DescribeFlowRequest { topic, namespace, group, response_ms } = request;
+        checks::topic(&namespace, &topic)?;
+        let one = (!group.is_empty()).then_some(group);
+        one.iter().try_for_each(|group| checks::name("group", group))?;
+        let is_there = |registry: &State| match &one {
+            Some(group) => find(registry, &namespace, &topic, group).is_ok(),
+            None => registry.topic(&namespace, &topic).is_some(),
+        };
+        let registry = self.catalogue.with(is_there).await?;
+        let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
+        let groups: Vec<&GroupRecord> = match &one {
+            Some(group) => vec![find(&registry, &namespace, &topic, group)?.1],
+            None => registry.groups_of(TopicId(record.id)).collect(),
+        };
+        let (view, stats) = (self.catalogue.view(), self.stats(caller, record).await);
+        let flow = |group: &GroupRecord| {
+            let described = described_group(&view, group, record, &stats);
+            let lag = described.cursors.iter().map(|cursor| cursor.lag).sum();
+            let consumers = u32::try_from(described.members.len()).unwrap_or(u32::MAX);
+            let mut shards = BTreeMap::<_, Vec<FlowCounts>>::new();
+            for stat in stats.values() {
+                let partition = PartitionId { topic: TopicId(record.id), index: stat.partition };
+                let measured = stat.groups.iter().find(|stat| stat.group == group.id).and_then(|stat| stat.flow);
+                shards.entry(view.shard_of(partition)).or_default().extend(measured);
+            }
+            let shards: Vec<_> = shards.into_values().collect();
+            flow::report(&group.name, &shards, lag, consumers, response_ms)
+        };
+        Ok(groups.into_iter().map(flow).collect())
+    }
+
+    /// Deletes a group: where it was is forgotten.
+    ///
+    /// # Errors
+    /// As of `describe_group`.
+    pub async fn delete_group(&self, caller: &Caller, request: v1::DeleteGroupRequest) -> Result<(), v1::Error> {
+        self.catalogue.settled()?;
+        let v1::DeleteGroupRequest { topic, namespace, group } = request;
+        check(&namespace, &topic, &group)?;
+        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+        let (record, _) = find(&registry, &namespace, &topic, &group)?;
+        let delete = DeleteGroup { topic: record.id, name: group };
+        self.catalogue.change(caller, Command::DeleteGroup(delete)).await.map(drop)
+    }
+
+    /// Creates a group before it has a consumer.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`; `FAILED_PRECONDITION` if there is one of this name.
+    pub async fn create_group(&self, caller: &Caller, request: v1::CreateGroupRequest) -> Result<v1::Group, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
+        check(&namespace, &topic, &name)?;
+        let start = checks::group_start(start)? as u32;
+        check_accept(settings.as_ref())?;
+        let registry = self.catalogue.read().await?;
+        let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
+        if registry.group(TopicId(record.id), &name).is_some() {
+            let message = format!("topic {topic} has a group {name:?}: it can be configured, and begins where it did");
+            return Err(error(ErrorCode::FailedPrecondition, message));
+        }
+        let command = CreateGroup { topic: record.id, name, start, settings };
+        match self.catalogue.change(caller, Command::CreateGroup(command)).await? {
+            Outcome::Group(made) => Ok(group(&made, record)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Changes a group's settings.
+    ///
+    /// # Errors
+    /// As of `describe_group`.
+    pub async fn configure_group(
+        &self,
+        caller: &Caller,
+        request: v1::ConfigureGroupRequest,
+    ) -> Result<v1::Group, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
+        check(&namespace, &topic, &name)?;
+        check_accept(settings.as_ref())?;
+        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
+        let (record, _) = find(&registry, &namespace, &topic, &name)?;
+        let command = ConfigureGroup { topic: record.id, name, settings };
+        match self.catalogue.change(caller, Command::ConfigureGroup(command)).await? {
+            Outcome::Group(changed) => Ok(group(&changed, record)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Skips events for a group, or has them given out again. Returns how many that has changed.
+    ///
+    /// # Errors
+    /// As of `describe_group`, and those of the owners.
+    pub async fn settle(&self, caller: &Caller, request: v1::SettleEventsRequest) -> Result<u64, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::SettleEventsRequest { topic, namespace, group, .. } = &request;
+        check(namespace, topic, group)?;
+        let registry = self.catalogue.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+        let (topic, group) = find(&registry, namespace, topic, group)?;
+        self.catalogue.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        let settlement = checks::settle_events(&request, topic.partitions)?;
+        let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
+        for v1::OffsetRange { partition, first, last, .. } in request.ranges {
+            partitions.entry(partition).or_default().push(v1::AckedRange { first, last });
+        }
+        let mut events = 0;
+        for (index, ranges) in partitions {
+            let settle = Settle {
+                topic: topic.id,
+                partition: index,
+                group: group.id,
+                ranges,
+                settlement: settlement.into(),
+                ..Settle::default()
+            };
+            let partition = PartitionId { topic: TopicId(topic.id), index };
+            events += self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
+        }
+        Ok(events)
+    }
+}
+
+pub(super) fn check(namespace: &str, topic: &str, group: &str) -> Result<(), v1::Error> {
+    checks::topic(namespace, topic)?;
+    checks::name("group", group)
+}
+
+pub(super) fn find<'a>(
+    registry: &'a State,
+    namespace: &str,
+    topic: &str,
+    group: &str,
+) -> Result<(&'a TopicRecord, &'a GroupRecord), v1::Error> {
+    let record = registry.topic(namespace, topic).ok_or_else(|| unknown_topic(namespace, topic))?;
+    let unknown = || error(ErrorCode::UnknownGroup, format!("topic {topic} has no group {group:?}"));
+    Ok((record, registry.group(TopicId(record.id), group).ok_or_else(unknown)?))
+}
+
+/// The registry knows no media types.
+fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
+    let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
+    let accept = accept.map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))?;
+    let Some(unwritten) = accept.unwritten() else { return Ok(()) };
+    let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
+    Err(error(ErrorCode::InvalidArgument, format!("accept: nothing is converted to {unwritten:.64}; use {formats}")))
+}
+
+fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {
+    let handler = record.handler.as_ref().map(|it| handler_name(&shown_url(&it.service), method(it)));
+    v1::Group {
+        id: record.id,
+        name: record.name.clone(),
+        topic: topic.name.clone(),
+        start: i32::try_from(record.start).unwrap_or_default(),
+        created_ms: record.created_ms,
+        settings: Some(settings(record, topic)),
+        handler: handler.unwrap_or_default(),
+    }
+}
+
+/// A group's settings, its defaults too.
+fn settings(record: &GroupRecord, topic: &TopicRecord) -> v1::GroupSettings {
+    let set = record.settings.clone().unwrap_or_default();
+    v1::GroupSettings {
+        dead_letter_topic: Some(dead_letter_topic(&topic.name, record)),
+        filter: Some(set.filter().to_owned()),
+        accept: Some(set.accept().to_owned()),
+        ..Config::of(&set).settings()
+    }
+}
+
+/// A connected subscriber, for clients.
+pub(super) fn subscriber(view: &ClusterView, member: &GroupMember) -> v1::GroupMember {
+    v1::GroupMember {
+        id: member.consumer,
+        node: view.name_of(NodeId(member.node)),
+        address: member.address.clone(),
+        principal: member.principal.clone(),
+    }
+}
+
+/// A group, where it is and who consumes from it, as far as the owners have answered.
+pub(super) fn described_group(
+    view: &ClusterView,
+    record: &GroupRecord,
+    topic: &TopicRecord,
+    stats: &Stats,
+) -> v1::GroupDescription {
+    let cursors = stats.values().filter_map(|stat| {
+        let cursor = stat.groups.iter().find(|cursor| cursor.group == record.id)?;
+        let lag = stat.end_offset.saturating_sub(cursor.acked_below).saturating_sub(cursor.acked_above);
+        let (partition, acked_below, end_offset) = (stat.partition, cursor.acked_below, stat.end_offset);
+        let (acked, retrying) = (cursor.acked.clone(), cursor.retrying);
+        let (expired, missed) = (cursor.expired, cursor.missed);
+        let in_flight = cursor.flow.map_or(0, |flow| flow.in_flight);
+        Some(v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight })
+    });
+    let groups = stats.values().flat_map(|stat| &stat.groups).filter(|group| group.group == record.id);
+    // A consumer is connected to each owner.
+    let members: BTreeMap<u64, &GroupMember> =
+        groups.flat_map(|group| &group.members).map(|member| (member.consumer, member)).collect();
+    let members = members.into_values().map(|member| subscriber(view, member));
+    v1::GroupDescription {
+        name: record.name.clone(),
+        cursors: cursors.collect(),
+        group: Some(group(record, topic)),
+        members: members.collect(),
+    }
+}

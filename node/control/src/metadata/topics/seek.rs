@@ -1,0 +1,79 @@
+//! A group is told to go on somewhere else.
+
+use weft_api::error;
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_proto::internal::v1::Settle;
+use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
+
+use super::groups::{check, find};
+use super::{CHANGE_TIMEOUT, Topics};
+
+/// The feature level at which all owners know of this.
+const SEEK_LEVEL: u32 = 2;
+
+impl Topics {
+    /// Has a group go on at the start, the end, an offset or a time, on one partition or on all. Returns where.
+    ///
+    /// # Errors
+    /// As of `describe_group`; `UNKNOWN_PARTITION`; those of the owners: then some partitions may have been changed.
+    pub async fn seek_group(
+        &self,
+        caller: &Caller,
+        request: v1::SeekGroupRequest,
+    ) -> Result<Vec<v1::GroupPosition>, v1::Error> {
+        self.catalogue.settled()?;
+        let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
+        check(namespace, topic, group)?;
+        let registry = self.catalogue.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+        registry.knows(SEEK_LEVEL)?;
+        let (topic, group) = find(&registry, namespace, topic, group)?;
+        self.catalogue.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        let (seek, seek_ms) = target(&request)?;
+        if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
+            let message = format!("the topic has {} partitions, there is no {index}", topic.partitions);
+            return Err(error(ErrorCode::UnknownPartition, message));
+        }
+        let partitions = request.partition.map_or(0..topic.partitions, |index| index..index + 1);
+        let one = |index: u32| async move {
+            let settle =
+                Settle { topic: topic.id, partition: index, group: group.id, seek, seek_ms, ..Settle::default() };
+            let partition = PartitionId { topic: TopicId(topic.id), index };
+            let offset = self.owners.settle(caller, partition, settle, CHANGE_TIMEOUT).await?;
+            Ok::<_, v1::Error>(v1::GroupPosition { partition: index, offset })
+        };
+        futures::future::join_all(partitions.map(one)).await.into_iter().collect()
+    }
+}
+
+/// The offset or the time that a request names.
+fn target(request: &v1::SeekGroupRequest) -> Result<(Option<u64>, Option<i64>), v1::Error> {
+    match StartAt::try_from(request.to) {
+        Ok(StartAt::Earliest) => Ok((Some(0), None)),
+        Ok(StartAt::Now) => Ok((Some(u64::MAX), None)),
+        Ok(StartAt::Offset) => Ok((Some(request.offset), None)),
+        Ok(StartAt::Time) => Ok((None, Some(request.time_ms))),
+        _ => {
+            let message = format!("to is {}: use 1 (earliest), 2 (now), 3 (offset) or 5 (time)", request.to);
+            Err(error(ErrorCode::InvalidArgument, message))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_names_one_place() {
+        let to = |to: i32| target(&v1::SeekGroupRequest { to, offset: 7, time_ms: 9, ..Default::default() });
+        assert_eq!(to(StartAt::Earliest.into()), Ok((Some(0), None)));
+        assert_eq!(to(StartAt::Now.into()), Ok((Some(u64::MAX), None)));
+        assert_eq!(to(StartAt::Offset.into()), Ok((Some(7), None)));
+        assert_eq!(to(StartAt::Time.into()), Ok((None, Some(9))));
+        for wrong in [0, 4, 99] {
+            assert!(to(wrong).unwrap_err().message.contains(&format!("to is {wrong}")));
+        }
+    }
+}

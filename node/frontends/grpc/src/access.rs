@@ -1,0 +1,87 @@
+//! The door `weft.v1.Access`.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::access as room;
+use weft_proto::v1;
+use weft_proto::v1::access_server::{self, AccessServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Access(room::Access);
+
+impl Access {
+    /// The service over this room.
+    pub fn new(access: room::Access) -> Access {
+        Access(access)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> AccessServer<Access> {
+        AccessServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl access_server::Access for Access {
+    async fn set_role(&self, request: Request<v1::Role>) -> Answer<v1::Role> {
+        self.0.set_role(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> Answer<v1::ListRolesResponse> {
+        let roles = self.0.roles(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::ListRolesResponse { roles }))
+    }
+
+    async fn delete_role(&self, request: Request<v1::DeleteRoleRequest>) -> Answer<v1::DeleteRoleResponse> {
+        self.0.delete_role(&caller(&request), request.into_inner().name).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteRoleResponse {}))
+    }
+
+    async fn grant_role(&self, request: Request<v1::Grant>) -> Answer<v1::Grant> {
+        let (caller, grant) = (caller(&request), request.into_inner());
+        self.0.grant(&caller, grant.clone(), false).await.map_err(status)?;
+        Ok(Response::new(grant))
+    }
+
+    async fn revoke_role(&self, request: Request<v1::Grant>) -> Answer<v1::RevokeRoleResponse> {
+        self.0.grant(&caller(&request), request.into_inner(), true).await.map_err(status)?;
+        Ok(Response::new(v1::RevokeRoleResponse {}))
+    }
+
+    async fn list_grants(&self, request: Request<v1::ListGrantsRequest>) -> Answer<v1::ListGrantsResponse> {
+        let grants = self.0.grants(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::ListGrantsResponse { grants }))
+    }
+
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Answer<v1::CreateTokenResponse> {
+        self.0.create_token(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
+        let tokens = self.0.tokens(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::ListTokensResponse { tokens }))
+    }
+
+    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Answer<v1::RevokeTokenResponse> {
+        let (caller, v1::RevokeTokenRequest { id, last }) = (caller(&request), request.into_inner());
+        self.0.revoke_token(&caller, id, last).await.map_err(status)?;
+        Ok(Response::new(v1::RevokeTokenResponse {}))
+    }
+
+    async fn set_quota(&self, request: Request<v1::Quota>) -> Answer<v1::Quota> {
+        let (caller, quota) = (caller(&request), request.into_inner());
+        self.0.set_quota(&caller, quota.clone()).await.map_err(status)?;
+        Ok(Response::new(quota))
+    }
+
+    async fn list_quotas(&self, request: Request<v1::ListQuotasRequest>) -> Answer<v1::ListQuotasResponse> {
+        let quotas = self.0.quotas(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::ListQuotasResponse { quotas }))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! The door `weft.v1.Cluster`: who is in the cluster, and where things are.
+
+use futures::stream::{BoxStream, StreamExt};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_cluster::ids::ShardId;
+use weft_cluster::operate;
+use weft_control::metadata::cluster as room;
+use weft_proto::v1;
+use weft_proto::v1::cluster_server::{self, ClusterServer};
+use weft_telemetry::VERSION;
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Cluster {
+    cluster: room::Cluster,
+    stop: CancellationToken,
+}
+
+impl Cluster {
+    /// The service. Watches end when `stop` is cancelled.
+    pub fn new(cluster: room::Cluster, stop: CancellationToken) -> Cluster {
+        Cluster { cluster, stop }
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> ClusterServer<Cluster> {
+        ClusterServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl cluster_server::Cluster for Cluster {
+    async fn list_members(&self, _: Request<v1::ListMembersRequest>) -> Answer<v1::ListMembersResponse> {
+        let view = self.cluster.view().map_err(status)?;
+        Ok(Response::new(v1::ListMembersResponse { members: operate::members(&view) }))
+    }
+
+    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> Answer<v1::ClusterStatus> {
+        self.cluster.status().map(Response::new).map_err(status)
+    }
+
+    async fn list_shards(&self, _: Request<v1::ListShardsRequest>) -> Answer<v1::ListShardsResponse> {
+        let view = self.cluster.view().map_err(status)?;
+        let shards = (0..view.registry.shards_total()).map(|shard| operate::shard(&view, ShardId(shard)));
+        Ok(Response::new(v1::ListShardsResponse { shards: shards.collect() }))
+    }
+
+    async fn list_decisions(&self, request: Request<v1::ListDecisionsRequest>) -> Answer<v1::ListDecisionsResponse> {
+        self.cluster.explain(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    async fn transfer_shard(&self, request: Request<v1::TransferShardRequest>) -> Answer<v1::TransferShardResponse> {
+        let caller = caller(&request);
+        let v1::TransferShardRequest { shard, node } = request.into_inner();
+        let epoch = self.cluster.transfer(&caller, ShardId(shard), &node).await.map_err(status)?;
+        Ok(Response::new(v1::TransferShardResponse { epoch: epoch.0 }))
+    }
+
+    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Answer<v1::DrainNodeResponse> {
+        let caller = caller(&request);
+        let v1::DrainNodeRequest { node, undo, successor } = request.into_inner();
+        let warnings = self.cluster.drain(&caller, &node, undo, successor).await.map_err(status)?;
+        Ok(Response::new(v1::DrainNodeResponse { warnings }))
+    }
+
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> Answer<v1::RebalanceResponse> {
+        let moved = self.cluster.spread(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::RebalanceResponse { leaders_moved: u32::try_from(moved).unwrap_or(u32::MAX) }))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> Answer<v1::FinalizeUpgradeResponse> {
+        let feature_level = self.cluster.finalize(&caller(&request)).await.map_err(status)?;
+        Ok(Response::new(v1::FinalizeUpgradeResponse { feature_level }))
+    }
+
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Answer<v1::RemoveNodeResponse> {
+        let caller = caller(&request);
+        self.cluster.remove(&caller, &request.into_inner().node).await.map_err(status)?;
+        Ok(Response::new(v1::RemoveNodeResponse {}))
+    }
+
+    type WatchMembersStream = BoxStream<'static, Result<v1::WatchMembersResponse, tonic::Status>>;
+
+    async fn watch_members(&self, request: Request<v1::WatchMembersRequest>) -> Answer<Self::WatchMembersStream> {
+        let members =
+            self.cluster.live_members(caller(&request)).map(|members| Ok(v1::WatchMembersResponse { members }));
+        Ok(Response::new(members.take_until(self.stop.clone().cancelled_owned()).boxed()))
+    }
+
+    async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> Answer<v1::Version> {
+        let view = self.cluster.present();
+        Ok(Response::new(v1::Version {
+            version: VERSION.into(),
+            feature_level: view.registry.level(),
+            node: view.name_of(view.me),
+            cluster_id: view.registry.cluster_id(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,321 @@
+//! The service for operators, over a view of the tests.
+
+mod grow;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tonic::transport::Channel;
+use weft_api::from_status;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{Epoch, NodeId, PartitionId};
+use weft_cluster::operate::Leader;
+use weft_cluster::view::MemberState;
+use weft_control::metadata::testing::{FakeRegistry, connect, member, record};
+use weft_control::metadata::topics::{Owners, Topics};
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{
+    CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PlanSeats, PlanShards, PlannedShard, RegisterNode,
+    SeatsTaken, Settle,
+};
+use weft_proto::v1::cluster_client::ClusterClient;
+use weft_proto::v1::{ErrorCode, Retry};
+
+use super::*;
+
+#[derive(Default)]
+struct Fake {
+    transfers: Mutex<Vec<(ShardId, NodeId)>>,
+    missing: Mutex<Vec<(NodeId, String)>>,
+    /// As the replicas here know them.
+    leaders: Mutex<BTreeMap<ShardId, Leader>>,
+}
+
+impl room::Backend for Fake {
+    fn missing_links(&self) -> Vec<(NodeId, String)> {
+        self.missing.lock().clone()
+    }
+
+    fn leader_of(&self, shard: ShardId) -> Leader {
+        self.leaders.lock().get(&shard).copied().unwrap_or(Leader::NotHere)
+    }
+
+    fn transfer<'a>(&'a self, _: &'a Caller, shard: ShardId, to: NodeId) -> BoxFuture<'a, Result<Epoch, v1::Error>> {
+        self.transfers.lock().push((shard, to));
+        Box::pin(async { Ok(Epoch(8)) })
+    }
+
+    fn explain<'a>(
+        &'a self,
+        request: &'a v1::ListDecisionsRequest,
+    ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
+        let now = vec![format!("{} is well", request.about)];
+        Box::pin(async { Ok(v1::ListDecisionsResponse { now, ..Default::default() }) })
+    }
+}
+
+/// Each partition holds 12 events, and its groups have handled none.
+impl Owners for Fake {
+    fn stats<'a>(
+        &'a self,
+        _: &'a Caller,
+        partitions: &'a [PartitionId],
+        _: Duration,
+    ) -> BoxFuture<'a, Vec<PartitionStat>> {
+        let stat = |id: &PartitionId| PartitionStat {
+            topic: id.topic.0,
+            partition: id.index,
+            end_offset: 12,
+            groups: vec![GroupStat { group: 1, ..GroupStat::default() }],
+            ..PartitionStat::default()
+        };
+        let stats: Vec<PartitionStat> = partitions.iter().map(stat).collect();
+        Box::pin(std::future::ready(stats))
+    }
+
+    fn settle<'a>(
+        &'a self,
+        _: &'a Caller,
+        _: PartitionId,
+        _: Settle,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<u64, v1::Error>> {
+        Box::pin(std::future::ready(Ok(0)))
+    }
+}
+
+struct Door {
+    registry: Arc<FakeRegistry>,
+    backend: Arc<Fake>,
+    client: ClusterClient<Channel>,
+    stop: CancellationToken,
+}
+
+async fn open() -> Door {
+    let (registry, backend, stop) = (FakeRegistry::founded(), Arc::new(Fake::default()), CancellationToken::new());
+    let topics = Topics::new(registry.catalogue(), backend.clone());
+    let cluster = Cluster::new(room::Cluster::new(registry.catalogue(), backend.clone(), topics), stop.clone());
+    Door { registry, backend, client: ClusterClient::new(connect(cluster.service()).await), stop }
+}
+
+impl Door {
+    async fn transfer(&mut self, shard: u32, node: &str) -> Result<u64, v1::Error> {
+        let request = v1::TransferShardRequest { shard, node: node.into() };
+        let answer = self.client.transfer_shard(request).await;
+        answer.map(|answer| answer.into_inner().epoch).map_err(|status| from_status(&status))
+    }
+}
+
+#[tokio::test]
+async fn shards_are_transferred_to_live_holders() {
+    let mut door = open().await;
+    let preferred = |door: &Door| door.registry.state.lock().shard(ShardId(0)).expect("a row").preferred;
+    assert_eq!(door.transfer(0, "n1").await, Ok(6), "it owns it already");
+    assert_eq!(door.transfer(0, "n2").await, Ok(8));
+    assert_eq!(preferred(&door), 2, "the balancer of leaders leaves it there");
+    assert_eq!(door.transfer(0, "n1").await, Ok(6));
+    assert_eq!(preferred(&door), 1, "also where it is the owner");
+    assert_eq!(*door.backend.transfers.lock(), [(ShardId(0), NodeId(2))]);
+    door.registry.change(|view| {
+        view.members.insert(NodeId(3), member(3, "n3", MemberState::Suspect));
+    });
+    for (shard, node, code, part) in [
+        (4, "n2", ErrorCode::NotFound, "no shard 4: the cluster has 4"),
+        (0, "n9", ErrorCode::NotFound, "there are n1, n2, n3"),
+        (3, "n3", ErrorCode::FailedPrecondition, "n1, n2 do"),
+        (0, "n3", ErrorCode::FailedPrecondition, "does not answer"),
+    ] {
+        let refused = door.transfer(shard, node).await.expect_err(part);
+        assert!(refused.code() == code && refused.message.contains(part), "{refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_has_lost_its_majority_counts_as_led_by_nobody() {
+    let mut door = open().await;
+    door.registry.change(|view| {
+        // The last to live: it has not heard yet that it leads nobody.
+        view.registry_leader = Some(NodeId(1));
+        for node in [2, 3] {
+            view.members.get_mut(&NodeId(node)).expect("a member").state = MemberState::Down;
+        }
+    });
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!((status.registry_leader.as_str(), status.shards_owned, status.healthy), ("", 0, false));
+    assert!(status.problems.iter().any(|problem| problem.contains("the registry has no leader")), "{status:?}");
+}
+
+/// Who has handed a shard over owns it no more, and a successor that has died of it never has.
+#[tokio::test]
+async fn a_shard_whose_successor_has_died_is_not_called_owned() {
+    let mut door = open().await;
+    door.registry.change(|view| view.members.get_mut(&NodeId(3)).expect("a member").state = MemberState::Suspect);
+    for (leader, owned) in [(Leader::Known(NodeId(2)), 4), (Leader::Known(NodeId(3)), 3), (Leader::Unknown, 3)] {
+        door.backend.leaders.lock().insert(ShardId(1), leader);
+        let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+        assert_eq!(status.shards_owned, owned, "{leader:?}");
+        let told = status.problems.iter().any(|problem| problem.contains("1 of 4 shards have no owner"));
+        assert_eq!(told, owned < 4, "{:?}", status.problems);
+    }
+}
+
+/// One that three nodes do not share bears no failure, although they could.
+#[tokio::test]
+async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
+    let mut door = open().await;
+    (1..=3).for_each(|id| door.upgrade(id));
+    door.finalize().await.expect("all know the level");
+    door.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1] }));
+    door.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!((status.registry_voters, status.registry_failures_max), (1, 0));
+    let told = |problem: &String| problem.contains("the registry bears no further failure: 1 of 3 nodes vote");
+    assert!(status.problems.iter().any(told), "{:?}", status.problems);
+}
+
+#[tokio::test]
+async fn the_cluster_is_described() {
+    let mut door = open().await;
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!((status.node.as_str(), status.registry_leader.as_str()), ("n1", "n2"));
+    assert_eq!((status.members_alive, status.members_total, status.shards_owned), (3, 3, 4));
+    assert_eq!((status.shards_underreplicated, status.healthy), (1, false), "shard 3 has two of three");
+    let base_version = 1;
+    let row = PlannedShard { shard: 3, nodes: vec![3, 1, 2], preferred: 1 };
+    door.registry.run(Command::PlanShards(PlanShards { base_version, shards: vec![row] }));
+    let shards = door.client.list_shards(v1::ListShardsRequest {}).await.expect("shards").into_inner().shards;
+    assert_eq!((shards[3].owner.as_str(), shards[3].epoch, &shards[3].moving), ("n1", 6, &vec!["n3".to_string()]));
+    assert_eq!(shards[3].replicas, ["n1", "n2"]);
+    let moved = weft_proto::internal::v1::ShardMoved {
+        shard: 3,
+        replica_ids: door
+            .registry
+            .state
+            .lock()
+            .shard(ShardId(3))
+            .expect("a row")
+            .target
+            .iter()
+            .map(|it| it.replica_id)
+            .collect(),
+    };
+    door.registry.run(Command::ShardMoved(moved));
+    assert!(door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner().healthy);
+    let full = |door: &mut Door, full| {
+        door.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").disk_full = full);
+    };
+    full(&mut door, true);
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    assert!(!status.healthy && status.shards_underreplicated > 0, "its replicas take nothing");
+    assert!(status.problems.iter().any(|problem| problem.contains("the disk of n2 is full")), "{:?}", status.problems);
+    full(&mut door, false);
+    let fenced = |door: &mut Door, count| {
+        door.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").replicas_fenced = count);
+    };
+    fenced(&mut door, 1);
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    assert_eq!(status.problems, ["1 replicas on n2 failed a check and are to be filled anew"]);
+    assert!(!status.healthy);
+    fenced(&mut door, 0);
+    *door.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
+    assert_eq!(status.problems, ["n1 has no link with n2, which others reach: certificate expired"]);
+    // Its links say that it is dead; others reach it.
+    door.registry.change(|view| {
+        view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
+        view.cut_off.insert(NodeId(2));
+    });
+    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
+    assert!(status.problems.iter().any(|it| it.contains("no link with n2, which others reach")), "{status:?}");
+    door.registry.change(|view| {
+        view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Alive;
+        view.cut_off.clear();
+    });
+    door.backend.missing.lock().clear();
+
+    // A node with a new folder: gossip still knows the old one, which is dead.
+    let node = NodeRecord { id: 33, name: "n3".into(), ..record(33) };
+    door.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
+    door.registry.change(|view| {
+        view.members.insert(NodeId(3), member(3, "n3", MemberState::Down));
+    });
+    let members = door.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
+    let seen: Vec<_> =
+        members.iter().map(|member| (member.id, member.state(), member.voter, member.shards_owned)).collect();
+    let (alive, down) = (v1::MemberState::Alive, v1::MemberState::Down);
+    assert_eq!(
+        seen,
+        [(1, alive, true, 4), (2, alive, true, 0), (33, down, false, 0)],
+        "a seat that is not filled does not vote"
+    );
+    assert_eq!(members[0].replicas, 4);
+    let why = v1::ListDecisionsRequest { about: "n2".into(), ..Default::default() };
+    let why = door.client.list_decisions(why).await.expect("decisions").into_inner();
+    assert_eq!(why.now, ["n2 is well"]);
+    let version = door.client.get_version(v1::GetVersionRequest {}).await.expect("a version").into_inner();
+    assert_eq!((version.node.as_str(), version.feature_level, version.cluster_id), ("n1", 1, 9));
+}
+
+#[tokio::test]
+async fn of_an_event_is_told_what_groups_have_made_of_it() {
+    let mut door = open().await;
+    let (name, partitions, event_bytes_max) = ("orders".into(), 1, 1 << 20);
+    let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
+    door.registry.run(Command::CreateTopic(topic));
+    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None };
+    door.registry.run(Command::CreateGroup(group));
+    let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
+    let told = door.client.list_decisions(why).await.expect("decisions").into_inner().now;
+    let wanted = ["orders/0/3 is held", "group billing has not handled it: nobody consumes", "orders/0/3 is well"];
+    assert_eq!(told, wanted);
+    let why = v1::ListDecisionsRequest { about: "bills/0/3".into(), ..Default::default() };
+    let refused = door.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");
+    assert_eq!(from_status(&refused).code(), ErrorCode::UnknownTopic);
+}
+
+#[tokio::test]
+async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
+    let mut door = open().await;
+    let registry = Arc::new(door.registry.state.lock().clone());
+    door.registry.change(|view| view.registry = Arc::default());
+    let not_ready = |status: tonic::Status| {
+        let error = from_status(&status);
+        assert_eq!((error.code(), error.retry(), &*error.message), (ErrorCode::NotReady, Retry::Same, "1 of 3 nodes"));
+    };
+    not_ready(door.client.list_members(v1::ListMembersRequest {}).await.map(drop).expect_err("members"));
+    not_ready(door.client.get_status(v1::GetStatusRequest {}).await.map(drop).expect_err("a status"));
+    door.client.get_version(v1::GetVersionRequest {}).await.expect("it knows its version");
+    // A client that comes back to a node must not forget the others.
+    let watch = door.client.watch_members(v1::WatchMembersRequest {}).await.expect("a watch").into_inner();
+    let mut first = std::pin::pin!(futures::StreamExt::into_future(watch));
+    assert!(futures::poll!(first.as_mut()).is_pending());
+    door.registry.change(|view| view.registry = registry);
+    let (first, _) = first.await;
+    assert_eq!(first.expect("members").expect("no error").members.len(), 3);
+    door.client.list_members(v1::ListMembersRequest {}).await.expect("members");
+}
+
+#[tokio::test]
+async fn watches_say_what_changed_and_end_with_the_node() {
+    let mut door = open().await;
+    let mut watch =
+        door.client.watch_members(Request::new(v1::WatchMembersRequest {})).await.expect("a watch").into_inner();
+    let mut next = async || {
+        let members = watch.message().await.expect("no error")?.members;
+        Some(members.into_iter().map(|member| member.client_address).collect::<Vec<_>>())
+    };
+    assert_eq!(next().await.expect("at once"), ["h1:7400", "h2:7400", "h3:7400"]);
+    door.registry.change(|view| {
+        view.owners.remove(&ShardId(0));
+    });
+    tokio::task::yield_now().await;
+    door.registry.change(|view| {
+        view.members.insert(NodeId(2), member(2, "n2", MemberState::Down));
+    });
+    assert_eq!(next().await.expect("a change"), ["h1:7400", "h3:7400"]);
+    door.stop.cancel();
+    assert_eq!(next().await, None);
+}

@@ -1,0 +1,164 @@
+//! `weft.v1.Events` over gRPC: its frames are those of sessions.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures::Stream;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use weft_broker::sessions::{RESPONSES_WAITING_MAX, Sessions};
+use weft_host::{BoxFuture, Subtask, Tasks};
+use weft_net::http2;
+use weft_proto::v1::{
+    OpenProducerRequest, OpenProducerResponse, PublishRequest, PublishResponse, PublishStreamRequest,
+    PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
+    events_server,
+};
+
+/// The service; wrap it in an `EventsServer`.
+#[derive(Clone)]
+pub struct Events {
+    sessions: Sessions,
+    tasks: Tasks,
+}
+
+impl Events {
+    /// The service over these sessions, whose streams run in `tasks`.
+    pub fn new(sessions: Sessions, tasks: Tasks) -> Events {
+        Events { sessions, tasks }
+    }
+}
+
+#[tonic::async_trait]
+impl events_server::Events for Events {
+    async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
+        let (caller, timeout) = (weft_api::caller(&request), http2::grpc_timeout(request.metadata().as_ref()));
+        self.sessions.publish(caller, request.into_inner(), timeout).await.map(Response::new).map_err(weft_api::status)
+    }
+
+    type PublishStreamStream = Answers<PublishStreamResponse>;
+
+    async fn publish_stream(
+        &self,
+        request: Request<Streaming<PublishStreamRequest>>,
+    ) -> Result<Response<Self::PublishStreamStream>, Status> {
+        let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
+        Ok(Response::new(Answers::of(|responses| async move {
+            if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
+                // A client that has gone does not want to know.
+                let _ = responses.send(Err(status)).await;
+            }
+        })))
+    }
+
+    async fn open_producer(
+        &self,
+        request: Request<OpenProducerRequest>,
+    ) -> Result<Response<OpenProducerResponse>, Status> {
+        let caller = weft_api::caller(&request);
+        let opened = self.sessions.open_producer(&caller, request.into_inner().name).await;
+        opened.map(Response::new).map_err(weft_api::status)
+    }
+
+    async fn request(&self, request: Request<RequestEvent>) -> Result<Response<RequestReplies>, Status> {
+        let caller = weft_api::caller(&request);
+        self.sessions.request(caller, request.into_inner()).await.map(Response::new).map_err(weft_api::status)
+    }
+
+    async fn reply(&self, request: Request<ReplyEvent>) -> Result<Response<ReplyAnswer>, Status> {
+        let caller = weft_api::caller(&request);
+        let replied = self.sessions.reply(&caller, request.into_inner()).await;
+        replied.map(|()| Response::new(ReplyAnswer {})).map_err(weft_api::status)
+    }
+
+    type SubscribeStream = ReceiverStream<Result<SubscribeResponse, Status>>;
+
+    async fn subscribe(
+        &self,
+        request: Request<Streaming<SubscribeRequest>>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
+        let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
+        self.tasks.spawn("subscription", async move {
+            if let Err(status) = sessions.subscribe(caller, request.into_inner(), &responses).await {
+                let _ = responses.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(responses_out)))
+    }
+}
+
+/// What a session answers. It is worked on by whoever reads this: no task, and so no wake-up, lies between it and its client.
+pub struct Answers<T> {
+    /// `None` once it has ended.
+    session: Option<BoxFuture<'static, ()>>,
+    /// One that gives others a turn goes on after that, however many of its answers are read before.
+    subtask: Subtask,
+    responses: mpsc::Receiver<Result<T, Status>>,
+}
+
+impl<T> Answers<T> {
+    /// The answers that a session sends to what it is given, until it ends.
+    fn of<S: Future<Output = ()> + Send + 'static>(
+        session: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> S,
+    ) -> Answers<T> {
+        let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
+        Answers { session: Some(Box::pin(session(responses))), subtask: Subtask::default(), responses: responses_out }
+    }
+}
+
+impl<T> Stream for Answers<T> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Answers { session, subtask, .. } = &mut *self;
+        if session.as_mut().is_some_and(|session| subtask.poll(cx, |cx| session.as_mut().poll(cx)).is_ready()) {
+            *session = None;
+        }
+        match self.responses.try_recv() {
+            Ok(response) => Poll::Ready(Some(response)),
+            // Nobody else sends: the session has said what wakes it.
+            Err(TryRecvError::Empty) => Poll::Pending,
+            Err(TryRecvError::Disconnected) => Poll::Ready(None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, StreamExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_goes_on_while_its_answers_are_read() {
+        let answers = Answers::of(|responses| async move {
+            for number in 0..3 * RESPONSES_WAITING_MAX {
+                responses.send(Ok(number)).await.expect("they are read");
+                if number % 5 == 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+        });
+        let read: Vec<usize> = answers.map(|answer| answer.expect("no error is sent")).collect().await;
+        assert_eq!(read, (0..3 * RESPONSES_WAITING_MAX).collect::<Vec<_>>());
+    }
+
+    #[tokio::test]
+    async fn a_session_that_gives_others_a_turn_does_not_go_on_before() {
+        let mut answers = Answers::of(|responses| async move {
+            for number in 0..2 {
+                responses.send(Ok(number)).await.expect("they are read");
+                tokio::task::yield_now().await;
+            }
+        });
+        let mut read = || answers.next().now_or_never().flatten().and_then(Result::ok);
+        assert_eq!((read(), read()), (Some(0), None));
+        tokio::task::yield_now().await;
+        assert_eq!((read(), read()), (Some(1), None));
+        tokio::task::yield_now().await;
+        assert!(answers.next().await.is_none(), "it has ended");
+    }
+}

@@ -1,0 +1,47 @@
+//! The door `weft.v1.Handlers`: which services the events of groups are pushed to.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::handlers as room;
+use weft_proto::v1;
+use weft_proto::v1::handlers_server::{self, HandlersServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Bindings(room::Bindings);
+
+impl Bindings {
+    /// The service over this room.
+    pub fn new(bindings: room::Bindings) -> Bindings {
+        Bindings(bindings)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> HandlersServer<Bindings> {
+        HandlersServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl handlers_server::Handlers for Bindings {
+    async fn bind_handler(&self, request: Request<v1::BindHandlerRequest>) -> Answer<v1::Handler> {
+        self.0.bind(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn unbind_handler(&self, request: Request<v1::UnbindHandlerRequest>) -> Answer<v1::UnbindHandlerResponse> {
+        self.0.unbind(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::UnbindHandlerResponse {}))
+    }
+
+    async fn list_handlers(&self, request: Request<v1::ListHandlersRequest>) -> Answer<v1::ListHandlersResponse> {
+        let handlers = self.0.list(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::ListHandlersResponse { handlers }))
+    }
+
+    async fn finish_event(&self, request: Request<v1::FinishEventRequest>) -> Answer<v1::FinishEventResponse> {
+        self.0.finish(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::FinishEventResponse {}))
+    }
+}

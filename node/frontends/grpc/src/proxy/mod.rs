@@ -1,0 +1,88 @@
+//! The transparent proxy: a gRPC request that is not for Weft itself becomes a call, and its answer goes back.
+//!
+//! Bodies, metadata and trailers pass as they are; `grpc-timeout` shrinks on the way.
+
+mod client;
+mod in_process;
+mod read;
+mod reflection;
+#[cfg(test)]
+mod tests;
+
+use std::pin::{Pin, pin};
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{Request, Response};
+use tokio::time::Instant;
+use tonic::body::Body;
+use weft_cluster::caller::Caller;
+use weft_mesh::{Calls, Client, Failure, Http2, Source};
+
+use client::H2Client;
+pub use reflection::{Question, ask};
+
+/// The proxy. Cheap to clone.
+#[derive(Clone)]
+pub struct Proxy {
+    calls: Calls<Http2>,
+}
+
+impl Proxy {
+    /// A proxy in front of `calls`.
+    pub fn new(calls: Calls<Http2>) -> Proxy {
+        Proxy { calls }
+    }
+
+    /// Serves one request: it has exactly one outcome. Dropped, it resets the client's stream and cancels the call.
+    pub async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
+        let mut client = H2Client::new(respond);
+        let (head, body) = request.into_parts();
+        let source = self.calls.source(body);
+        match self.carry(Request::from_parts(head, ()), caller, source, &mut client).await {
+            Ok(()) | Err(Failure::Gone) => {}
+            Err(Failure::Reset(code)) => client.reset(code.into()),
+            Err(Failure::Failed(failed)) => client.fail(failed.error),
+        }
+    }
+
+    /// Answers a request that comes from within this node. The call is cancelled when the answer is dropped.
+    pub async fn answer(self, request: Request<Body>, caller: Caller) -> Response<Body> {
+        in_process::answer(self, request, caller).await
+    }
+
+    /// Brings a request to an instance and the answer to `client`, until its deadline, and counts how that ended.
+    ///
+    /// # Errors
+    /// As of `Calls::carry`.
+    async fn carry(
+        &self,
+        mut head: Request<()>,
+        caller: Caller,
+        source: impl Source<Http2>,
+        client: &mut impl Client<Http2>,
+    ) -> Result<(), Failure> {
+        let ended = match read::call(&mut head, caller, Instant::now()) {
+            Ok((mut call, head)) => {
+                call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, call.service));
+                let carried = self.calls.carry(&call, head, source, client);
+                until(call.deadline, pin!(carried)).await
+            }
+            Err(error) => Err(error.into()),
+        };
+        self.calls.metrics().ended(&ended);
+        ended
+    }
+}
+
+/// Waits until the deadline, if there is one.
+async fn until(
+    deadline: Option<Instant>,
+    carried: Pin<&mut impl Future<Output = Result<(), Failure>>>,
+) -> Result<(), Failure> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(Failure::late())),
+        None => carried.await,
+    }
+}

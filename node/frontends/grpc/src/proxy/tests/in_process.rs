@@ -1,0 +1,46 @@
+//! Calls that other doors make in a node.
+
+use http_body_util::{BodyExt, Full};
+use tonic::body::Body;
+use weft_cluster::caller::Caller;
+
+use super::*;
+use crate::proxy::Proxy;
+
+async fn answer(node: &Node, method: &str, data: &'static str) -> http::Response<Body> {
+    let request = request(method).map(|()| Body::new(Full::new(Bytes::from(data))));
+    Proxy::new(node.calls.clone()).answer(request, Caller::anonymous()).await
+}
+
+#[tokio::test]
+async fn a_call_from_within_is_answered_with_its_trailers() {
+    let (net, node) = world(&[80], &[]).await;
+    let _instance = Instance::start(&net, 80);
+    let answer = answer(&node, "Unary", "hello").await;
+    assert_eq!(answer.headers()["answer-bin"], "AAEC");
+    let whole = answer.into_body().collect().await.expect("it comes to its end");
+    assert_eq!(whole.trailers().expect("they come last")["grpc-status"], "0");
+    assert_eq!(whole.to_bytes(), "hello");
+}
+
+#[tokio::test]
+async fn a_call_from_within_that_fails_has_a_status() {
+    let (_net, node) = world(&[80], &[]).await;
+    let answer = answer(&node, "Unary", "hello").await;
+    let status = tonic::Status::from_header_map(answer.headers()).expect("a status without a body");
+    assert_eq!(weft_api::from_status(&status).code(), ErrorCode::Unreachable, "{status:?}");
+}
+
+#[tokio::test]
+async fn whoever_waits_no_more_cancels_the_call() {
+    let (net, node) = world(&[80], &[]).await;
+    let instance = Instance::start(&net, 80);
+    tokio::select! {
+        _ = answer(&node, "Silent", "") => panic!("it is not answered"),
+        () = until(|| instance.calls() == 1) => {}
+    }
+    until(|| instance.cut() == 1 && node.calls.metrics().open.get() == 0).await;
+    // So does whoever reads no more.
+    drop(answer(&node, "Pour", "").await);
+    until(|| node.calls.metrics().open.get() == 0).await;
+}

@@ -1,0 +1,201 @@
+//! Reflection of own and of users' services.
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+use weft_cluster::ids::NodeId;
+use weft_cluster::registry::State;
+use weft_proto::internal::v1::{RegistryState, ServiceRecord};
+
+use super::*;
+
+type Asked = Arc<Mutex<Vec<String>>>;
+
+/// A conversation in a cluster with one user's service, whose instance answers every question with a file "theirs".
+fn conversation() -> (Conversation, Asked) {
+    let answer = ServerReflectionResponse { message_response: Some(found(b"theirs")), ..Default::default() };
+    conversation_with(Ok(answer))
+}
+
+type Told = Result<ServerReflectionResponse, weft_proto::v1::Error>;
+
+/// The same with another answer.
+fn conversation_with(answer: Told) -> (Conversation, Asked) {
+    conversation_of(&["shop.Cart"], move |_| answer.clone())
+}
+
+/// The same with these services, each under the first part of its name, and what each answers.
+fn conversation_of(services: &[&str], answer: impl Fn(&str) -> Told + Send + Sync + 'static) -> (Conversation, Asked) {
+    conversation_about(services.iter().map(|name| record(name)).collect(), answer)
+}
+
+fn record(name: &str) -> ServiceRecord {
+    ServiceRecord {
+        namespace: "default".into(),
+        name: name.split('.').next().expect("a first part").into(),
+        grpc_services: vec![name.to_string()],
+        ..Default::default()
+    }
+}
+
+/// The same with services as the registry has them.
+fn conversation_about(
+    services: Vec<ServiceRecord>,
+    answer: impl Fn(&str) -> Told + Send + Sync + 'static,
+) -> (Conversation, Asked) {
+    let state = RegistryState { cluster_id: 1, shards_total: 1, services, ..Default::default() };
+    let view = ClusterView {
+        me: NodeId(1),
+        registry: Arc::new(State::from_proto(state).expect("a good state")),
+        registry_leader: None,
+        members: BTreeMap::new(),
+        owners: BTreeMap::new(),
+        cut_off: Default::default(),
+        enforces_access: false,
+        audit_topic: Default::default(),
+        as_of: Default::default(),
+    };
+    let asked = Asked::default();
+    let noted = asked.clone();
+    let ask: Ask = Arc::new(move |question: Question| {
+        let answer = answer(&question.grpc_service);
+        noted.lock().push(question.grpc_service);
+        Box::pin(std::future::ready(answer))
+    });
+    let (_, view) = watch::channel(Arc::new(view));
+    let reflection = Reflection::new(view, ask, CancellationToken::new()).expect("good descriptors");
+    (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), asked)
+}
+
+async fn ask(conversation: &mut Conversation, question: MessageRequest) -> MessageResponse {
+    let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+    conversation.answer(request).await.message_response.expect("an answer")
+}
+
+#[tokio::test]
+async fn own_and_users_services_are_listed_together() {
+    let (mut conversation, _) = conversation();
+    let MessageResponse::ListServicesResponse(list) =
+        ask(&mut conversation, MessageRequest::ListServices(String::new())).await
+    else {
+        panic!("not a list");
+    };
+    let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
+    let own: BTreeSet<_> = conversation.reflection.own.services().collect();
+    assert!(own.iter().all(|name| weft_listener::builtin::is_service(name)), "the door's list lacks one of {own:?}");
+    for name in ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "shop.Cart", "weft.v1.Events"] {
+        assert!(names.contains(&name), "{name} is not in {names:?}");
+    }
+}
+
+#[tokio::test]
+async fn symbols_are_found_where_they_are() {
+    let (mut conversation, asked) = conversation();
+    let symbol = |name: &str| MessageRequest::FileContainingSymbol(name.into());
+    let file = |name: &str| MessageRequest::FileByFilename(name.into());
+    for own in ["weft.v1.Events", "weft.v1.Events.Publish", "weft.v1.Event", "weft.v1.Event.key", "weft.v1.Ack"] {
+        let MessageResponse::FileDescriptorResponse(found) = ask(&mut conversation, symbol(own)).await else {
+            panic!("no file of {own}");
+        };
+        let file = prost_types::FileDescriptorProto::decode(&*found.file_descriptor_proto[0]).expect("a descriptor");
+        assert_eq!(file.package(), "weft.v1");
+    }
+    assert!(asked.lock().is_empty());
+
+    let theirs = found(b"theirs");
+    assert_eq!(ask(&mut conversation, symbol("shop.Cart.Get")).await, theirs);
+    assert_eq!(ask(&mut conversation, file("shop.proto")).await, theirs);
+    assert_eq!(ask(&mut conversation, symbol("shop.Item")).await, theirs);
+    assert_eq!(*asked.lock(), ["shop.Cart"; 3]);
+    ask(&mut conversation, symbol("weft.v1.Events")).await;
+    assert_ne!(ask(&mut conversation, file("weft/v1/errors.proto")).await, theirs, "own again");
+}
+
+/// The type is that of one of many services whose names say nothing of it; some of them answer no reflection at all.
+#[tokio::test]
+async fn every_service_is_asked_before_a_type_is_unknown() {
+    let names: Vec<String> = (0..40).map(|number| format!("s{number:02}.Some")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let (mut conversation, asked) = conversation_of(&names, |service| {
+        let unknown = ErrorResponse { error_code: Code::NotFound as i32, error_message: "no such type".into() };
+        let message_response = match service {
+            "s33.Some" => found(b"theirs"),
+            even if even.as_bytes()[2] % 2 == 0 => {
+                return Err(weft_api::error(ErrorCode::Internal, "there is no reflection"));
+            }
+            _ => MessageResponse::ErrorResponse(unknown),
+        };
+        Ok(ServerReflectionResponse { message_response: Some(message_response), ..Default::default() })
+    });
+    let of = |name: &str| MessageRequest::FileContainingSymbol(name.into());
+    assert_eq!(ask(&mut conversation, of("types.Item")).await, found(b"theirs"));
+    // Who knew it is asked first for the next.
+    asked.lock().clear();
+    assert_eq!(ask(&mut conversation, of("types.Other")).await, found(b"theirs"));
+    assert_eq!(*asked.lock(), ["s33.Some"]);
+    let (mut conversation, asked) = conversation_of(&names, |_| Err(weft_api::error(ErrorCode::Internal, "none")));
+    let MessageResponse::ErrorResponse(unknown) = ask(&mut conversation, of("types.Item")).await else {
+        panic!("nobody knows it")
+    };
+    assert_eq!((unknown.error_code, asked.lock().len()), (Code::NotFound as i32, 40));
+}
+
+#[tokio::test]
+async fn a_failure_of_wefts_own_keeps_its_code() {
+    let missing = weft_api::error(ErrorCode::NoInstance, "service default/shop has no instance to call");
+    let (mut conversation, _) = conversation_with(Err(missing.clone()));
+    let answer = ask(&mut conversation, MessageRequest::FileContainingSymbol("shop.Cart".into())).await;
+    let MessageResponse::ErrorResponse(answer) = answer else { panic!("{answer:?}") };
+    assert_eq!(weft_api::from_told(answer.error_code, &answer.error_message), Some(missing));
+}
+
+#[test]
+fn both_versions_are_one_on_the_wire() {
+    let asked = v1alpha::ServerReflectionRequest {
+        host: "h".into(),
+        message_request: Some(v1alpha::server_reflection_request::MessageRequest::FileByFilename("f".into())),
+    };
+    let recast: ServerReflectionRequest = recast(&asked).expect("the same");
+    assert_eq!(recast.message_request, Some(MessageRequest::FileByFilename("f".into())));
+}
+
+/// A service that was registered with this file, whose instances answer no reflection.
+fn conversation_about_a_registered() -> (Conversation, Asked, MessageResponse) {
+    let mut set = prost_types::FileDescriptorSet::default();
+    let request = prost_types::DescriptorProto { name: Some("Item".into()), ..Default::default() };
+    let service = prost_types::ServiceDescriptorProto { name: Some("Cart".into()), ..Default::default() };
+    set.file.push(prost_types::FileDescriptorProto {
+        name: Some("shop.proto".into()),
+        package: Some("shop".into()),
+        syntax: Some("proto3".into()),
+        message_type: vec![request],
+        service: vec![service],
+        ..Default::default()
+    });
+    let registered = ServiceRecord { descriptors: set.encode_to_vec().into(), ..record("shop.Cart") };
+    let refused: Told = Err(weft_api::error(ErrorCode::FailedPrecondition, "no reflection"));
+    let (conversation, asked) = conversation_about(vec![registered], move |_| refused.clone());
+    (conversation, asked, found(&set.file[0].encode_to_vec()))
+}
+
+#[tokio::test]
+async fn a_service_that_was_registered_with_descriptors_is_not_asked() {
+    let (mut conversation, asked, file) = conversation_about_a_registered();
+    for symbol in ["shop.Cart", "shop.Item"] {
+        assert_eq!(ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await, file, "{symbol}");
+    }
+    assert_eq!(ask(&mut conversation, MessageRequest::FileByFilename("shop.proto".into())).await, file);
+    assert!(asked.lock().is_empty());
+}
+
+#[tokio::test]
+async fn descriptors_are_for_those_who_may_call_their_service() {
+    let (mut conversation, asked, file) = conversation_about_a_registered();
+    let view = ClusterView { enforces_access: true, ..ClusterView::clone(&conversation.reflection.view.borrow()) };
+    conversation.reflection.view = watch::channel(Arc::new(view)).1;
+    for symbol in ["shop.Cart", "shop.Item"] {
+        let answer = ask(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await;
+        assert_ne!(answer, file, "{symbol}");
+    }
+    assert_eq!(*asked.lock(), ["shop.Cart"; 2], "the way of all calls says why not");
+}

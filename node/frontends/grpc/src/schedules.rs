@@ -1,0 +1,67 @@
+//! The door `weft.v1.Schedules`: schedules, and the tickets of delayed events.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::schedules as room;
+use weft_proto::v1;
+use weft_proto::v1::schedules_server::{self, SchedulesServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Schedules(room::Schedules);
+
+impl Schedules {
+    /// The service over this room.
+    pub fn new(schedules: room::Schedules) -> Schedules {
+        Schedules(schedules)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> SchedulesServer<Schedules> {
+        SchedulesServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl schedules_server::Schedules for Schedules {
+    async fn create_schedule(&self, request: Request<v1::CreateScheduleRequest>) -> Answer<v1::Schedule> {
+        let caller = caller(&request);
+        let schedule = request.into_inner().schedule.unwrap_or_default();
+        self.0.create(&caller, schedule).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ListSchedulesResponse> {
+        let schedules = self.0.list(&caller(&request), &request.into_inner().namespace).await.map_err(status)?;
+        Ok(Response::new(v1::ListSchedulesResponse { schedules }))
+    }
+
+    async fn describe_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::ScheduleDescription> {
+        self.0.describe(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> Answer<v1::Schedule> {
+        self.0.pause(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn delete_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::DeleteScheduleResponse> {
+        self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteScheduleResponse {}))
+    }
+
+    async fn fire_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::Receipt> {
+        self.0.fire(caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn describe_ticket(&self, request: Request<v1::TicketRequest>) -> Answer<v1::Ticket> {
+        self.0.ticket(&caller(&request), request.into_inner(), false).await.map(Response::new).map_err(status)
+    }
+
+    async fn cancel_ticket(&self, request: Request<v1::TicketRequest>) -> Answer<v1::Ticket> {
+        self.0.ticket(&caller(&request), request.into_inner(), true).await.map(Response::new).map_err(status)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+//! Schedules and tickets as clients ask for them, of a whole node behind this door.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use weft_api::from_status;
+use weft_broker::forward::testing::{Node, node};
+use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_cluster::caller::Caller;
+use weft_control::metadata::Catalogue;
+use weft_control::metadata::testing::connect;
+use weft_host::testing::MemoryDisk;
+use weft_proto::v1::schedules_client::SchedulesClient;
+use weft_proto::v1::{Ack, Cron, ErrorCode, Event, Schedule, TicketState, publish_result};
+
+use super::*;
+
+const HOUR_MS: u64 = 3_600_000;
+
+struct Door {
+    node: Node,
+    sessions: Sessions,
+    client: SchedulesClient<Channel>,
+}
+
+/// A node with the topic `t` of one partition.
+async fn open() -> Door {
+    let node = node(&MemoryDisk::default()).await;
+    node.topic(1).await;
+    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+    let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+    let interval_min = config.schedule_interval_min;
+    let sessions = Sessions::new(
+        forward.clone(),
+        registry.clone(),
+        config,
+        host.clone(),
+        Inboxes::default(),
+        stop,
+        weft_auth::Audit::default(),
+    );
+    let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
+    let room =
+        weft_control::metadata::schedules::Schedules::new(catalogue, forward, sessions.clone(), host, interval_min);
+    Door { node, sessions, client: SchedulesClient::new(connect(Schedules::new(room).service()).await) }
+}
+
+fn schedule(when: v1::schedule::When) -> Schedule {
+    let event = Some(Event { data: "go".into(), ..Event::default() });
+    Schedule { name: "nightly".into(), topic: "t".into(), when: Some(when), event, ..Schedule::default() }
+}
+
+fn cron(expression: &str, time_zone: &str) -> v1::schedule::When {
+    v1::schedule::When::Cron(Cron { expression: expression.into(), time_zone: time_zone.into() })
+}
+
+fn named(name: &str) -> v1::ScheduleRequest {
+    v1::ScheduleRequest { name: name.into(), namespace: String::new() }
+}
+
+fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
+    let refused = from_status(&answer.expect_err("it is refused"));
+    (refused.code(), refused.message)
+}
+
+impl Door {
+    async fn create(&mut self, schedule: Schedule) -> Answer<Schedule> {
+        self.client.create_schedule(v1::CreateScheduleRequest { schedule: Some(schedule) }).await
+    }
+
+    async fn describe(&mut self) -> v1::ScheduleDescription {
+        self.client.describe_schedule(named("nightly")).await.expect("it is there").into_inner()
+    }
+
+    /// Waits until the partition's owner knows it, too.
+    async fn described(&mut self) -> v1::ScheduleDescription {
+        loop {
+            let described = self.describe().await;
+            if described.ticks.is_some() {
+                return described;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    async fn pause(&mut self, paused: bool) {
+        let request = v1::PauseScheduleRequest { name: "nightly".into(), namespace: String::new(), paused };
+        let schedule = self.client.pause_schedule(request).await.expect("it is there").into_inner();
+        assert_eq!(schedule.paused, paused);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_makes_no_schedule_is_refused_with_the_reason() {
+    let mut door = open().await;
+    let every = v1::schedule::When::EveryMs;
+    let cases = [
+        (schedule(cron("0 25 * * *", "")), ErrorCode::InvalidArgument, "cron.expression"),
+        (schedule(cron("0 2 * * *", "Mars/Olympus")), ErrorCode::InvalidArgument, "time_zone"),
+        (schedule(cron("0 0 30 2 *", "")), ErrorCode::InvalidArgument, "never fires"),
+        (schedule(cron("* * * * * *", "")), ErrorCode::InvalidArgument, "schedule_interval_min"),
+        (schedule(every(1)), ErrorCode::InvalidArgument, "schedule_interval_min"),
+        (Schedule { when: None, ..schedule(every(HOUR_MS)) }, ErrorCode::InvalidArgument, "no time"),
+        (Schedule { name: "a b".into(), ..schedule(every(HOUR_MS)) }, ErrorCode::InvalidArgument, "contains ' '"),
+        (Schedule { topic: "none".into(), ..schedule(every(HOUR_MS)) }, ErrorCode::UnknownTopic, "\"none\""),
+    ];
+    for (schedule, code, part) in cases {
+        let (said, why) = refusal(door.create(schedule).await);
+        assert!(said == code && why.contains(part), "{said:?} {why:?} in place of {code:?} {part:?}");
+    }
+    let listed = door.client.list_schedules(v1::ListSchedulesRequest::default()).await.expect("listed").into_inner();
+    assert_eq!(listed.schedules, vec![], "nothing is left of them");
+    door.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_is_described_fired_paused_and_deleted() {
+    let mut door = open().await;
+    let made = door.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
+    assert!(made.created_ms > 0 && made.namespace == "default", "{made:?}");
+    let twice = refusal(door.create(schedule(cron("0 3 * * *", ""))).await);
+    assert!(twice.0 == ErrorCode::FailedPrecondition && twice.1.contains("already"), "{twice:?}");
+
+    let described = door.described().await;
+    let next = described.next_ms.expect("it fires");
+    assert!((1..=25 * HOUR_MS as i64).contains(&(next - made.created_ms)), "within a day: {described:?}");
+    assert_eq!((described.ticks, described.last_ms), (Some(0), 0));
+    let receipt = door.client.fire_schedule(named("nightly")).await.expect("fired").into_inner();
+    assert_eq!((receipt.partition, receipt.offset, receipt.count), (described.partition, Some(0), 1));
+    assert_eq!(door.describe().await.ticks, Some(0), "that was no tick");
+
+    door.pause(true).await;
+    door.pause(true).await;
+    assert_eq!(door.describe().await.next_ms, None);
+    let beside = door.client.fire_schedule(named("nightly")).await.expect("fired all the same").into_inner();
+    assert_eq!(beside.offset, Some(1));
+    door.pause(false).await;
+    assert_eq!(door.describe().await.next_ms, Some(next), "it goes on");
+
+    door.client.delete_schedule(named("nightly")).await.expect("deleted");
+    for gone in [
+        refusal(door.client.delete_schedule(named("nightly")).await),
+        refusal(door.client.describe_schedule(named("nightly")).await),
+        refusal(door.client.fire_schedule(named("nightly")).await),
+    ] {
+        assert!(gone.0 == ErrorCode::NotFound && gone.1.contains("nightly"), "{gone:?}");
+    }
+    door.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ticket_is_looked_up_and_cancelled_once() {
+    let mut door = open().await;
+    let deliver_at_ms = door.node.host.wall().0 + HOUR_MS as i64;
+    let events = vec![Event { deliver_at_ms, ..Event::default() }];
+    let publish = v1::PublishRequest { topic: "t".into(), ack: Ack::Committed.into(), events, ..Default::default() };
+    let published = door.sessions.publish(Caller::anonymous(), publish, None).await.expect("published");
+    let Some(publish_result::Result::Receipt(receipt)) = published.results[0].result.clone() else {
+        panic!("{published:?}")
+    };
+    let ticket = receipt.ticket.expect("a ticket in place of an offset");
+    let ask = |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
+    let waits = door.client.describe_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+    assert_eq!((waits.state(), waits.deliver_at_ms), (TicketState::Waiting, deliver_at_ms));
+    for _ in 0..2 {
+        let ended = door.client.cancel_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+        assert_eq!((ended.state(), ended.offset), (TicketState::Cancelled, None));
+    }
+    assert_eq!(refusal(door.client.describe_ticket(ask(0, ticket + 1)).await).0, ErrorCode::NotFound);
+    assert_eq!(refusal(door.client.cancel_ticket(ask(7, ticket)).await).0, ErrorCode::UnknownPartition);
+    door.node.stop().await;
+}

@@ -1,0 +1,54 @@
+//! The door `weft.v1.Schemas`.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::schemas as room;
+use weft_proto::v1;
+use weft_proto::v1::schemas_server::{self, SchemasServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Schemas(room::Schemas);
+
+impl Schemas {
+    /// The service over this room.
+    pub fn new(schemas: room::Schemas) -> Schemas {
+        Schemas(schemas)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> SchemasServer<Schemas> {
+        SchemasServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl schemas_server::Schemas for Schemas {
+    async fn set_schema(&self, request: Request<v1::SetSchemaRequest>) -> Answer<v1::Schema> {
+        self.0.set(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_schemas(&self, request: Request<v1::ListSchemasRequest>) -> Answer<v1::ListSchemasResponse> {
+        let schemas = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
+        Ok(Response::new(v1::ListSchemasResponse { schemas }))
+    }
+
+    async fn describe_schema(&self, request: Request<v1::DescribeSchemaRequest>) -> Answer<v1::Schema> {
+        self.0.describe(request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn delete_schema(&self, request: Request<v1::DeleteSchemaRequest>) -> Answer<v1::DeleteSchemaResponse> {
+        self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteSchemaResponse {}))
+    }
+
+    async fn check_schema(&self, request: Request<v1::CheckSchemaRequest>) -> Answer<v1::CheckSchemaResponse> {
+        let version = self.0.check(request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::CheckSchemaResponse { version }))
+    }
+}
+
+#[cfg(test)]
+mod tests;

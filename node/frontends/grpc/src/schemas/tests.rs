@@ -1,0 +1,217 @@
+//! Schemas as clients set them, and what becomes of events that do not fit, of a whole node behind this door.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use weft_api::from_status;
+use weft_batch::{Compression, HEADER_BYTES, Header, Limits, Packer};
+use weft_broker::forward::testing::{Node, node};
+use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_cluster::caller::Caller;
+use weft_control::metadata::Catalogue;
+use weft_control::metadata::testing::connect;
+use weft_host::testing::MemoryDisk;
+use weft_proto::v1::check_schema_request::What;
+use weft_proto::v1::publish_stream_request::Frame;
+use weft_proto::v1::schema_definition::Kind;
+use weft_proto::v1::schemas_client::SchemasClient;
+use weft_proto::v1::{
+    Ack, Compatibility, Error, ErrorCode, Event, PublishBatch, PublishEvents, PublishOpen, PublishStreamRequest,
+    SchemaDefinition, publish_answer, publish_result,
+};
+
+use super::*;
+
+const ORDER: &str = r#"{"type": "object", "required": ["total"], "additionalProperties": false,
+    "properties": {"total": {"type": "integer"}}}"#;
+
+struct Door {
+    node: Node,
+    sessions: Sessions,
+    client: SchemasClient<Channel>,
+}
+
+/// A node with the topic `t` of one partition.
+async fn open() -> Door {
+    let node = node(&MemoryDisk::default()).await;
+    node.topic(1).await;
+    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+    let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+    let sessions = Sessions::new(
+        forward,
+        registry.clone(),
+        config,
+        host.clone(),
+        Inboxes::default(),
+        stop,
+        weft_auth::Audit::default(),
+    );
+    let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
+    let room = weft_control::metadata::schemas::Schemas::new(catalogue, host);
+    Door { node, sessions, client: SchemasClient::new(connect(Schemas::new(room).service()).await) }
+}
+
+fn json(text: &str) -> SchemaDefinition {
+    SchemaDefinition { kind: Some(Kind::JsonSchema(text.to_owned())) }
+}
+
+fn event(data: &str) -> Event {
+    Event { data: data.to_owned().into(), ..Event::default() }
+}
+
+fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
+    let refused = from_status(&answer.expect_err("it is refused"));
+    (refused.code(), refused.message)
+}
+
+impl Door {
+    async fn set(&mut self, text: &str, compatibility: Compatibility) -> Answer<v1::Schema> {
+        let (topic, definition) = ("t".to_owned(), Some(json(text)));
+        let request =
+            v1::SetSchemaRequest { topic, definition, compatibility: compatibility.into(), ..Default::default() };
+        self.client.set_schema(request).await
+    }
+
+    async fn check(&mut self, what: What) -> Answer<v1::CheckSchemaResponse> {
+        let request = v1::CheckSchemaRequest { topic: "t".into(), what: Some(what), ..Default::default() };
+        self.client.check_schema(request).await
+    }
+
+    /// The code and message of each event that is refused.
+    async fn publish(&self, data: &[&str]) -> Vec<Option<(ErrorCode, String)>> {
+        let events = data.iter().map(|data| event(data)).collect();
+        let request =
+            v1::PublishRequest { topic: "t".into(), ack: Ack::Committed.into(), events, ..Default::default() };
+        let answer = self.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
+        let refused = |result: v1::PublishResult| match result.result {
+            Some(publish_result::Result::Error(error)) => Some((error.code(), error.message)),
+            _ => None,
+        };
+        answer.results.into_iter().map(refused).collect()
+    }
+
+    /// The answers to frames of a publish stream, by request.
+    async fn stream(&self, frames: Vec<Frame>) -> Vec<(u64, Result<(), Error>)> {
+        let open = PublishOpen { topic: "t".into(), ack: Ack::Committed.into(), ..PublishOpen::default() };
+        let frames = std::iter::once(Frame::Open(open)).chain(frames);
+        let requests = frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
+        let (responses, mut answers) = mpsc::channel(64);
+        let served = self.sessions.publish_stream(Caller::anonymous(), futures::stream::iter(requests), &responses);
+        served.await.expect("the stream ends in order");
+        drop(responses);
+        let mut told = Vec::new();
+        while let Some(response) = answers.recv().await {
+            for answer in response.expect("errors come at the end").answers {
+                let result = match answer.result {
+                    Some(publish_answer::Result::Error(error)) => Err(error),
+                    _ => Ok(()),
+                };
+                told.push((answer.request_id, result));
+            }
+        }
+        told.sort_by_key(|(id, _)| *id);
+        told
+    }
+}
+
+#[tokio::test]
+async fn events_must_fit_the_schema_of_their_topic() {
+    let mut door = open().await;
+    assert_eq!(door.publish(&["anything"]).await, [None]);
+    assert_eq!(door.check(What::Event(event("anything"))).await.expect("it is taken").into_inner().version, 0);
+    let set = door.set(ORDER, Compatibility::Unspecified).await.expect("it is a schema").into_inner();
+    assert_eq!((set.version, set.compatibility()), (1, Compatibility::Backward));
+
+    let answers = door.publish(&[r#"{"total": 5}"#, r#"{"total": "5"}"#, "no JSON", r#"{"total": 6}"#]).await;
+    let refused = |part: &str, answer: &Option<(ErrorCode, String)>| {
+        let (code, message) = answer.as_ref().expect("it is refused");
+        assert!(*code == ErrorCode::SchemaMismatch && message.contains(part), "{message}");
+    };
+    assert!(answers[0].is_none() && answers[3].is_none(), "{answers:?}");
+    refused("/total: ", &answers[1]);
+    refused("no JSON", &answers[2]);
+
+    let (code, message) = refusal(door.check(What::Event(event("{}"))).await);
+    assert!(code == ErrorCode::SchemaMismatch && message.contains("total"), "{message}");
+    let fits = door.check(What::Event(event(r#"{"total": 7}"#))).await.expect("it fits").into_inner();
+    assert_eq!(fits.version, 1);
+
+    let named = v1::DeleteSchemaRequest { topic: "t".into(), namespace: String::new() };
+    door.client.delete_schema(named.clone()).await.expect("it is there");
+    assert_eq!(refusal(door.client.delete_schema(named).await).0, ErrorCode::NotFound);
+    assert_eq!(door.publish(&["anything"]).await, [None]);
+    door.node.stop().await;
+}
+
+#[tokio::test]
+async fn batches_that_their_producer_has_packed_are_checked_too() {
+    let mut door = open().await;
+    door.set(ORDER, Compatibility::None).await.expect("it is a schema");
+    let packed = |data: &[&str]| {
+        let mut packer = Packer::new(Limits::default());
+        data.iter().for_each(|data| packer.push(&event(data), 1).expect("it is small"));
+        packer.finish(None, None).expect("it has events")
+    };
+    let batch = |request_id, packed| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
+    let (good, bad) = (r#"{"total": 5}"#, r#"{"total": 5, "more": 1}"#);
+    let events = PublishEvents { first_request_id: 3, events: vec![event(bad), event(good)] };
+    let frames = vec![batch(1, packed(&[good, good])), batch(2, packed(&[good, bad])), Frame::Events(events)];
+    let told = door.stream(frames).await;
+    assert_eq!(
+        told.iter().map(|(id, result)| (*id, result.is_ok())).collect::<Vec<_>>(),
+        [(1, true), (2, false), (3, false), (4, true)]
+    );
+    let error = told[1].1.clone().expect_err("just looked");
+    assert!(error.code() == ErrorCode::SchemaMismatch && error.message.contains("event 1 of the batch"), "{error:?}");
+    assert_eq!(door.sessions.metrics().misfits.get(), 2);
+    door.node.stop().await;
+}
+
+#[tokio::test]
+async fn compressed_batches_are_looked_into_before_they_are_stored() {
+    let mut door = open().await;
+    door.set(ORDER, Compatibility::None).await.expect("it is a schema");
+    let packed = |data: &str, compression| {
+        let mut packer = Packer::new(Limits { compression, ..Limits::default() });
+        (0..20).for_each(|_| packer.push(&event(data), 1).expect("it is small"));
+        packer.finish(None, None).expect("it has events")
+    };
+    let (good, bad) = (r#"{"total": 5}"#, r#"{"total": "5"}"#);
+    // Its sums are right, and its records were never compressed.
+    let plain = packed(good, Compression::None);
+    let header = Header { compression: Compression::Lz4, ..Header::read(&plain).expect("a batch") };
+    let forged: bytes::Bytes = [&header.write()[..], &plain[HEADER_BYTES..]].concat().into();
+    let batches = [packed(good, Compression::Lz4), packed(bad, Compression::Lz4), forged];
+    let batch = |(request_id, packed)| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
+    let told = door.stream((1..).zip(batches).map(batch).collect()).await;
+    let codes: Vec<_> = told.into_iter().map(|(_, result)| result.map_err(|error| error.code())).collect();
+    assert_eq!(codes, [Ok(()), Err(ErrorCode::SchemaMismatch), Err(ErrorCode::InvalidArgument)]);
+    door.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_version_must_be_as_compatible_as_the_topic_says() {
+    let mut door = open().await;
+    door.set(ORDER, Compatibility::Backward).await.expect("it is a schema");
+    let wider = ORDER.replace("integer", "number");
+    let same = |answer: Answer<v1::Schema>| answer.expect("it is compatible").into_inner().version;
+    assert_eq!(door.check(What::Definition(json(&wider))).await.expect("it may follow").into_inner().version, 1);
+    assert_eq!(same(door.set(&wider, Compatibility::Unspecified).await), 2);
+    assert_eq!(same(door.set(&wider, Compatibility::Unspecified).await), 2, "nothing has changed");
+    let (code, message) = refusal(door.set(ORDER, Compatibility::Unspecified).await);
+    assert!(code == ErrorCode::SchemaMismatch && message.contains("/properties/total"), "{message}");
+    let (code, message) = refusal(door.set(r#"{"type": "what"}"#, Compatibility::Unspecified).await);
+    assert!(code == ErrorCode::InvalidArgument && message.contains("/type"), "{message}");
+    assert_eq!(same(door.set(ORDER, Compatibility::Forward).await), 3);
+
+    let version = |version| v1::DescribeSchemaRequest { topic: "t".into(), version, ..Default::default() };
+    let second = door.client.describe_schema(version(2)).await.expect("it is known").into_inner();
+    assert_eq!((second.definition, second.first_version), (Some(json(&wider)), 1));
+    assert_eq!(refusal(door.client.describe_schema(version(9)).await).0, ErrorCode::NotFound);
+    let list = door.client.list_schemas(v1::ListSchemasRequest::default()).await.expect("a list").into_inner().schemas;
+    assert_eq!(list.iter().map(|it| (&it.topic[..], it.version)).collect::<Vec<_>>(), [("t", 3)]);
+    assert_eq!(list[0].definition, Some(json("")), "its text may be long");
+    door.node.stop().await;
+}

@@ -1,0 +1,72 @@
+//! The door `weft.v1.Services`: instances of users' services come and go, and what there is.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_cluster::ids::InstanceId;
+use weft_control::metadata::services as room;
+use weft_proto::v1;
+use weft_proto::v1::services_server::{self, ServicesServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Services(room::Services);
+
+impl Services {
+    /// The service over this room.
+    pub fn new(services: room::Services) -> Services {
+        Services(services)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> ServicesServer<Services> {
+        ServicesServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl services_server::Services for Services {
+    async fn register_instance(
+        &self,
+        request: Request<v1::RegisterInstanceRequest>,
+    ) -> Answer<v1::RegisterInstanceResponse> {
+        self.0.register(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn renew_instance(&self, request: Request<v1::RenewInstanceRequest>) -> Answer<v1::RenewInstanceResponse> {
+        let caller = caller(&request);
+        let ttl_ms = self.0.renew(&caller, InstanceId(request.into_inner().instance)).await.map_err(status)?;
+        Ok(Response::new(v1::RenewInstanceResponse { ttl_ms }))
+    }
+
+    async fn deregister_instance(
+        &self,
+        request: Request<v1::DeregisterInstanceRequest>,
+    ) -> Answer<v1::DeregisterInstanceResponse> {
+        self.0.deregister(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DeregisterInstanceResponse {}))
+    }
+
+    async fn configure_service(&self, request: Request<v1::ConfigureServiceRequest>) -> Answer<v1::Service> {
+        self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Answer<v1::ListServicesResponse> {
+        let services = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
+        Ok(Response::new(v1::ListServicesResponse { services }))
+    }
+
+    async fn describe_service(&self, request: Request<v1::DescribeServiceRequest>) -> Answer<v1::ServiceDescription> {
+        let caller = caller(&request);
+        let v1::DescribeServiceRequest { service, namespace, with_descriptors } = request.into_inner();
+        let mut described = self.0.describe(&namespace, &service).await.map_err(status)?;
+        if with_descriptors && let Some(known) = &described.service {
+            described.descriptors = self.0.descriptors(&caller, &known.namespace, &known.name).map_err(status)?;
+        }
+        Ok(Response::new(described))
+    }
+}
+
+#[cfg(test)]
+mod tests;

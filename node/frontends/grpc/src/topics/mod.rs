@@ -1,0 +1,90 @@
+//! The door `weft.v1.Topics`: topics and their groups.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::topics as room;
+use weft_proto::v1;
+use weft_proto::v1::topics_server::{self, TopicsServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// The door. Cheap to clone.
+#[derive(Clone)]
+pub struct Topics(room::Topics);
+
+impl Topics {
+    /// The service over this room.
+    pub fn new(topics: room::Topics) -> Topics {
+        Topics(topics)
+    }
+
+    /// The gRPC service.
+    pub fn service(&self) -> TopicsServer<Topics> {
+        TopicsServer::new(self.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl topics_server::Topics for Topics {
+    async fn create_topic(&self, request: Request<v1::CreateTopicRequest>) -> Answer<v1::Topic> {
+        self.0.create(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn describe_topic(&self, request: Request<v1::DescribeTopicRequest>) -> Answer<v1::TopicDescription> {
+        self.0.describe(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> Answer<v1::ListTopicsResponse> {
+        let topics = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
+        Ok(Response::new(v1::ListTopicsResponse { topics }))
+    }
+
+    async fn configure_topic(&self, request: Request<v1::ConfigureTopicRequest>) -> Answer<v1::Topic> {
+        self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn delete_topic(&self, request: Request<v1::DeleteTopicRequest>) -> Answer<v1::DeleteTopicResponse> {
+        self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteTopicResponse {}))
+    }
+
+    async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> Answer<v1::ListGroupsResponse> {
+        let groups = self.0.groups(request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::ListGroupsResponse { groups }))
+    }
+
+    async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> Answer<v1::Group> {
+        self.0.create_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn describe_group(&self, request: Request<v1::DescribeGroupRequest>) -> Answer<v1::GroupDescription> {
+        self.0.describe_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn delete_group(&self, request: Request<v1::DeleteGroupRequest>) -> Answer<v1::DeleteGroupResponse> {
+        self.0.delete_group(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteGroupResponse {}))
+    }
+
+    async fn configure_group(&self, request: Request<v1::ConfigureGroupRequest>) -> Answer<v1::Group> {
+        self.0.configure_group(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn describe_flow(&self, request: Request<v1::DescribeFlowRequest>) -> Answer<v1::DescribeFlowResponse> {
+        let groups = self.0.flow(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::DescribeFlowResponse { groups }))
+    }
+
+    async fn seek_group(&self, request: Request<v1::SeekGroupRequest>) -> Answer<v1::SeekGroupResponse> {
+        let positions = self.0.seek_group(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::SeekGroupResponse { positions }))
+    }
+
+    async fn settle_events(&self, request: Request<v1::SettleEventsRequest>) -> Answer<v1::SettleEventsResponse> {
+        let events = self.0.settle(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::SettleEventsResponse { events }))
+    }
+}
+
+#[cfg(test)]
+mod tests;

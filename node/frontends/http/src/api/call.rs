@@ -1,0 +1,100 @@
+//! `POST /v1/call/{service}/{method}`: a gRPC service called with JSON, by what its instances tell of it.
+
+use std::time::Duration;
+
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue};
+use prost_reflect::{MethodDescriptor, ServiceDescriptor};
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+use tower::ServiceExt;
+use weft_api::reflection::Grpc;
+use weft_api::{Problem, error};
+use weft_net::http2::timeout;
+use weft_proto::v1::ErrorCode;
+use weft_transcode::{read, read_all};
+
+use super::errors::Refusal;
+use super::invoke::{Beside, invoke};
+use super::response::Form;
+use super::{Node, check_json};
+
+/// How long a service may take to describe itself.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The metadata that names the namespace of a call.
+const NAMESPACE: &str = "weft-namespace";
+
+/// Calls a method with the body's message, or, where it takes a stream, with each value of the body.
+pub(crate) async fn call(
+    State(node): State<Node>,
+    Path((service, method)): Path<(String, String)>,
+    request: Request,
+) -> Response {
+    answer(&node, &service, &method, request).await.unwrap_or_else(Refusal::into_response)
+}
+
+async fn answer(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, Refusal> {
+    let (mut beside, form) = (Beside::of(&request), Form::of(request.headers()));
+    let (head, body) = request.into_parts();
+    parameters(head.uri.query().unwrap_or_default(), &mut beside.headers)?;
+    let body = node.read(body).await?;
+    check_json(&head.headers, &body.bytes)?;
+    let method = find(&describe(node, service, &beside).await?, method)?;
+    let messages = match method.is_client_streaming() {
+        true => read_all(&method.input(), &body.bytes)?,
+        false => vec![read(&method.input(), &body.bytes)?],
+    };
+    let answers = invoke(node, &method, messages, beside).await?;
+    form.of_method(&method).write(node, answers).await
+}
+
+/// `timeout` and `namespace`, which may be headers as well.
+fn parameters(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        let wrong = |why: &str| Problem::from(error(ErrorCode::InvalidArgument, format!("{name}: {value:?} {why}")));
+        match &*name {
+            "timeout" => {
+                let left = humantime::parse_duration(&value).map_err(|_| wrong("is no time: write 5s or 250ms"))?;
+                headers.insert(timeout::NAME, timeout::write(left));
+            }
+            "namespace" => {
+                let namespace = HeaderValue::try_from(&*value).map_err(|_| wrong("is no name"))?;
+                headers.insert(NAMESPACE, namespace);
+            }
+            _ => return Err(wrong("is for no parameter of calls: there are timeout and namespace")),
+        }
+    }
+    Ok(())
+}
+
+async fn describe(node: &Node, service: &str, beside: &Beside) -> Result<ServiceDescriptor, Problem> {
+    let namespace = beside.headers.get(NAMESPACE).and_then(|name| name.to_str().ok()).unwrap_or_default();
+    let mut headers = beside.headers.clone();
+    // The call's own: it says nothing of how long descriptors may take.
+    headers.remove(timeout::NAME);
+    let metadata = MetadataMap::from_headers(headers);
+    // Its instances are asked for whoever makes the call.
+    let caller = beside.caller();
+    let asks = caller.clone();
+    let grpc = Grpc::new(node.grpc.clone().map_request(move |mut request: http::Request<Body>| {
+        request.extensions_mut().insert(asks.clone());
+        request
+    }));
+    let described = node.described.service(&caller, grpc, namespace, service, &metadata);
+    match tokio::time::timeout(DESCRIBE_TIMEOUT, described).await {
+        Ok(described) => described.map_err(|why| why.error().into()),
+        Err(_) => {
+            let message = format!("{service} has not described itself in {DESCRIBE_TIMEOUT:?}");
+            Err(error(ErrorCode::Deadline, message).into())
+        }
+    }
+}
+
+fn find(service: &ServiceDescriptor, name: &str) -> Result<MethodDescriptor, Problem> {
+    service.methods().find(|method| method.name() == name).ok_or_else(|| {
+        let known: Vec<String> = service.methods().map(|method| method.name().to_owned()).collect();
+        let message = format!("{} has no method {name:?}; it has {}", service.full_name(), known.join(", "));
+        error(ErrorCode::UnknownService, message).into()
+    })
+}

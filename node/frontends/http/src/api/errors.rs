@@ -1,0 +1,109 @@
+//! Why a request has no answer of the kind that it asked for: always problem details.
+
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+use weft_api::{DOMAIN, Problem, error, from_status};
+use weft_proto::v1::ErrorCode;
+use weft_transcode::Fault;
+
+/// What was refused, or has failed.
+pub(super) enum Refusal {
+    /// By Weft.
+    Problem(Problem),
+    /// By a user's service, with a status of its own.
+    Service(Status),
+}
+
+/// A gRPC status, its name, and the HTTP status that says it.
+///
+/// Source: google/rpc/code.proto.
+const CODES: [(Code, &str, u16); 16] = [
+    (Code::Cancelled, "CANCELLED", 499),
+    (Code::Unknown, "UNKNOWN", 500),
+    (Code::InvalidArgument, "INVALID_ARGUMENT", 400),
+    (Code::DeadlineExceeded, "DEADLINE_EXCEEDED", 504),
+    (Code::NotFound, "NOT_FOUND", 404),
+    (Code::AlreadyExists, "ALREADY_EXISTS", 409),
+    (Code::PermissionDenied, "PERMISSION_DENIED", 403),
+    (Code::ResourceExhausted, "RESOURCE_EXHAUSTED", 429),
+    (Code::FailedPrecondition, "FAILED_PRECONDITION", 400),
+    (Code::Aborted, "ABORTED", 409),
+    (Code::OutOfRange, "OUT_OF_RANGE", 400),
+    (Code::Unimplemented, "UNIMPLEMENTED", 501),
+    (Code::Internal, "INTERNAL", 500),
+    (Code::Unavailable, "UNAVAILABLE", 503),
+    (Code::DataLoss, "DATA_LOSS", 500),
+    (Code::Unauthenticated, "UNAUTHENTICATED", 401),
+];
+
+impl Refusal {
+    /// Its body.
+    pub(super) fn json(&self) -> Value {
+        match self {
+            Refusal::Problem(problem) => problem.json(),
+            Refusal::Service(status) => {
+                let row = CODES.iter().find(|(code, ..)| *code == status.code());
+                let (_, name, http) = row.copied().unwrap_or(CODES[1]);
+                json!({
+                    "type": format!("urn:grpc:status:{name}"),
+                    "title": "The service answered with this gRPC status.",
+                    "status": http,
+                    "detail": status.message(),
+                    "code": name,
+                })
+            }
+        }
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        if let Refusal::Problem(problem) = self {
+            return problem.into_response();
+        }
+        let body = self.json();
+        let status = body["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
+        let kind = HeaderValue::from_static("application/problem+json");
+        (status.expect("the table has statuses only"), [(CONTENT_TYPE, kind)], body.to_string()).into_response()
+    }
+}
+
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Refusal {
+        match status.get_details_error_info().filter(|info| info.domain == DOMAIN) {
+            Some(_) => Refusal::Problem(from_status(&status).into()),
+            None => Refusal::Service(status),
+        }
+    }
+}
+
+impl From<Problem> for Refusal {
+    fn from(problem: Problem) -> Refusal {
+        Refusal::Problem(problem)
+    }
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Refusal {
+        Refusal::Problem(error(ErrorCode::InvalidArgument, fault.to_string()).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_services_status_is_told_from_wefts_own() {
+        let theirs = Refusal::from(Status::not_found("no such cart"));
+        let said = theirs.json();
+        assert_eq!((&said["code"], &said["detail"]), (&json!("NOT_FOUND"), &json!("no such cart")));
+        assert_eq!(theirs.into_response().status(), 404);
+        let own = weft_api::status(error(ErrorCode::UnknownTopic, "there is no topic"));
+        assert_eq!(Refusal::from(own).json()["code"], "UNKNOWN_TOPIC");
+    }
+}

@@ -1,0 +1,38 @@
+//! gRPC-Web: gRPC for browsers, whose trailers are in the body.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Version};
+use tonic_web::GrpcWebLayer;
+use tower::{Layer, ServiceExt};
+use weft_net::http2::headers::OF_CONNECTION;
+
+use super::Node;
+use super::errors::Refusal;
+
+/// What the content type of such a request begins with.
+const GRPC_WEB: &[u8] = b"application/grpc-web";
+
+/// Whether a request is gRPC-Web.
+pub(super) fn is_for_it(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
+    kind.get(..GRPC_WEB.len()).is_some_and(|start| start.eq_ignore_ascii_case(GRPC_WEB))
+}
+
+/// Answers one, to Weft's own services or to users'. Its body is read whole, since browsers send one message.
+pub(super) async fn answer(node: &Node, request: Request) -> Response {
+    let (mut head, body) = request.into_parts();
+    OF_CONNECTION.iter().for_each(|name| drop(head.headers.remove(name)));
+    head.version = Version::HTTP_2;
+    let body = match node.read(body).await {
+        Ok(body) => body,
+        Err(problem) => return problem.into_response(),
+    };
+    let request = Request::from_parts(head, Body::from(body.bytes.clone()));
+    match GrpcWebLayer::new().layer(node.grpc.clone()).oneshot(request).await {
+        Ok(response) => response.map(Body::new),
+        Err(status) => Refusal::from(status).into_response(),
+    }
+}

@@ -1,0 +1,98 @@
+//! The JSON API: each request becomes one gRPC request to this node, so that its checks, limits and errors are the same.
+//!
+//! Which path is which method stands in the table of `weft_transcode::weft`.
+
+mod call;
+mod errors;
+mod grpc_web;
+mod invoke;
+mod response;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Method, StatusCode};
+use prost_reflect::DescriptorPool;
+use serde_json::Value;
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
+use weft_telemetry::VERSION;
+use weft_transcode::{Missing, document, weft};
+
+pub(super) use call::call;
+
+use self::errors::Refusal;
+use super::{State as Node, page};
+
+/// What the table does not have: the document's head, how errors look, and the paths that this door serves by itself.
+const REST: &str = include_str!("openapi.json");
+
+/// The table, and the document that describes it.
+pub struct Api {
+    table: weft_transcode::Api,
+    document: Bytes,
+}
+
+impl Api {
+    /// The API of `weft.v1`.
+    ///
+    /// # Errors
+    /// Its descriptors do not have what the table names.
+    pub fn new() -> Result<Api, String> {
+        let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).map_err(|error| error.to_string())?;
+        let table = weft_transcode::Api::new(&pool, weft::PACKAGE, weft::ROUTES)?;
+        let mut rest: Value = serde_json::from_str(REST).map_err(|error| format!("openapi.json: {error}"))?;
+        rest["info"]["version"] = VERSION.into();
+        let document = document(&table, rest).to_string().into();
+        Ok(Api { table, document })
+    }
+}
+
+/// `GET /v1/openapi.json`.
+pub(super) async fn openapi(State(node): State<Node>) -> Response {
+    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], node.api.document.clone()).into_response()
+}
+
+/// What no other route takes: gRPC-Web, a path of the table, or nothing.
+pub(super) async fn other(State(node): State<Node>, request: Request) -> Response {
+    if grpc_web::is_for_it(request.headers()) {
+        return grpc_web::answer(&node, request).await;
+    }
+    let head = request.method() == Method::HEAD;
+    let method = if head { "GET" } else { request.method().as_str() };
+    let found = node.api.table.find(method, request.uri().path());
+    let found = match found {
+        Ok(found) => found,
+        Err(Missing::Path) => {
+            return page::nothing(request.uri().clone(), request.headers().clone()).await.into_response();
+        }
+        Err(Missing::Method(allowed)) => return not_allowed(&request, &allowed),
+    };
+    let answer = response::to(&node, &found, request).await.unwrap_or_else(Refusal::into_response);
+    if head { answer.map(|_| axum::body::Body::empty()) } else { answer }
+}
+
+fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
+    let (method, path, allowed) = (shown(request.method().as_str()), shown(request.uri().path()), allowed.join(", "));
+    let message = format!("{path} does not take {method}, but {allowed}");
+    let mut response = Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
+    response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("the table's methods are plain text"));
+    response
+}
+
+/// A body that is there must say that it is JSON. A browser asks before it sends such a one to another site, and a form that
+/// pretends to be one does not.
+fn check_json(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
+    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    let media = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    if body.is_empty() || media == "application/json" || media.ends_with("+json") {
+        return Ok(());
+    }
+    let kind = if kind.is_empty() { "missing".into() } else { shown(kind) };
+    let message = format!("the content type is {kind}: send application/json (curl does so with --json)");
+    Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
+}
+
+#[cfg(test)]
+mod tests;

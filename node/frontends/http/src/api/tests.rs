@@ -1,0 +1,43 @@
+//! What the document says, and what is checked before a request becomes a call.
+
+use std::collections::BTreeSet;
+
+use http::header::ACCEPT;
+
+use super::response::Form;
+use super::*;
+
+#[test]
+fn the_document_has_all_routes_and_no_others() {
+    let api = Api::new().expect("a good table");
+    let document: Value = serde_json::from_slice(&api.document).expect("JSON");
+    assert_eq!(document["info"]["version"], VERSION);
+    let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
+    // Routes of the door's own stand where the routers are made.
+    let router = concat!(include_str!("../lib.rs"), include_str!("../events/mod.rs"), include_str!("../files/mod.rs"));
+    let own = router.split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next());
+    let own = own.filter(|path| path.starts_with("/v1/"));
+    let served: BTreeSet<&str> = api.table.operations().map(|operation| operation.route.path).chain(own).collect();
+    assert_eq!(described, served);
+}
+
+#[test]
+fn a_body_says_that_it_is_json() {
+    let check = |kind: &str, body: &[u8]| {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::try_from(kind).expect("a header"))]);
+        check_json(&headers, body).map_err(|problem| problem.status().as_u16())
+    };
+    assert_eq!(check("application/json; charset=utf-8", b"{}"), Ok(()));
+    assert_eq!(check("application/x-www-form-urlencoded", b""), Ok(()));
+    assert_eq!(check("application/x-www-form-urlencoded", b"{}"), Err(415));
+    assert_eq!(check("text/plain", b"{}"), Err(415));
+}
+
+#[test]
+fn a_stream_is_a_list_only_for_those_who_take_nothing_else() {
+    let form = |accept| Form::of(&HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]));
+    assert_eq!(form("application/json"), Form::List);
+    for events in ["*/*", "text/event-stream", "application/json, text/event-stream", ""] {
+        assert_eq!(form(events), Form::Events, "{events}");
+    }
+}

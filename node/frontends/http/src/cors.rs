@@ -1,0 +1,179 @@
+//! Pages of browsers: those of other origins may do nothing here unless `api.cors_origins` has them.
+//!
+//! A page may send a request that changes something without asking first, if it looks like a form: it would not see the answer,
+//! but the request would have been served.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
+use http::header::{HOST, ORIGIN, RETRY_AFTER, UPGRADE, USER_AGENT};
+use http::uri::Scheme;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
+use weft_api::Problem;
+use weft_batch::{is_local, name_of};
+use weft_cluster::registry::names::shown;
+
+use super::events::LAST_EVENT_ID;
+use super::files;
+
+/// How a page relates to what it asks, as browsers say it where nobody can listen.
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+/// Any origin.
+const ANY: &str = "*";
+
+/// Lets pages of these origins use the routes; of others, only those of this node itself.
+pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
+    let allowed: Arc<[String]> = origins.into();
+    let guarded = routes.layer(from_fn(move |request: Request, next: Next| {
+        let refusal = refusal(&request, &allowed);
+        async move {
+            match refusal {
+                Some(problem) => problem.into_response(),
+                None => next.run(request).await,
+            }
+        }
+    }));
+    if origins.is_empty() {
+        return guarded;
+    }
+    let listed = origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
+    let allow = if origins.iter().any(|origin| origin == ANY) { AllowOrigin::any() } else { AllowOrigin::list(listed) };
+    let cors = CorsLayer::new()
+        .allow_origin(allow)
+        .allow_methods(AllowMethods::mirror_request())
+        .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers([LAST_EVENT_ID, RETRY_AFTER].into_iter().chain(files::SHOWN).collect::<Vec<_>>());
+    guarded.layer(cors)
+}
+
+/// All browsers call themselves so.
+fn is_browser(agent: &str) -> bool {
+    agent.starts_with("Mozilla/")
+}
+
+/// Refuses a GET that changes something here, unless it is no browser's or comes from a page of this node: an image of any page sends
+/// one, without an origin.
+pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
+    if !is_browser(text(USER_AGENT)) || text(SEC_FETCH_SITE) == "same-origin" {
+        return Ok(());
+    }
+    let message = "a page does this by POST: a GET may come from anywhere";
+    Err(Problem::of_http(StatusCode::FORBIDDEN, message))
+}
+
+/// Why a page may not send this.
+fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
+    let text = |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let host = text(HOST).or_else(|| request.uri().authority().map(ToString::to_string)).unwrap_or_default();
+    let (origin, agent) = (text(ORIGIN), text(USER_AGENT).unwrap_or_default());
+    let is_allowed =
+        |origin: &str| allowed.iter().any(|allowed| allowed == ANY || allowed.eq_ignore_ascii_case(origin));
+
+    let is_browser = origin.is_some() || is_browser(&agent);
+    let is_known = || {
+        let authority = |origin: &String| origin.split_once("://").map(|(_, host)| name_of(host).to_owned());
+        allowed.iter().filter_map(authority).any(|name| name.eq_ignore_ascii_case(name_of(&host)))
+    };
+    let by_origin = origin.as_deref().is_some_and(is_allowed);
+    if is_browser && request.uri().path() != "/" && !is_local(&host) && !by_origin && !is_known() {
+        let message = format!(
+            "browsers may not reach this node by the name {}, which may be anybody's: use its address, or list the page's origin in \
+             api.cors_origins",
+            shown(name_of(&host))
+        );
+        return Some(Problem::of_http(StatusCode::MISDIRECTED_REQUEST, message));
+    }
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    let origin = origin.filter(|_| !reads || request.headers().contains_key(UPGRADE))?;
+    // Over TLS a page without it is no page of this node: somebody on the way may have made it.
+    let is_encrypted = request.extensions().get() == Some(&Scheme::HTTPS);
+    let is_own = |(scheme, authority): (&str, &str)| {
+        authority.eq_ignore_ascii_case(&host) && (!is_encrypted || scheme.eq_ignore_ascii_case("https"))
+    };
+    let own = origin.split_once("://").is_some_and(is_own);
+    if own || by_origin {
+        return None;
+    }
+    let message = format!("pages of {} may not use this node: api.cors_origins has those that may", shown(&origin));
+    Some(Problem::of_http(StatusCode::FORBIDDEN, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_of_another_origin_changes_nothing() {
+        let request = |method: &str, origin: &str, upgrade: bool| {
+            let request = http::Request::builder().method(method).uri("/").header(HOST, "localhost:7400");
+            let request = if origin.is_empty() { request } else { request.header(ORIGIN, origin) };
+            let request = if upgrade { request.header(UPGRADE, "websocket") } else { request };
+            request.body(()).unwrap()
+        };
+        let allowed = ["https://shop.example".to_owned()];
+        let cases = [
+            ("POST", "", false, false),
+            ("POST", "http://localhost:7400", false, false),
+            ("POST", "https://shop.example", false, false),
+            ("POST", "https://evil.example", false, true),
+            ("POST", "null", false, true),
+            ("GET", "https://evil.example", false, false),
+            ("GET", "https://evil.example", true, true),
+        ];
+        for (method, origin, upgrade, refused) in cases {
+            let refusal = refusal(&request(method, origin, upgrade), &allowed);
+            assert_eq!(refusal.is_some(), refused, "{method} {origin}");
+            assert!(refusal.is_none_or(|problem| problem.status() == StatusCode::FORBIDDEN));
+        }
+        assert!(refusal(&request("POST", "https://evil.example", false), &[ANY.to_owned()]).is_none());
+    }
+
+    #[test]
+    fn over_tls_a_page_without_it_is_of_another_origin() {
+        let status = |scheme: Scheme, origin: &str| {
+            let request =
+                http::Request::post("/").header(HOST, "localhost:7400").header(ORIGIN, origin).extension(scheme);
+            refusal(&request.body(()).unwrap(), &[]).map(|problem| problem.status().as_u16())
+        };
+        assert_eq!(status(Scheme::HTTPS, "https://localhost:7400"), None);
+        assert_eq!(status(Scheme::HTTPS, "http://localhost:7400"), Some(403));
+        // A proxy may have ended TLS before.
+        assert_eq!(status(Scheme::HTTP, "https://localhost:7400"), None);
+    }
+
+    #[test]
+    fn a_browser_that_was_led_here_by_a_foreign_name_gets_nothing() {
+        let shop = "https://shop.example".to_owned();
+        let refused = |host: &str, path: &str, name: &str, value: &str| {
+            let request = http::Request::builder().uri(path).header(HOST, host).header(name, value).body(()).unwrap();
+            refusal(&request, std::slice::from_ref(&shop)).map(|problem| problem.status().as_u16())
+        };
+        let (agent, firefox) = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
+        assert_eq!(refused("evil.example:7400", "/v1/topics", agent, firefox), Some(421));
+        assert_eq!(refused("evil.example:7400", "/v1/topics", "origin", "http://evil.example:7400"), Some(421));
+        assert_eq!(refused("evil.example:7400", "/v1/topics", agent, "curl/8.5"), None, "names are for programs");
+        assert_eq!(refused("evil.example:7400", "/", agent, firefox), None);
+        for host in ["127.0.0.1:7400", "[::1]:7400", "localhost:7400", "weft-0", "shop.example:7400"] {
+            assert_eq!(refused(host, "/v1/topics", agent, firefox), None, "{host}");
+        }
+        assert_eq!(refused("bus.example", "/v1/topics", "origin", "https://shop.example"), None);
+    }
+    #[test]
+    fn an_image_changes_nothing() {
+        let check = |headers: &[(&'static str, &'static str)]| {
+            let headers =
+                headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+            check_get(&headers.collect()).map_err(|problem| problem.status().as_u16())
+        };
+        let agent = ("user-agent", "Mozilla/5.0");
+        assert_eq!(check(&[agent]), Err(403));
+        assert_eq!(check(&[agent, ("sec-fetch-site", "cross-site")]), Err(403));
+        assert_eq!(check(&[agent, ("sec-fetch-site", "same-origin")]), Ok(()));
+        assert_eq!(check(&[("user-agent", "curl/8.5")]), Ok(()));
+    }
+}

@@ -1,0 +1,183 @@
+//! Consumers of groups that ask for events: `GET .../groups/{group}/next`, and `POST .../ack`, `nack` and `extend` with the tokens
+//! that came with them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State as With;
+use axum::response::Response;
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use weft_api::{Problem, checks};
+use weft_broker::sessions::polled::{Group, Named, Settle, event, read_tokens, write_token};
+use weft_cluster::registry::names::shown;
+use weft_formats::cloudevents::{self, Delivered};
+use weft_proto::v1::subscribe_request::Frame;
+use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
+
+use super::accept::Accepted;
+use super::{Events, json_bytes};
+use crate::body::counted;
+use crate::cors::check_get;
+use crate::request::{Asked, invalid};
+
+/// Events of an answer where the client names no number, and at most.
+const EVENTS_DEFAULT: u32 = 1;
+const EVENTS_MAX: u32 = 1_000;
+/// How long events are waited for where the client does not say, and at most.
+const WAIT_DEFAULT: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// The next events of a group, each with its token. None if there are none within `wait`.
+pub(super) async fn next(With(node): With<Events>, method: Method, asked: Asked) -> Result<Response, Problem> {
+    if method == Method::GET {
+        check_get(&asked.headers)?;
+    }
+    asked.takes(&["accept", "filter", "max", "namespace", "start", "wait"])?;
+    let accepted = Accepted::of_consumer(&node, &asked)?;
+    let max = asked.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
+    let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
+    let polled = node.consumers.poll(&asked.caller, open(&asked)?, max, Instant::now() + wait).await?;
+    let (group, mut body) = (asked.group(), br#"{"events":["#.to_vec());
+    for (place, delivery) in polled.events.iter().enumerate() {
+        body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
+        write(&group, polled.topic, delivery, &accepted, &mut body)?;
+        body.push(b'}');
+    }
+    body.extend_from_slice(b"]}");
+    Ok(json_bytes(counted(body, node.memory.grant())?))
+}
+
+/// The subscription that a request asks for, without credit.
+pub(super) fn open(asked: &Asked) -> Result<SubscribeOpen, Problem> {
+    let start = match asked.get("start") {
+        None | Some("earliest") => StartAt::Earliest,
+        Some("latest") => StartAt::Now,
+        Some(other) => return Err(invalid(format!("start is {}: give earliest or latest", shown(other)))),
+    };
+    let Group { topic: Named { namespace, name: topic }, name: group } = asked.group();
+    checks::name("group", &group)?;
+    let filter = asked.get("filter").unwrap_or_default().to_owned();
+    Ok(SubscribeOpen { topic, namespace, group, start: start.into(), filter, ..SubscribeOpen::default() })
+}
+
+/// Writes a delivery's members of a JSON object: `token` and `event`. `topic`: the id of the group's.
+pub(super) fn write(
+    group: &Group,
+    topic: u32,
+    delivery: &Delivery,
+    accepted: &Accepted,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
+    // Names have no characters that JSON escapes.
+    out.extend_from_slice(format!(r#""token":"{}","event":"#, write_token(group, topic, delivery)).as_bytes());
+    let event = accepted.write(event(delivery.event.clone())?);
+    let delivered = Delivered {
+        namespace: &group.topic.namespace,
+        topic: &group.topic.name,
+        partition: delivery.partition,
+        offset: delivery.offset,
+        epoch: delivery.epoch,
+        attempt: Some(delivery.attempt),
+        event: &event,
+    };
+    cloudevents::write_json(&delivered, out);
+    Ok(())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Ack {
+    pub(super) tokens: Vec<String>,
+    /// What publishers that wait for the group are told.
+    #[serde(default)]
+    pub(super) result: String,
+}
+
+/// Acks events, and answers when that is committed.
+pub(super) async fn ack(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+    let Ack { tokens, result } = read(&node, body, r#"{"tokens": ["..."], "result": "..."}"#).await?;
+    checks::ack_result(result.as_bytes())?;
+    let result = Bytes::from(result);
+    settle(&node, &asked, &tokens, || Settle::Ack(result.clone())).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Nack {
+    pub(super) tokens: Vec<String>,
+    /// From then on they may be given out again; absent: after the group's backoff.
+    #[serde(default, with = "humantime_serde")]
+    delay: Option<Duration>,
+    #[serde(default)]
+    reason: String,
+    /// They are not to be given out again.
+    #[serde(default)]
+    park: bool,
+}
+
+impl Nack {
+    /// For these of its events.
+    pub(super) fn frame(&self, ranges: Vec<OffsetRange>) -> NackFrame {
+        let delay_ms = self.delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
+        NackFrame { ranges, delay_ms, reason: self.reason.clone(), park: self.park, ..NackFrame::default() }
+    }
+}
+
+/// Gives events back, or parks them.
+pub(super) async fn nack(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+    let form = r#"{"tokens": ["..."], "delay": "5s", "reason": "...", "park": false}"#;
+    let nack = Arc::new(read::<Nack>(&node, body, form).await?);
+    let frame = || {
+        let nack = nack.clone();
+        Settle::Tell(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
+    };
+    settle(&node, &asked, &nack.tokens, frame).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Extend {
+    pub(super) tokens: Vec<String>,
+}
+
+/// Begins the ack deadline of events anew.
+pub(super) async fn extend(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+    let Extend { tokens } = read(&node, body, r#"{"tokens": ["..."]}"#).await?;
+    let frame = || Settle::Tell(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
+    settle(&node, &asked, &tokens, frame).await
+}
+
+/// The first refusal is the answer; what is not refused is settled all the same.
+async fn settle(
+    node: &Events,
+    asked: &Asked,
+    tokens: &[String],
+    how: impl Fn() -> Settle,
+) -> Result<StatusCode, Problem> {
+    asked.takes(&["namespace"])?;
+    let of = asked.group();
+    let named = read_tokens(tokens)?;
+    if named.is_empty() {
+        return Err(invalid("the body names no token: give those of the events"));
+    }
+    if let Some((other, _)) = named.keys().find(|(group, _)| *group != of) {
+        let (group, topic) = (shown(&other.name), shown(&other.topic.name));
+        return Err(invalid(format!("a token is of group {group} of topic {topic}: send it there")));
+    }
+    let mut refused = Ok(StatusCode::NO_CONTENT);
+    for ((group, topic), places) in named {
+        let settled = node.consumers.settle(&asked.caller, &group, (topic, places), how()).await;
+        refused = refused.and(settled.map(|()| StatusCode::NO_CONTENT).map_err(Problem::from));
+    }
+    refused
+}
+
+async fn read<T: DeserializeOwned>(node: &Events, body: Body, form: &str) -> Result<T, Problem> {
+    let body = node.read(body).await?;
+    serde_json::from_slice(&body.bytes).map_err(|wrong| invalid(format!("the body is not {form}: {wrong}")))
+}

@@ -1,0 +1,74 @@
+//! Events over HTTP: published as CloudEvents or any body, observed as pages or server-sent events, consumed by polls; both
+//! also over WebSocket.
+
+mod accept;
+mod consume;
+mod observe;
+pub(super) mod publish;
+mod start;
+#[cfg(test)]
+mod tests;
+mod websocket;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_broker::sessions::Sessions;
+use weft_broker::sessions::polled::SharedConsumers;
+use weft_net::budget::Budget;
+
+pub(super) use start::LAST_EVENT_ID;
+
+use super::body::{self, Whole};
+use super::page;
+
+/// What the routes need. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Events {
+    pub(super) sessions: Sessions,
+    pub(super) consumers: SharedConsumers,
+    pub(super) memory: Budget,
+    pub(super) body_bytes_max: u64,
+    /// The node leaves.
+    pub(super) stop: CancellationToken,
+}
+
+impl Events {
+    async fn read(&self, body: Body) -> Result<Whole, Problem> {
+        body::read(&self.memory, self.body_bytes_max, body).await
+    }
+}
+
+/// The routes of events.
+pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: Events) -> Router<S> {
+    // HEAD would be served as GET, and take events that nobody gets.
+    let next = get(consume::next).post(consume::next).head(page::other_method);
+    Router::new()
+        .route("/v1/topics/{topic}/events", post(publish::publish).get(observe::observe))
+        .route("/v1/topics/{topic}/ws", get(websocket::observe))
+        .route("/v1/topics/{topic}/groups/{group}/ws", get(websocket::consume))
+        .route("/v1/topics/{topic}/groups/{group}/next", next)
+        .route("/v1/topics/{topic}/groups/{group}/ack", post(consume::ack))
+        .route("/v1/topics/{topic}/groups/{group}/nack", post(consume::nack))
+        .route("/v1/topics/{topic}/groups/{group}/extend", post(consume::extend))
+        .method_not_allowed_fallback(page::other_method)
+        .with_state(events)
+}
+
+fn json_of(value: &Value) -> Response {
+    json_bytes(value.to_string().into())
+}
+
+fn json_bytes(document: Bytes) -> Response {
+    let headers = [
+        (CONTENT_TYPE, HeaderValue::from_static("application/json")),
+        (CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ];
+    (headers, document).into_response()
+}

@@ -1,0 +1,230 @@
+//! `GET /v1/topics/{topic}/events`: what an observer gets, as a page of events or as server-sent events.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State as With;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{HeaderMap, StatusCode};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Named, Observer, Seen, event};
+use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
+use weft_net::budget::Grant;
+use weft_proto::v1::{Event, StartAt, SubscribeOpen};
+
+use super::Events;
+use super::accept::Accepted;
+use super::start::{self, LAST_EVENT_ID, PARAMETERS};
+use crate::body::{counted, reserve};
+use crate::request::Asked;
+
+/// Events of a page where the client names no number, and at most.
+const EVENTS_DEFAULT: u32 = 100;
+const EVENTS_MAX: u32 = 1_000;
+/// The longest that a client may wait for a page.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+/// How long a page takes at most that is to have what is there.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A stream on which nothing comes has a comment so often: proxies end what is silent.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Server-sent events that are written together, and their bytes; one event may exceed them.
+pub(super) const SENT_EVENTS_MAX: usize = 100;
+pub(super) const SENT_BYTES_MAX: usize = 64 << 10;
+/// With more partitions, the last event alone of those written together has an id: it would take more room than the event.
+const IDS_MAX: usize = 16;
+
+pub(super) const SERVER_SENT: &str = "text/event-stream";
+
+/// Answers in the form that the client accepts.
+pub(super) async fn observe(With(node): With<Events>, asked: Asked) -> Result<Response, Problem> {
+    let accepted = asked.header(ACCEPT).to_ascii_lowercase();
+    let accepts = |kinds: &[&str]| {
+        let mut named = accepted.split(',').map(|part| part.split(';').next().unwrap_or_default().trim());
+        named.any(|name| kinds.contains(&name))
+    };
+    if accepts(&[SERVER_SENT]) {
+        return stream(node, &asked).await;
+    }
+    if accepts(&[JSON_BATCH, "*/*", "application/*", ""]) {
+        return page(node, &asked, JSON_BATCH).await;
+    }
+    if accepts(&["application/json"]) {
+        return page(node, &asked, "application/json").await;
+    }
+    let message = format!("events come as {JSON_BATCH}, application/json or {SERVER_SENT}: accept one of these");
+    Err(Problem::of_http(StatusCode::NOT_ACCEPTABLE, message))
+}
+
+/// What there is, at most `limit` events; if there is none, what comes within `wait`.
+async fn page(node: Events, asked: &Asked, kind: &'static str) -> Result<Response, Problem> {
+    asked.takes(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
+    let accepted = Accepted::of(&node, asked)?;
+    let limit = asked.number("limit", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
+    let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or_default();
+    let open = start::open(asked, StartAt::Earliest)?;
+    let until_end = SubscribeOpen { until_end: true, ..open.clone() };
+    let mut observer = Observer::open(node.consumers.opener(), asked.caller.clone(), until_end).await?;
+    let (by, mut events, mut bytes) = (Instant::now() + PAGE_TIMEOUT, Vec::new(), 0);
+    let mut grant = node.memory.grant();
+    let is_over = |observer: &Observer| observer.is_over() || Instant::now() >= by || node.stop.is_cancelled();
+    while events.len() < limit && bytes < ANSWER_BYTES_MAX && !is_over(&observer) {
+        let more = observer.read(limit - events.len(), ANSWER_BYTES_MAX - bytes, by, &node.stop).await?;
+        bytes += more.iter().map(|seen| seen.record.len()).sum::<usize>();
+        reserve(&mut grant, bytes)?;
+        events.extend(more);
+    }
+    if events.is_empty() && !wait.is_zero() {
+        let offsets = observer.offsets().clone();
+        let open = SubscribeOpen { start: StartAt::Offset.into(), offset: 0, partition: None, offsets, ..open };
+        observer = Observer::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+        events = observer.read(limit, ANSWER_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
+    }
+    let (topic, mut body) = (asked.topic(), Vec::new());
+    let events = events.into_iter().map(|seen| Read::of(seen, &accepted)).collect::<Result<Vec<_>, _>>()?;
+    cloudevents::write_batch(events.iter().map(|read| read.delivered(&topic)), &mut body);
+    let mut headers = HeaderMap::from_iter([
+        (CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ]);
+    if let Ok(token) = HeaderValue::from_str(&start::write(observer.offsets())) {
+        headers.insert(LAST_EVENT_ID, token);
+    }
+    Ok((headers, counted(body, grant)?).into_response())
+}
+
+/// Server-sent events, without end.
+async fn stream(node: Events, asked: &Asked) -> Result<Response, Problem> {
+    asked.takes(&PARAMETERS)?;
+    let accepted = Accepted::of(&node, asked)?;
+    let open = start::open(asked, StartAt::Now)?;
+    let observer = Observer::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+    let grant = node.memory.grant();
+    let sent = Sent { topic: asked.topic(), accepted, observer, grant, stop: node.stop, phase: Phase::Opening };
+    // It is read as fast as the client takes it, and what is not read waits in its session, under the session's limits.
+    let body = futures::stream::unfold(sent, |mut sent| async move {
+        let bytes = sent.next().await?;
+        Some((Ok::<_, Infallible>(bytes), sent))
+    });
+    let headers = [
+        (CONTENT_TYPE, HeaderValue::from_static(SERVER_SENT)),
+        (CACHE_CONTROL, HeaderValue::from_static("no-store")),
+        // nginx would gather what is to come at once.
+        (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
+    ];
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+/// A stream of server-sent events.
+struct Sent {
+    topic: Named,
+    accepted: Accepted,
+    observer: Observer,
+    /// What waits for the client.
+    grant: Grant,
+    stop: CancellationToken,
+    phase: Phase,
+}
+
+#[derive(PartialEq)]
+enum Phase {
+    Opening,
+    Open,
+    Over,
+}
+
+impl Sent {
+    /// What is written next; `None` at the end.
+    async fn next(&mut self) -> Option<Bytes> {
+        match self.phase {
+            Phase::Opening => {
+                self.phase = Phase::Open;
+                // An id without data is no event: a client that comes back before the first one goes on here all the same.
+                return Some(format!("retry: 1000\nid: {}\n\n", start::write(self.observer.offsets())).into());
+            }
+            Phase::Over => return None,
+            Phase::Open => {}
+        }
+        // With many subscribers one event is much work: others have their turn between them.
+        tokio::task::yield_now().await;
+        let before = self.observer.offsets().clone();
+        let by = Instant::now() + KEEP_ALIVE;
+        let read = self.observer.read(SENT_EVENTS_MAX, SENT_BYTES_MAX, by, &self.stop).await;
+        match read.map_err(Problem::from).and_then(|seen| self.write(seen, before)) {
+            // Clients come back, to another node.
+            Ok(written) if written.is_empty() && self.stop.is_cancelled() => None,
+            Ok(written) if written.is_empty() => Some(Bytes::from_static(b":\n\n")),
+            Ok(written) => Some(written.into()),
+            Err(problem) => {
+                self.phase = Phase::Over;
+                Some(format!("event: problem\ndata: {}\n\n", problem.json()).into())
+            }
+        }
+    }
+
+    /// `offsets`: where the client was before these.
+    fn write(&mut self, seen: Vec<Seen>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
+        let mut out = Vec::new();
+        for (id, seen) in with_ids(seen, offsets) {
+            if let Some(id) = id {
+                out.extend_from_slice(format!("id: {id}\n").as_bytes());
+            }
+            let mut document = Vec::new();
+            cloudevents::write_json(&Read::of(seen, &self.accepted)?.delivered(&self.topic), &mut document);
+            // Data that is JSON may have line ends between its members.
+            for line in document.split(|byte| matches!(byte, b'\n' | b'\r')) {
+                out.extend_from_slice(b"data: ");
+                out.extend_from_slice(line);
+                out.push(b'\n');
+            }
+            out.push(b'\n');
+        }
+        reserve(&mut self.grant, out.len() + self.observer.bytes())?;
+        Ok(out)
+    }
+}
+
+/// Events that are written together, each with the place of a client that has it. `offsets`: where the client was before them.
+pub(super) fn with_ids(
+    seen: Vec<Seen>,
+    mut offsets: BTreeMap<u32, u64>,
+) -> impl Iterator<Item = (Option<String>, Seen)> {
+    let last = seen.len();
+    (1..).zip(seen).map(move |(count, seen)| {
+        offsets.insert(seen.partition, seen.next);
+        let id = (offsets.len() <= IDS_MAX || count == last).then(|| start::write(&offsets));
+        (id, seen)
+    })
+}
+
+/// An event with its place.
+pub(super) struct Read {
+    partition: u32,
+    offset: u64,
+    epoch: u64,
+    event: Event,
+}
+
+impl Read {
+    pub(super) fn of(seen: Seen, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
+        let Seen { partition, offset, epoch, record, .. } = seen;
+        Ok(Read { partition, offset, epoch, event: accepted.write(event(record)?) })
+    }
+
+    pub(super) fn delivered<'a>(&'a self, topic: &'a Named) -> Delivered<'a> {
+        Delivered {
+            namespace: &topic.namespace,
+            topic: &topic.name,
+            partition: self.partition,
+            offset: self.offset,
+            epoch: self.epoch,
+            attempt: None,
+            event: &self.event,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Where an observer begins, as its client says it; and the token by which it goes on there: `PARTITION:OFFSET`, with a comma
+//! between partitions. It is the id of server-sent events.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use http::header::HeaderName;
+use weft_api::Problem;
+use weft_broker::sessions::polled::Named;
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{StartAt, SubscribeOpen};
+
+use crate::request::{Asked, invalid};
+
+/// The header that a browser sends when it comes back, and that answers have.
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// The parameters that say what is observed.
+pub(super) const PARAMETERS: [&str; 6] = ["accept", "filter", "from", "name", "namespace", "partition"];
+
+/// Bytes of events between an observer's session and the answer that is written: the session has what comes next, and lets it go
+/// when the client reads nothing.
+const CREDIT_BYTES: u64 = 64 << 10;
+
+/// The subscription that a request asks for. `start`: where it begins if it does not say.
+pub(super) fn open(asked: &Asked, start: StartAt) -> Result<SubscribeOpen, Problem> {
+    let Named { namespace, name: topic } = asked.topic();
+    let text = |name| asked.get(name).unwrap_or_default().to_owned();
+    let open = SubscribeOpen {
+        topic,
+        namespace,
+        start: start.into(),
+        credit: CREDIT_BYTES,
+        partition: asked.number("partition", 0..=u32::MAX)?,
+        filter: text("filter"),
+        name: text("name"),
+        ..SubscribeOpen::default()
+    };
+    match (asked.header(LAST_EVENT_ID), asked.get("from")) {
+        ("", None | Some("")) => Ok(open),
+        ("", Some(from)) => begin(open, from),
+        (last, _) => begin(open, last),
+    }
+}
+
+fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
+    let at = |start: StartAt, offset| SubscribeOpen { start: start.into(), offset, ..open.clone() };
+    let last = from.strip_prefix('-').and_then(|count| count.parse().ok());
+    let time = || -> Option<i64> {
+        humantime::parse_rfc3339_weak(from).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+    };
+    if from == "earliest" {
+        Ok(at(StartAt::Earliest, 0))
+    } else if from == "latest" {
+        Ok(at(StartAt::Now, 0))
+    } else if let Ok(offset) = from.parse() {
+        Ok(at(StartAt::Offset, offset))
+    } else if let Some(count) = last {
+        Ok(at(StartAt::Last, count))
+    } else if let Some(offsets) = read(from) {
+        // They say the partitions.
+        Ok(SubscribeOpen { offsets, partition: None, ..at(StartAt::Offset, 0) })
+    } else if let Some(time_ms) = time() {
+        Ok(SubscribeOpen { time_ms, ..at(StartAt::Time, 0) })
+    } else {
+        let message = format!(
+            "from is {}: give earliest, latest, an offset, -N for the last N events, a time as 2026-12-20T06:00:00Z, or the id of \
+             the last event",
+            shown(from)
+        );
+        Err(invalid(message))
+    }
+}
+
+/// The token of a place in all partitions that are observed.
+pub(super) fn write(offsets: &BTreeMap<u32, u64>) -> String {
+    let places: Vec<String> = offsets.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
+    places.join(",")
+}
+
+fn read(token: &str) -> Option<BTreeMap<u32, u64>> {
+    let place = |place: &str| {
+        let (partition, offset) = place.split_once(':')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    token.split(',').map(place).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_way_to_say_where_has_its_start() {
+        let begin = |from| begin(SubscribeOpen { partition: Some(1), ..SubscribeOpen::default() }, from);
+        let cases = [
+            ("earliest", StartAt::Earliest, 0, 0),
+            ("latest", StartAt::Now, 0, 0),
+            ("17", StartAt::Offset, 17, 0),
+            ("-10", StartAt::Last, 10, 0),
+            ("2018-04-05T17:31:00Z", StartAt::Time, 0, 1_522_949_460_000),
+        ];
+        for (from, start, offset, time_ms) in cases {
+            let open = begin(from).expect(from);
+            assert_eq!((open.start(), open.offset, open.time_ms, open.partition), (start, offset, time_ms, Some(1)));
+        }
+        let token = begin("0:17,3:5").expect("a token");
+        assert_eq!(
+            (write(&token.offsets).as_str(), token.start(), token.partition),
+            ("0:17,3:5", StartAt::Offset, None)
+        );
+        for wrong in ["yesterday", "0:17,", "1:x", "--1"] {
+            let problem = begin(wrong).expect_err(wrong).json();
+            assert!(problem["detail"].as_str().unwrap().contains("give earliest"), "{problem}");
+        }
+    }
+
+    #[test]
+    fn fuzz_tokens_of_places() {
+        weft_fuzz::run(&[b"0:17,1:5".to_vec(), b"2018-04-05T17:31:00Z".to_vec()], |input| {
+            let text = String::from_utf8_lossy(input);
+            if let Some(offsets) = read(&text) {
+                assert_eq!(read(&write(&offsets)), Some(offsets));
+            }
+            let _ = begin(SubscribeOpen::default(), &text);
+        });
+    }
+}

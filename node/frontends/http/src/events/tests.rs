@@ -1,0 +1,349 @@
+//! Clients of the routes, in front of a node of one.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::BodyExt;
+use prometheus_client::metrics::gauge::Gauge;
+use prost::Message;
+use prost_reflect::prost_types::{
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet, field_descriptor_proto,
+};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+use weft_broker::forward::testing::{Node, node};
+use weft_broker::sessions::polled::Opener;
+use weft_broker::sessions::{EventsConfig, Inboxes};
+use weft_cluster::caller::{Caller, Trace};
+use weft_control::metadata::Catalogue;
+use weft_control::metadata::schemas::Schemas;
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::CreateGroup;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
+
+use super::*;
+
+/// More than anything here takes.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+const EVENTS: &str = "/v1/topics/t/events";
+const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+pub(super) struct World {
+    pub(super) node: Node,
+    pub(super) router: Router,
+    pub(super) stop: CancellationToken,
+}
+
+impl World {
+    /// With a topic `t` of so many partitions.
+    pub(super) async fn start(partitions: u32) -> World {
+        let node = node(&MemoryDisk::default()).await;
+        node.topic(partitions).await;
+        let stop = CancellationToken::new();
+        let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+        let config = EventsConfig::default();
+        let sessions = Sessions::new(
+            forward,
+            registry,
+            config,
+            host,
+            Inboxes::default(),
+            stop.clone(),
+            weft_auth::Audit::default(),
+        );
+        let opener = Opener { sessions: sessions.clone(), tasks: node.tasks.clone() };
+        let events = Events {
+            sessions,
+            consumers: SharedConsumers::new(opener, stop.clone()),
+            memory: Budget::new(1 << 20, Gauge::default()),
+            body_bytes_max: 64 << 10,
+            stop: stop.clone(),
+        };
+        World { node, router: routes(events).with_state(()), stop }
+    }
+
+    async fn ask(&self, request: &str, headers: &[(&str, &str)], body: &str) -> http::Response<Body> {
+        let (method, uri) = request.split_once(' ').expect("a method and a path");
+        let mut request = Request::builder().method(method).uri(uri);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let mut request = request.body(Body::from(body.to_owned())).expect("good");
+        let parent = headers.iter().find(|(name, _)| *name == "traceparent").map_or("", |(_, parent)| *parent);
+        // As the port does.
+        request.extensions_mut().insert(Caller::anonymous().traced(Trace::received(parent, "")));
+        timeout(TIMEOUT, self.router.clone().oneshot(request)).await.expect("in time").expect("it never fails")
+    }
+
+    pub(super) async fn json(
+        &self,
+        request: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> (StatusCode, HeaderMap, Value) {
+        let (head, body) = self.ask(request, headers, body).await.into_parts();
+        let body = timeout(TIMEOUT, body.collect()).await.expect("in time").expect("it is whole").to_bytes();
+        (head.status, head.headers, serde_json::from_slice(&body).unwrap_or_default())
+    }
+
+    pub(super) async fn publish(&self, data: &str) {
+        let (status, _, receipt) = self.json(&format!("POST {EVENTS}"), &[("content-type", "text/plain")], data).await;
+        assert_eq!(status, 200, "{receipt}");
+    }
+}
+
+/// The next server-sent events, up to the first with data.
+async fn next_sent(body: &mut Body) -> String {
+    let mut sent = String::new();
+    while !sent.contains("data: ") {
+        let frame = timeout(TIMEOUT, body.frame()).await.expect("in time").expect("it goes on").expect("it is whole");
+        let data: Bytes = frame.into_data().expect("data");
+        sent.push_str(std::str::from_utf8(&data).expect("text"));
+    }
+    sent
+}
+
+#[tokio::test]
+async fn events_are_published_in_every_mode_and_read_back() {
+    let world = World::start(1).await;
+    let post = format!("POST {EVENTS}?ack=committed&timeout=10s");
+    let binary = [
+        ("ce-specversion", "1.0"),
+        ("ce-id", "7"),
+        ("ce-source", "/shop"),
+        ("ce-type", "order.placed"),
+        ("ce-partitionkey", "customer-7"),
+        ("content-type", "application/json"),
+        ("traceparent", TRACE),
+    ];
+    let (status, _, receipt) = world.json(&post, &binary, r#"{"total": 1}"#).await;
+    assert_eq!(
+        (status, &receipt["partition"], &receipt["offset"]),
+        (StatusCode::OK, &json!(0), &json!(0)),
+        "{receipt}"
+    );
+    assert_eq!(receipt["ack"], "committed");
+    let event = r#"{"specversion":"1.0","id":"8","source":"/shop","type":"order.placed","data":"b"}"#;
+    let structured = [("content-type", "application/cloudevents+json")];
+    assert_eq!(world.json(&post, &structured, event).await.2["offset"], 1);
+    let batch = [("content-type", "application/cloudevents-batch+json")];
+    let (_, _, results) = world.json(&post, &batch, &format!("[{event},{event}]")).await;
+    assert_eq!(
+        (&results["results"][0]["receipt"]["offset"], &results["results"][1]["receipt"]["offset"]),
+        (&json!(2), &json!(3))
+    );
+    world.publish("plain").await;
+
+    let (status, headers, events) = world.json(&format!("GET {EVENTS}?limit=4"), &[], "").await;
+    assert_eq!((status, &headers["last-event-id"]), (StatusCode::OK, &HeaderValue::from_static("0:4")));
+    let first = &events[0];
+    assert_eq!(
+        (&first["data"], &first["partitionkey"], &first["id"]),
+        (&json!({"total": 1}), &json!("customer-7"), &json!("7"))
+    );
+    assert_eq!(first["traceparent"], TRACE);
+    assert_eq!(events.as_array().map(Vec::len), Some(4));
+    let (_, headers, rest) = world.json(&format!("GET {EVENTS}"), &[("last-event-id", "0:4")], "").await;
+    assert_eq!((&rest[0]["data"], &headers["last-event-id"]), (&json!("plain"), &HeaderValue::from_static("0:5")));
+    let (_, _, xml) = world.json(&format!("GET {EVENTS}?accept=application/xml"), &[], "").await;
+    let (total, plain) = (&xml[0], &xml[4]);
+    assert_eq!(total["datacontenttype"], "application/xml");
+    assert!(total["data"].as_str().is_some_and(|data| data.contains("<total")), "{total}");
+    assert!(
+        plain["data"] == "plain" && plain["conversionerror"].is_string(),
+        "text is no XML, and that is said: {plain}"
+    );
+    let by_header = [("accept", "application/cloudevents-batch+json, application/xml")];
+    assert_eq!(world.json(&format!("GET {EVENTS}"), &by_header, "").await.2, xml, "the header says the same");
+    let (_, _, kept) = world.json(&format!("GET {EVENTS}?accept=*/*"), &by_header, "").await;
+    assert_eq!(kept[0]["data"], json!({"total": 1}), "the parameter wins");
+    let (_, _, none) = world.json(&format!("GET {EVENTS}?from=0:5"), &[], "").await;
+    assert_eq!(none, json!([]), "nothing is waited for");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn server_sent_events_go_on_where_their_client_was() {
+    let world = World::start(2).await;
+    let get = format!("GET {EVENTS}");
+    let accept = ("accept", "text/event-stream");
+    let answer = world.ask(&get, &[accept], "").await;
+    assert_eq!(answer.headers()["content-type"], "text/event-stream");
+    let mut body = answer.into_body();
+    world.publish("one").await;
+    let sent = next_sent(&mut body).await;
+    assert!(sent.starts_with("retry: 1000\nid: 0:0,1:0\n\n"), "{sent}");
+    assert!(sent.contains(r#""data":"one""#), "{sent}");
+    let id = sent.rsplit("id: ").next().and_then(|rest| rest.split_once('\n')).expect("an id").0.to_owned();
+    drop(body);
+    for data in ["two", "three"] {
+        world.publish(data).await;
+    }
+    let mut again = world.ask(&get, &[accept, ("last-event-id", &id)], "").await.into_body();
+    let mut seen = next_sent(&mut again).await;
+    while !(seen.contains("two") && seen.contains("three")) {
+        seen.push_str(&next_sent(&mut again).await);
+    }
+    assert!(!seen.contains(r#""data":"one""#), "{seen}");
+    world.stop.cancel();
+    while timeout(TIMEOUT, again.frame()).await.expect("it ends with the node").is_some() {}
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_group_is_polled_and_its_events_are_settled_by_token() {
+    let world = World::start(1).await;
+    let group = "/v1/topics/t/groups/g";
+    world.publish("one").await;
+    world.publish("two").await;
+    let next =
+        async |max: u32| world.json(&format!("GET {group}/next?max={max}&wait=20s"), &[], "").await.2["events"].clone();
+    let tokens = |events: &Value| {
+        let tokens: Vec<Value> =
+            events.as_array().expect("events").iter().map(|event| event["token"].clone()).collect();
+        json!({ "tokens": tokens }).to_string()
+    };
+    let mut events = next(1).await;
+    assert_eq!((&events[0]["event"]["data"], &events[0]["event"]["weftattempt"]), (&json!("one"), &json!("1")));
+    let (status, ..) = world.json(&format!("POST {group}/ack"), &[], &tokens(&events)).await;
+    assert_eq!(status, StatusCode::NO_CONTENT);
+    events = next(5).await;
+    assert_eq!(events[0]["event"]["data"], "two");
+    let nack = tokens(&events).replace('}', r#","delay":"1ms","reason":"not yet"}"#);
+    assert_eq!(world.json(&format!("POST {group}/nack"), &[], &nack).await.0, StatusCode::NO_CONTENT);
+    let again = next(5).await;
+    assert_eq!((&again[0]["event"]["data"], &again[0]["event"]["weftattempt"]), (&json!("two"), &json!("2")));
+    for way in ["extend", "ack"] {
+        assert_eq!(world.json(&format!("POST {group}/{way}"), &[], &tokens(&again)).await.0, StatusCode::NO_CONTENT);
+    }
+    let (status, _, gone) = world.json(&format!("POST {group}/extend"), &[], &tokens(&again)).await;
+    assert_eq!((status, &gone["code"]), (StatusCode::CONFLICT, &json!("FAILED_PRECONDITION")));
+    assert_eq!(world.ask(&format!("HEAD {group}/next"), &[], "").await.status(), StatusCode::METHOD_NOT_ALLOWED);
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn what_is_wrong_is_said_in_one_answer() {
+    let world = World::start(1).await;
+    let large = "x".repeat((64 << 10) + 1);
+    let structured = ("content-type", "application/cloudevents+json");
+    let cases: [(&str, &[(&str, &str)], &str, u16, &str); 12] = [
+        ("POST /v1/topics/none/events", &[], "", 404, "there is no topic named"),
+        ("POST /v1/topics/t/events?akc=1", &[], "", 400, "akc\" is no parameter here: there are ack, groups"),
+        ("POST /v1/topics/t/events?ack=maybe", &[], "", 400, "give accepted, committed or handled"),
+        ("POST /v1/topics/t/events", &[], &large, 413, "api.message_bytes_max"),
+        ("POST /v1/topics/t/events", &[structured], "{\"specversion\":", 400, "is not a CloudEvent in JSON"),
+        ("POST /v1/topics/t/events", &[structured], "\"\u{1}", 400, "is not a CloudEvent in JSON"),
+        ("POST /v1/topics/t/events", &[("content-encoding", "gzip")], "", 415, "taken as they are"),
+        ("GET /v1/topics/t/events", &[("accept", "image/png")], "", 406, "text/event-stream"),
+        ("GET /v1/topics/t/events?from=yesterday", &[], "", 400, "give earliest, latest"),
+        ("GET /v1/topics/t/events?limit=0", &[], "", 400, "give 1 to 1000"),
+        ("DELETE /v1/topics/t/events", &[], "", 405, "the header Allow"),
+        ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is no token"),
+    ];
+    for (request, headers, body, status, part) in cases {
+        let (answered, headers, problem) = world.json(request, headers, body).await;
+        assert_eq!(
+            (answered.as_u16(), problem["status"].as_u64()),
+            (status, Some(status.into())),
+            "{request}: {problem}"
+        );
+        assert!(problem["detail"].as_str().expect("a detail").contains(part), "{request}: {problem}");
+        assert_eq!(headers["content-type"], "application/problem+json");
+        assert_eq!(headers.contains_key("allow"), status == 405, "{request}");
+    }
+    let options = world.ask("OPTIONS /v1/topics/t/events", &[], "").await;
+    assert_eq!(options.status(), StatusCode::NO_CONTENT);
+    let allow = options.headers()["allow"].to_str().expect("text");
+    assert!(allow.contains("POST") && allow.contains("GET"), "{allow}");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn answers_that_clients_do_not_take_are_counted() {
+    let world = World::start(1).await;
+    for _ in 0..20 {
+        world.publish(&"x".repeat(60_000)).await;
+    }
+    let get = |limit: u32| format!("GET {EVENTS}?limit={limit}");
+    let unread = world.ask(&get(9), &[], "").await;
+    assert_eq!(unread.status(), StatusCode::OK);
+    let (status, _, problem) = world.json(&get(9), &[], "").await;
+    assert_eq!((status, &problem["limit"]), (StatusCode::TOO_MANY_REQUESTS, &json!("api.memory_max")), "{problem}");
+    drop(unread);
+    assert_eq!(world.json(&get(9), &[], "").await.0, StatusCode::OK);
+    assert_eq!(world.json(&get(20), &[], "").await.0, StatusCode::TOO_MANY_REQUESTS, "more than there is");
+    world.node.stop().await;
+}
+
+/// Gives the topic `t` the message `shop.Order`, whose field 1 is `total`.
+async fn set_message(node: &Node) {
+    let mut total = FieldDescriptorProto { name: Some("total".into()), number: Some(1), ..Default::default() };
+    total.set_type(field_descriptor_proto::Type::Int32);
+    total.set_label(field_descriptor_proto::Label::Optional);
+    let order = DescriptorProto { name: Some("Order".into()), field: vec![total], ..Default::default() };
+    let (name, package, syntax) = (Some("shop.proto".into()), Some("shop".into()), Some("proto3".into()));
+    let file = FileDescriptorProto { name, package, syntax, message_type: vec![order], ..Default::default() };
+    let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec().into();
+    let kind = schema_definition::Kind::Protobuf(ProtobufSchema { descriptors, message: "shop.Order".into() });
+    let definition = Some(SchemaDefinition { kind: Some(kind) });
+    let catalogue = Catalogue::new(Arc::new(node.registry.clone()), node.registry.view());
+    let request = SetSchemaRequest { topic: "t".into(), definition, ..Default::default() };
+    Schemas::new(catalogue, node.host.clone()).set(&Caller::anonymous(), request).await.expect("it is a schema");
+}
+
+#[tokio::test]
+async fn the_schema_of_a_topic_says_what_its_events_are() {
+    let world = World::start(1).await;
+    set_message(&world.node).await;
+    let post = format!("POST {EVENTS}");
+    for (kind, data) in [("application/protobuf", "\u{8}\u{5}"), ("application/json", r#"{"total": 6}"#)] {
+        let (status, _, receipt) = world.json(&post, &[("content-type", kind)], data).await;
+        assert_eq!(status, StatusCode::OK, "{receipt}");
+    }
+    // As an event of an SDK that says no type.
+    let untyped = r#"{"specversion":"1.0","id":"8","source":"/shop","type":"order.placed","data_base64":"CAc="}"#;
+    let (status, _, receipt) = world.json(&post, &[("content-type", "application/cloudevents+json")], untyped).await;
+    assert_eq!(status, StatusCode::OK, "{receipt}");
+    let (_, _, events) = world.json(&format!("GET {EVENTS}?accept=application/json"), &[], "").await;
+    for (place, total) in [5, 6, 7].into_iter().enumerate() {
+        let event = &events[place];
+        assert_eq!((&event["data"], &event["datacontenttype"]), (&json!({"total": total}), &json!("application/json")));
+    }
+    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    assert_eq!(
+        (&events[2]["data_base64"], &events[2]["datacontenttype"]),
+        (&json!("CAc="), &json!("application/protobuf"))
+    );
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
+    let world = World::start(1).await;
+    let catalogue = Catalogue::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
+    let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
+    let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
+    let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings };
+    catalogue.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
+    for (query, kind, member, data) in [
+        ("", "application/cbor", "data_base64", json!("oWFhAQ==")),
+        ("&accept=application/msgpack", "application/msgpack", "data_base64", json!("gaFhAQ==")),
+        ("&accept=*/*", "application/json", "data", json!({"a": 1})),
+    ] {
+        world.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], r#"{"a":1}"#).await;
+        let (_, _, next) = world.json(&format!("GET /v1/topics/t/groups/g/next?wait=100s{query}"), &[], "").await;
+        let event = &next["events"][0]["event"];
+        assert_eq!((&event["datacontenttype"], &event[member]), (&json!(kind), &data), "{next}");
+    }
+    world.node.stop().await;
+}

@@ -1,0 +1,83 @@
+//! `GET /v1/files/{id}`: a file, or a part of it.
+
+use std::io;
+use std::ops::Range;
+
+use axum::body::Body;
+use axum::extract::State as With;
+use axum::response::{IntoResponse, Response};
+use http::header::{
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
+    IF_NONE_MATCH, IF_RANGE, RANGE, X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use weft_api::Problem;
+use weft_broker::files::File;
+
+use super::range::{Wanted, wanted};
+use super::{Transfers, disposition, id};
+use crate::request::Asked;
+
+/// Streams a file. Whatever it is, a browser saves it: shown, it would be a page of this origin.
+pub(super) async fn get(With(door): With<Transfers>, method: Method, asked: Asked) -> Result<Response, Problem> {
+    let file = door.files.open(&asked.caller, id(&asked)?).await?;
+    let tag = format!("\"{}\"", file.sha256());
+    let mut headers = headers(&file, &tag);
+    if asked.header(IF_NONE_MATCH).split(',').any(|it| matches!(it.trim(), "*") || it.trim().ends_with(&tag)) {
+        headers.remove(CONTENT_TYPE);
+        return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
+    }
+    let size = file.bytes();
+    let if_range = asked.header(IF_RANGE);
+    let is_same = if_range.is_empty() || if_range == tag;
+    let range = match wanted(if is_same { asked.header(RANGE) } else { "" }, size) {
+        Wanted::Whole => 0..size,
+        Wanted::Part(range) => {
+            let Range { start, end } = range;
+            headers.insert(CONTENT_RANGE, text(format!("bytes {start}-{}/{size}", end - 1)));
+            range
+        }
+        Wanted::Nothing => {
+            let message = format!("the file has {size} bytes, and none of this range");
+            let mut refusal = Problem::of_http(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
+            refusal.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{size}")));
+            return Ok(refusal);
+        }
+    };
+    let status = if headers.contains_key(CONTENT_RANGE) { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+    headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
+    let body = if method == Method::HEAD { Body::empty() } else { body(&door, &asked, &file, range).await? };
+    Ok((status, headers, body).into_response())
+}
+
+fn headers(file: &File, tag: &str) -> HeaderMap {
+    let kind = HeaderValue::from_str(&file.about().media_type);
+    HeaderMap::from_iter([
+        (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
+        // It may be gone, and never is another one.
+        (CACHE_CONTROL, HeaderValue::from_static("private, no-cache")),
+        (CONTENT_DISPOSITION, disposition::attachment(&file.about().name)),
+        (CONTENT_TYPE, kind.unwrap_or(HeaderValue::from_static("application/octet-stream"))),
+        (ETAG, text(tag.to_owned())),
+        (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    ])
+}
+
+fn text(value: String) -> HeaderValue {
+    HeaderValue::try_from(value).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// Reads as fast as the client takes it.
+async fn body(door: &Transfers, asked: &Asked, file: &File, range: Range<u64>) -> Result<Body, Problem> {
+    if range.is_empty() {
+        return Ok(Body::empty());
+    }
+    let room = door.room()?;
+    let reading = door.files.read(&asked.caller, file, range).await?;
+    let parts = futures::stream::try_unfold((reading, room), |(mut reading, room)| async move {
+        // The client sees that it has not all: the length was said before.
+        let part = reading.next().await.map_err(|error| io::Error::other(error.message))?;
+        Ok::<_, io::Error>(part.map(|part| (part, (reading, room))))
+    });
+    Ok(Body::from_stream(parts))
+}

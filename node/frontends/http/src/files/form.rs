@@ -1,0 +1,136 @@
+//! Forms, as browsers send them: each file in one is a file, and the other fields go with all of them. Nobody is told of any before the
+//! form is at its end.
+//!
+//! Source: RFC 7578.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Poll, ready};
+
+use axum::BoxError;
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http::StatusCode;
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use multer::{Field, Multipart};
+use serde_json::{Value, json};
+use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
+use weft_api::{Problem, over};
+use weft_broker::files::{Handling, Upload};
+use weft_proto::v1::ErrorCode;
+
+use super::upload::{about, json_of, stored};
+use super::{Transfers, disposition};
+use crate::body::broken;
+use crate::request::{Asked, invalid};
+
+/// Bytes that are looked through for the next part of a form, or for the end of its head.
+const HEAD_BYTES_MAX: usize = 1 << 20;
+
+/// Takes all files of a form.
+pub(super) async fn take(
+    door: &Transfers,
+    asked: &Asked,
+    handling: &Handling,
+    body: Body,
+) -> Result<Response, Problem> {
+    let boundary = multer::parse_boundary(asked.header(CONTENT_TYPE)).map_err(unreadable)?;
+    let unread = Arc::new(AtomicUsize::new(0));
+    let mut form = Multipart::new(by_turns(body, unread.clone()), boundary);
+    let (mut uploads, mut fields) = (Vec::<Upload>::new(), BTreeMap::new());
+    while let Some(mut field) = form.next_field().await.map_err(unreadable)? {
+        unread.store(0, Ordering::Relaxed);
+        let header = field.headers().get(CONTENT_DISPOSITION);
+        let Some(name) = header.and_then(|header| disposition::read(header.as_bytes())) else {
+            add_text(&mut fields, field, &unread).await?;
+            continue;
+        };
+        // Only a field that is empty begins with nothing.
+        let first = field.chunk().await.map_err(unreadable)?.filter(|first| !first.is_empty());
+        if name.is_empty() && first.is_none() {
+            // Nothing was chosen.
+            continue;
+        }
+        if uploads.len() == FORM_FILES_MAX {
+            let message = format!("the form has more than {FORM_FILES_MAX} files (form_files_max)");
+            return Err(over(ErrorCode::TooLarge, "form_files_max", FORM_FILES_MAX as u64, message).into());
+        }
+        let kind = field.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+        let about = about(&name, kind);
+        let mut upload = door.files.begin(&asked.caller, &asked.topic(), (about, None), handling).await?;
+        let rest = field.map_err(unreadable).inspect(|_| unread.store(0, Ordering::Relaxed));
+        upload.receive(stream::iter(first).map(Ok::<Bytes, Problem>).chain(rest)).await?;
+        upload.flush().await?;
+        uploads.push(upload);
+    }
+    if uploads.is_empty() {
+        return Err(invalid("the form has no file: send at least one field with a file's name"));
+    }
+    let finishing = uploads.into_iter().map(|mut upload| {
+        upload.describe(&fields);
+        door.files.finish(upload, handling.clone())
+    });
+    let finished = join_all(finishing).await;
+    let files = finished.into_iter().map(|done| done.map(|(file, receipt)| stored(&file, Some(&receipt))));
+    let files = files.collect::<Result<Vec<Value>, _>>()?;
+    Ok(json_of(StatusCode::CREATED, Body::from(json!({ "files": files }).to_string())))
+}
+
+/// Reads a field that is no file.
+async fn add_text(
+    fields: &mut BTreeMap<String, String>,
+    mut field: Field<'static>,
+    unread: &AtomicUsize,
+) -> Result<(), Problem> {
+    let name = field.name().unwrap_or_default().to_owned();
+    let others: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let mut value = Vec::new();
+    while let Some(part) = field.chunk().await.map_err(unreadable)? {
+        unread.store(0, Ordering::Relaxed);
+        value.extend_from_slice(&part);
+        if others + name.len() + value.len() > FORM_FIELDS_BYTES_MAX {
+            let message = format!("the form's fields beside its files have more than {FORM_FIELDS_BYTES_MAX} bytes");
+            return Err(
+                over(ErrorCode::TooLarge, "form_fields_bytes_max", FORM_FIELDS_BYTES_MAX as u64, message).into()
+            );
+        }
+    }
+    fields.insert(name, String::from_utf8_lossy(&value).into_owned());
+    Ok(())
+}
+
+/// The body, one piece at a time: multer takes all that is there before it looks at any of it. `unread`: bytes since something was
+/// found in them.
+fn by_turns(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
+    let (mut body, mut rests) = (body.into_data_stream(), false);
+    stream::poll_fn(move |cx| {
+        if std::mem::take(&mut rests) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let data = ready!(body.poll_next_unpin(cx));
+        rests = data.is_some();
+        Poll::Ready(data.map(|data| {
+            let data = data?;
+            if unread.fetch_add(data.len(), Ordering::Relaxed) > HEAD_BYTES_MAX {
+                return Err(io::Error::other(format!("no part begins within {HEAD_BYTES_MAX} bytes")).into());
+            }
+            Ok(data)
+        }))
+    })
+}
+
+fn unreadable(error: multer::Error) -> Problem {
+    match error {
+        multer::Error::StreamReadFailed(cause) => match cause.downcast::<axum::Error>() {
+            Ok(cause) => broken(&cause),
+            Err(cause) => invalid(format!("the form cannot be read: {cause}")),
+        },
+        error => invalid(format!("the form cannot be read: {error}")),
+    }
+}

@@ -1,0 +1,195 @@
+//! Heads that go on: without what is for one connection, and with what a proxy says of itself.
+//!
+//! Source: RFC 9110 §7.6, RFC 7239, RFC 9113 §8.2.3.
+
+use std::net::SocketAddr;
+
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TRAILER,
+    TRANSFER_ENCODING, UPGRADE, VIA,
+};
+use http::uri::Scheme;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, request};
+use weft_api::error;
+use weft_mesh::HttpRequest;
+use weft_net::http2::headers::OF_CONNECTION;
+use weft_net::http2::hops;
+use weft_proto::v1::{Error, ErrorCode};
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// What is for one proxy, beside what is for one connection.
+const OF_PROXY: [HeaderName; 3] =
+    [HeaderName::from_static("proxy-connection"), PROXY_AUTHENTICATE, PROXY_AUTHORIZATION];
+/// What goes on nonetheless, also if `connection` names it.
+const KEPT: [HeaderName; 2] = [HOST, TRAILER];
+
+/// Refuses a request that its service could take for one to another host than this node has.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`. Source: RFC 9112 §3.2.
+pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Error> {
+    match headers.get_all(HOST).iter().count() {
+        // Others may leave it out: HTTP/2 has its authority, and HTTP/1.0 knows no hosts.
+        0 if version == Version::HTTP_11 => Err(error(
+            ErrorCode::InvalidArgument,
+            "the request names no host, as HTTP/1.1 has to: send the header host",
+        )),
+        0 | 1 => Ok(()),
+        count => Err(error(ErrorCode::InvalidArgument, format!("the request names {count} hosts: send one"))),
+    }
+}
+
+/// Takes out what is for one connection: certain headers, and those that `connection` names. Of one that `switches` to another
+/// protocol it leaves which.
+pub(super) fn strip(headers: &mut HeaderMap, switches: bool) {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        // RFC 9112 §6.3: a length beside chunks is none.
+        headers.remove(CONTENT_LENGTH);
+    }
+    let protocol = headers.get(UPGRADE).cloned().filter(|_| switches);
+    let named: Vec<HeaderName> = headers
+        .get_all(CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|names| names.split(','))
+        .filter_map(|name| name.trim().parse().ok())
+        .collect();
+    for name in OF_CONNECTION.iter().chain(&OF_PROXY).chain(&named).filter(|name| !KEPT.contains(name)) {
+        headers.remove(name);
+    }
+    if let Some(protocol) = protocol {
+        headers.insert(UPGRADE, protocol);
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    }
+}
+
+/// The head of a client's request as its service gets it. `hops`: how often it will have gone through Weft;
+/// `switches`: it asks for another protocol.
+pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops: u32, switches: bool) -> HttpRequest {
+    let request::Parts { method, uri, version, mut headers, extensions, .. } = head;
+    strip(&mut headers, switches);
+    // Over HTTP/2, or in a whole URI, the authority is what counts.
+    if let Some(authority) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
+        headers.insert(HOST, authority);
+    }
+    if headers.get_all(COOKIE).iter().nth(1).is_some() {
+        add(&mut headers, COOKIE, "; ", None);
+    }
+    // Without TLS here, a proxy that had it may say so.
+    let is_encrypted = extensions.get() == Some(&Scheme::HTTPS);
+    let scheme = if is_encrypted { "https" } else { uri.scheme_str().unwrap_or("http") };
+    let host = headers.get(HOST).cloned();
+    if let Some(remote) = remote {
+        let ip = remote.ip().to_canonical();
+        let host = host.as_ref().and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let host: String = host.chars().filter(|char| !['"', '\\'].contains(char)).collect();
+        let forwarded = match ip.is_ipv6() {
+            true => format!("for=\"[{ip}]\";host=\"{host}\";proto={scheme}"),
+            false => format!("for={ip};host=\"{host}\";proto={scheme}"),
+        };
+        add(&mut headers, FORWARDED_FOR, ", ", HeaderValue::try_from(ip.to_string()).ok());
+        add(&mut headers, FORWARDED, ", ", HeaderValue::try_from(forwarded).ok());
+    }
+    // A balancer in front of the nodes knows better.
+    if let Some(host) = host {
+        headers.entry(FORWARDED_HOST).or_insert(host);
+    }
+    let scheme = match scheme {
+        "http" => Ok(HeaderValue::from_static("http")),
+        scheme => HeaderValue::from_str(scheme),
+    };
+    if let Ok(scheme) = scheme {
+        headers.entry(FORWARDED_PROTO).or_insert(scheme);
+    }
+    let way = if version == Version::HTTP_2 { "2 weft" } else { "1.1 weft" };
+    add(&mut headers, VIA, ", ", Some(HeaderValue::from_static(way)));
+    headers.insert(hops::NAME, hops::write(hops));
+    let path = uri.path_and_query().map(|path| Uri::from(path.clone()));
+    let mut request = http::Request::new(());
+    (*request.method_mut(), *request.headers_mut()) = (method, headers);
+    *request.uri_mut() = path.unwrap_or_default();
+    HttpRequest(request)
+}
+
+/// Makes one header of all that have this name, with `more` at the end.
+fn add(headers: &mut HeaderMap, name: HeaderName, between: &str, more: Option<HeaderValue>) {
+    let mut values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
+    let joined = match &more {
+        Some(more) if !values.is_empty() => {
+            values.push(more.as_bytes());
+            HeaderValue::from_bytes(&values.join(between.as_bytes())).ok()
+        }
+        Some(_) => more,
+        None => HeaderValue::from_bytes(&values.join(between.as_bytes())).ok(),
+    };
+    if let Some(value) = joined.filter(|value| !value.is_empty()) {
+        headers.insert(name, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    #[test]
+    fn what_is_for_a_connection_stays_and_the_way_is_told() {
+        let request = Request::builder()
+            .version(Version::HTTP_2)
+            .uri("https://shop.example/cart?x=1")
+            .header("host", "other.example")
+            .header("connection", "close, X-Own")
+            .header("x-own", "1")
+            .header("te", "trailers")
+            .header("transfer-encoding", "chunked")
+            .header("content-length", "9")
+            .header("cookie", "a=1")
+            .header("cookie", "b=2")
+            .header("x-forwarded-for", "198.51.100.7")
+            .header("via", "1.1 edge")
+            .header("accept", "*/*");
+        let (head, ()) = request.body(()).expect("a head").into_parts();
+        let HttpRequest(sent) = to_service(head, Some(([203, 0, 113, 9], 555).into()), 2, false);
+        assert_eq!(sent.uri(), "/cart?x=1");
+        let mut headers: Vec<String> =
+            sent.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
+        headers.sort();
+        let wanted = [
+            "accept: */*",
+            "cookie: a=1; b=2",
+            "forwarded: for=203.0.113.9;host=\"shop.example\";proto=https",
+            "host: shop.example",
+            "via: 1.1 edge, 2 weft",
+            "weft-hops: 2",
+            "x-forwarded-for: 198.51.100.7, 203.0.113.9",
+            "x-forwarded-host: shop.example",
+            "x-forwarded-proto: https",
+        ];
+        assert_eq!(headers, wanted);
+    }
+
+    #[test]
+    fn a_request_names_one_host() {
+        let named = |count| {
+            let mut headers = HeaderMap::new();
+            for _ in 0..count {
+                headers.append(HOST, HeaderValue::from_static("a"));
+            }
+            headers
+        };
+        let is_right = |version, count| check_host(version, &named(count)).is_ok();
+        assert!(is_right(Version::HTTP_11, 1) && is_right(Version::HTTP_10, 0) && is_right(Version::HTTP_2, 0));
+        assert!(!is_right(Version::HTTP_11, 0) && !is_right(Version::HTTP_2, 2));
+    }
+
+    #[test]
+    fn what_came_within_tls_is_said_to_have() {
+        let request = Request::builder().uri("/cart").extension(Scheme::HTTPS).body(()).expect("a head");
+        let HttpRequest(sent) = to_service(request.into_parts().0, None, 1, false);
+        assert_eq!(sent.headers()[FORWARDED_PROTO], "https");
+    }
+}

@@ -1,0 +1,186 @@
+//! Requests to users' HTTP services: each becomes a call, and its answer goes back.
+
+mod head;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
+use http_body_util::BodyExt;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
+use tower::{Service, ServiceExt};
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names;
+use weft_host::{BoxFuture, Tasks};
+use weft_mesh::{Call, Calls, Failure, Found, Given, HTTP_TIMEOUT, Http, Taker};
+use weft_net::http2::hops;
+use weft_proto::v1::{Error, ErrorCode};
+
+/// What the client calls itself.
+const CALLER: HeaderName = HeaderName::from_static("weft-caller");
+use super::body::broken as broken_body;
+
+/// "true": the request may run more than once, whatever its method is.
+const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
+
+/// The proxy. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Proxy {
+    pub(super) calls: Calls<Http>,
+    /// Where WebSockets run.
+    pub(super) tasks: Tasks,
+}
+
+impl Proxy {
+    /// Brings requests that a service takes there, and all others to `routes`.
+    pub(super) fn in_front_of(self, routes: Router) -> Router {
+        // As one service: the router would add to a service's answers what its own routes say of themselves.
+        Router::new().fallback_service(Front { proxy: self, routes })
+    }
+
+    /// The service that takes a request; none: it is for the node itself.
+    async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<Found>, Error> {
+        match self.calls.find(uri, headers) {
+            // A tunnel nobody has here.
+            _ if method == Method::CONNECT => Ok(None),
+            None if !names::is_own_path(uri.path()) => self.calls.find_newest(uri, headers).await,
+            found => Ok(found),
+        }
+    }
+
+    async fn serve(self, found: Found, request: Request) -> Result<Response, Problem> {
+        let (mut head, mut body) = request.into_parts();
+        head::check_host(head.version, &head.headers)?;
+        let asked = Asked::read(&head.headers, &head.method)?;
+        let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
+        let wanted = upgrade::want(&mut head).map(|(client, said)| {
+            body = said;
+            client
+        });
+        let head = head::to_service(head, caller.remote, asked.hops + 1, wanted.is_some());
+        let broken = Arc::<Mutex<Option<Problem>>>::default();
+        let noted = broken.clone();
+        let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
+        let calls = self.calls;
+        // A WebSocket is meant to stay.
+        let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &found.service))?;
+        let deadline = asked.deadline.or_else(default);
+        let work = |mut client: Taker| async move {
+            let call = Call {
+                caller,
+                client: &asked.client,
+                namespace: &found.namespace,
+                service: &found.service,
+                method: head.0.method().as_str(),
+                deadline,
+                idempotent: asked.idempotent,
+                once: false,
+                key: found.key,
+                hops: asked.hops,
+            };
+            let carried = calls.carry(&call, &head, Given::new(body, |_| Failure::Gone), &mut client);
+            let ended = match deadline {
+                Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(Failure::late())),
+                None => carried.await,
+            };
+            calls.metrics().ended(&ended);
+            ended
+        };
+        let answer = weft_mesh::answer(work).await;
+        let mut answer = answer.map_err(|failure| broken.lock().take().unwrap_or_else(|| refusal(failure)))?;
+        let switches = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        head::strip(answer.headers_mut(), switches);
+        Ok(match wanted {
+            Some(client) => client.answer(answer, &self.tasks),
+            None => answer.map(Body::new),
+        })
+    }
+}
+
+/// The proxy before the node's own routes.
+#[derive(Clone)]
+struct Front {
+    proxy: Proxy,
+    routes: Router,
+}
+
+impl Service<Request> for Front {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        let Front { proxy, routes } = self.clone();
+        Box::pin(async move {
+            match proxy.find(request.method(), request.uri(), request.headers()).await {
+                Ok(Some(found)) => Ok(proxy.serve(found, request).await.unwrap_or_else(IntoResponse::into_response)),
+                Ok(None) => routes.oneshot(request).await,
+                Err(refusal) => Ok(Problem::from(refusal).into_response()),
+            }
+        })
+    }
+}
+
+/// What the client is told that gets no answer of the instance's.
+fn refusal(failure: Failure) -> Problem {
+    match failure {
+        Failure::Failed(failed) if failed.error.code() == ErrorCode::OutcomeUnknown => {
+            Problem::from(failed.error).with_status(StatusCode::BAD_GATEWAY)
+        }
+        Failure::Failed(failed) => failed.error.into(),
+        Failure::Reset(_) => {
+            let error = error(ErrorCode::OutcomeUnknown, "the instance has cut the request off");
+            Problem::from(error).with_status(StatusCode::BAD_GATEWAY)
+        }
+        // If the client is still there, its body has stopped, and has not said why.
+        Failure::Gone => {
+            let message = "the request's body did not come to its end";
+            Problem::of_http(StatusCode::REQUEST_TIMEOUT, message)
+        }
+    }
+}
+
+/// What a request says to the nodes on its way.
+struct Asked {
+    deadline: Option<Instant>,
+    idempotent: bool,
+    hops: u32,
+    client: String,
+}
+
+impl Asked {
+    fn read(headers: &HeaderMap, method: &Method) -> Result<Asked, Error> {
+        let invalid = |message| error(ErrorCode::InvalidArgument, message);
+        let deadline = match text(headers, &HTTP_TIMEOUT) {
+            "" => None,
+            time => {
+                let wrong = |_| invalid(format!("{HTTP_TIMEOUT} is {time:?}: write 5s or 250ms"));
+                // More than a clock holds is no deadline to speak of.
+                Instant::now().checked_add(humantime::parse_duration(time).map_err(wrong)?)
+            }
+        };
+        // RFC 9110 §9.2.2.
+        let is_idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method);
+        let idempotent = is_idempotent || text(headers, &IDEMPOTENT) == "true";
+        let client = text(headers, &CALLER).to_owned();
+        Ok(Asked { deadline, idempotent, hops: hops::read(headers).map_err(invalid)?, client })
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}

@@ -1,0 +1,134 @@
+//! Requests of clients to an HTTP service, through a node.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use axum::Router;
+use axum::body::Body;
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tower::ServiceExt;
+use weft_mesh::Http;
+use weft_mesh::http1_testing::serve;
+use weft_mesh::testing::{Node, pair};
+
+use super::Proxy;
+
+/// What a node serves.
+fn routes(node: &Node<Http>) -> Router {
+    let own = Router::new().fallback(|| async { "Weft's own" });
+    Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own)
+}
+
+async fn ask(routes: &Router, request: http::request::Builder, body: &'static str) -> (StatusCode, String) {
+    let request = request.body(Body::from(body)).expect("a request");
+    let Ok(answer) = routes.clone().oneshot(request).await;
+    let (head, body) = answer.into_parts();
+    let body = body.collect().await.expect("a whole answer").to_bytes();
+    (head.status, String::from_utf8(body.into()).expect("text"))
+}
+
+#[tokio::test]
+async fn requests_to_a_host_go_to_its_service() {
+    let (net, near, _far) = pair::<Http>(2).await;
+    let (seen, routes) = (serve(&net, 80), routes(&near));
+    let to = |host: &str, path: &str| Request::post(path).header("host", host).header("weft-caller", "shop.Web");
+    assert_eq!(ask(&routes, to("shop.example", "/v1/x"), "hello").await, (StatusCode::OK, "hello".into()));
+    for path in ["/v1/x", "/x"] {
+        assert_eq!(ask(&routes, to("other.example", path), "hello").await, (StatusCode::OK, "Weft's own".into()));
+    }
+    assert_eq!(*seen.requests.lock(), ["POST /v1/x"]);
+    let callers: Vec<_> = near.calls.callers("").into_iter().map(|called| (called.caller, called.made)).collect();
+    assert_eq!(callers, [("shop.Web".to_owned(), 1)]);
+    for (request, status, code) in [
+        (to("shop.example", "/vanish"), 502, "OUTCOME_UNKNOWN"),
+        (to("shop.example", "/").header("weft-hops", "8"), 508, "LOOP"),
+        (to("shop.example", "/").header("host", "other.example"), 400, "names 2 hosts"),
+        (to("shop.example", "/").header("weft-timeout", "soon"), 400, "INVALID_ARGUMENT"),
+    ] {
+        let (answered, problem) = ask(&routes, request, "").await;
+        assert_eq!(answered, status, "{problem}");
+        assert!(problem.contains(code), "{problem}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_without_a_deadline_has_the_timeout_of_its_service() {
+    let (net, _near, far) = pair::<Http>(2).await;
+    let _silent = net.take(80);
+    far.configure(|service| service.timeout_ms = 20);
+    let (status, problem) = ask(&routes(&far), Request::get("/").header("host", "shop.example"), "").await;
+    assert!(status == StatusCode::GATEWAY_TIMEOUT && problem.contains("DEADLINE"), "{status}: {problem}");
+}
+
+/// A connection to what a node serves.
+fn connect(routes: Router) -> tokio::io::DuplexStream {
+    let (client, io) = tokio::io::duplex(1 << 16);
+    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
+        let routes = routes.clone();
+        async move { routes.oneshot(request.map(Body::new)).await }
+    });
+    let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
+    tokio::spawn(serving.with_upgrades());
+    client
+}
+
+#[tokio::test]
+async fn chunks_that_are_none_are_the_clients_fault() {
+    let (net, near, _far) = pair::<Http>(2).await;
+    let (_seen, routes) = (serve(&net, 80), routes(&near));
+    let mut client = connect(routes);
+    let ask = b"POST /x HTTP/1.1\r\nhost: shop.example\r\ntransfer-encoding: chunked\r\n\r\nno number\r\n";
+    client.write_all(ask).await.expect("sent");
+    let mut status = [0; 12];
+    client.read_exact(&mut status).await.expect("an answer");
+    assert_eq!(status.escape_ascii().to_string(), "HTTP/1.1 400");
+}
+
+#[tokio::test]
+async fn what_came_before_an_answer_broke_is_passed_on() {
+    for (answer, begins, ends) in [
+        ("content-length: 10\r\n\r\nhalf", "HTTP/1.1 200 ", "\r\n\r\nhalf"),
+        ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", "HTTP/1.1 200 ", "half\r\n"),
+        ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
+    ] {
+        let (net, _near, far) = pair::<Http>(2).await;
+        let (mut taken, mut client) = (net.take(80), connect(routes(&far)));
+        let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
+        client.write_all(request).await.expect("there is room");
+        let (mut instance, mut asked) = (taken.recv().await.expect("a connection"), Vec::new());
+        while !asked.ends_with(b"\r\n\r\n") {
+            asked.push(instance.read_u8().await.expect("a request"));
+        }
+        instance.write_all(format!("HTTP/1.1 200 OK\r\n{answer}").as_bytes()).await.expect("there is room");
+        drop(instance);
+        let mut got = String::new();
+        client.read_to_string(&mut got).await.expect("text");
+        assert!(got.starts_with(begins) && got.ends_with(ends), "{answer:?}: {got:?}");
+    }
+}
+
+#[tokio::test]
+async fn websockets_pass() {
+    let (net, near, _far) = pair::<Http>(2).await;
+    let (_seen, routes) = (serve(&net, 80), routes(&near));
+    let mut client = connect(routes);
+    let ask = b"GET /chat HTTP/1.1\r\nhost: shop.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
+    client.write_all(ask).await.expect("sent");
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(client.read_u8().await.expect("a head"));
+    }
+    let head = String::from_utf8(head).expect("text").to_ascii_lowercase();
+    assert!(head.starts_with("http/1.1 101 ") && head.contains("upgrade: websocket"), "{head}");
+    for said in [b"ping", b"pong"] {
+        client.write_all(said).await.expect("sent");
+        let mut heard = [0; 4];
+        client.read_exact(&mut heard).await.expect("heard");
+        assert_eq!(&heard, said);
+    }
+    client.shutdown().await.expect("an end");
+    assert_eq!(client.read(&mut [0]).await.expect("an end"), 0, "the instance ends it, too");
+}

@@ -1,0 +1,112 @@
+//! What a request says beside its body: who asks, the names in its path, its query.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, Path};
+use http::header::{CONTENT_ENCODING, HeaderName};
+use http::request::Parts;
+use http::{HeaderMap, StatusCode};
+use weft_api::{Problem, error};
+use weft_broker::sessions::polled::{Group, Named};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names::{namespace_or_default, shown};
+use weft_proto::v1::ErrorCode;
+
+/// The parts of a request that handlers look at.
+pub(super) struct Asked {
+    pub(super) caller: Caller,
+    pub(super) headers: HeaderMap,
+    path: BTreeMap<String, String>,
+    query: BTreeMap<String, String>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Asked {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Asked, Problem> {
+        let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, state).await;
+        let Path(path) = path.map_err(|wrong| Problem::of_http(StatusCode::BAD_REQUEST, wrong.body_text()))?;
+        let mut query = BTreeMap::new();
+        for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+            if query.insert(name.to_string(), value.into_owned()).is_some() {
+                return Err(invalid(format!("the parameter {} is there twice", shown(&name))));
+            }
+        }
+        let caller = parts.extensions.get().cloned().unwrap_or_else(Caller::anonymous);
+        Ok(Asked { caller, headers: parts.headers.clone(), path, query })
+    }
+}
+
+impl Asked {
+    /// Refuses parameters that are none of these: one that is misspelt would do nothing.
+    pub(super) fn takes(&self, names: &[&str]) -> Result<(), Problem> {
+        match self.query.keys().find(|name| !names.contains(&name.as_str())) {
+            None => Ok(()),
+            Some(name) => Err(invalid(format!("{} is no parameter here: there are {}", shown(name), names.join(", ")))),
+        }
+    }
+
+    /// A parameter of the query.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.query.get(name).map(String::as_str)
+    }
+
+    /// A parameter that is a time, as `30s` or `500ms`; at most `max`.
+    pub(super) fn duration(&self, name: &str, max: Duration) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get(name) else { return Ok(None) };
+        let read = if text == "0" { Ok(Duration::ZERO) } else { humantime::parse_duration(text) };
+        match read.ok().filter(|time| *time <= max) {
+            Some(time) => Ok(Some(time)),
+            None => {
+                let max = humantime::format_duration(max);
+                Err(invalid(format!("{name} is {}: give a time as 30s or 500ms, at most {max}", shown(text))))
+            }
+        }
+    }
+
+    /// A parameter that is a whole number within `range`.
+    pub(super) fn number(&self, name: &str, range: std::ops::RangeInclusive<u32>) -> Result<Option<u32>, Problem> {
+        let Some(text) = self.get(name) else { return Ok(None) };
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        let wrong = || invalid(format!("{name} is {}: give {} to {}", shown(text), range.start(), range.end()));
+        number.map(Some).ok_or_else(wrong)
+    }
+
+    /// A header, if it is text.
+    pub(super) fn header(&self, name: HeaderName) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    /// Refuses a body that is packed.
+    pub(super) fn check_encoding(&self) -> Result<(), Problem> {
+        match self.header(CONTENT_ENCODING) {
+            "" | "identity" => Ok(()),
+            encoding => {
+                let message = format!("the content encoding is {}: bodies are taken as they are", shown(encoding));
+                Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
+            }
+        }
+    }
+
+    /// The topic that the path names, in the namespace that the query does.
+    pub(super) fn topic(&self) -> Named {
+        let namespace = namespace_or_default(self.get("namespace").unwrap_or_default()).to_owned();
+        Named { namespace, name: self.named("topic") }
+    }
+
+    /// The group of the topic that the path names.
+    pub(super) fn group(&self) -> Group {
+        Group { topic: self.topic(), name: self.named("group") }
+    }
+
+    /// A part of the path.
+    pub(super) fn named(&self, what: &str) -> String {
+        self.path.get(what).cloned().unwrap_or_default()
+    }
+}
+
+/// What the request says cannot be read.
+pub(super) fn invalid(message: impl Into<String>) -> Problem {
+    error(ErrorCode::InvalidArgument, message).into()
+}

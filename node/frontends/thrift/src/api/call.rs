@@ -1,0 +1,65 @@
+//! Calls of gRPC services by name: they go the way of all calls with JSON.
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use http::Request;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use serde_json::Value;
+use tower::ServiceExt;
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{Error, ErrorCode};
+use weft_thrift::CallResult;
+
+use super::names::{Named, Names};
+
+const JSON: &str = "application/json";
+
+/// The request that calls `method`, "shop.Cart/Get", which may have a namespace before it.
+///
+/// # Errors
+/// That is no method of a gRPC service.
+pub(super) fn request(names: &Names, method: &str, json: String, timeout_ms: u32) -> Result<Request<Body>, Error> {
+    let wrong = || {
+        let message = format!(
+            "method is {}: write one of a gRPC service, like shop.Cart/Get; Thrift services are called by their own clients",
+            shown(method)
+        );
+        error(ErrorCode::InvalidArgument, message)
+    };
+    let (service, method) = method.rsplit_once('/').ok_or_else(wrong)?;
+    let Named { namespace, name: service } = names.read(service);
+    let is_name =
+        |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
+    if ![namespace.as_str(), service.as_str(), method].into_iter().all(is_name) {
+        return Err(wrong());
+    }
+    let timeout = if timeout_ms > 0 { format!("&timeout={timeout_ms}ms") } else { String::new() };
+    let request = Request::post(format!("/v1/call/{service}/{method}?namespace={namespace}{timeout}"));
+    request.header(CONTENT_TYPE, JSON).header(ACCEPT, JSON).body(Body::from(json)).map_err(|_| wrong())
+}
+
+/// What the service answers, with whatever status.
+///
+/// # Errors
+/// Weft's own failure.
+pub(super) async fn make(json: Router, caller: Caller, mut request: Request<Body>) -> Result<CallResult, Error> {
+    request.extensions_mut().insert(caller);
+    let Ok(answer) = json.oneshot(request).await;
+    let (head, body) = answer.into_parts();
+    // It is whole already, and within `api.message_bytes_max`.
+    let body = to_bytes(body, usize::MAX).await.map_err(|why| error(ErrorCode::OutcomeUnknown, why.to_string()))?;
+    if head.status.is_success() {
+        let json = String::from_utf8_lossy(&body).into_owned();
+        return Ok(CallResult { json, status: "OK".into(), detail: String::new() });
+    }
+    let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+    match (Problem::read(&problem), problem["code"].as_str(), problem["detail"].as_str()) {
+        (Some(own), ..) => Err(own),
+        (None, Some(status), Some(detail)) => {
+            Ok(CallResult { json: String::new(), status: status.into(), detail: detail.into() })
+        }
+        _ => Err(error(ErrorCode::Internal, format!("the call has ended with the HTTP status {}", head.status))),
+    }
+}

@@ -1,0 +1,61 @@
+//! Names with their namespaces: `orders`, `shop/orders`.
+
+use weft_cluster::registry::names::namespace_or_default;
+use weft_proto::v1;
+
+pub(super) use weft_broker::sessions::polled::{Group, Named};
+
+/// How names are read and written for a client.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Names {
+    /// That of names without one.
+    namespace: String,
+}
+
+impl Names {
+    pub(super) fn of(namespace: &str) -> Names {
+        Names { namespace: namespace_or_default(namespace).to_owned() }
+    }
+
+    /// A namespace; empty: that of names without one.
+    pub(super) fn namespace<'a>(&'a self, named: &'a str) -> &'a str {
+        if named.is_empty() { &self.namespace } else { named }
+    }
+
+    pub(super) fn read(&self, name: &str) -> Named {
+        let (namespace, name) = name.split_once('/').unwrap_or((&self.namespace, name));
+        Named { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    pub(super) fn write(&self, namespace: &str, name: &str) -> String {
+        let namespace = namespace_or_default(namespace);
+        if namespace == self.namespace { name.to_owned() } else { format!("{namespace}/{name}") }
+    }
+
+    pub(super) fn topic(&self, topic: v1::Topic) -> v1::Topic {
+        v1::Topic { name: self.write(&topic.namespace, &topic.name), ..topic }
+    }
+
+    pub(super) fn group(&self, topic: &Named, group: v1::Group) -> v1::Group {
+        v1::Group { topic: self.write(&topic.namespace, &topic.name), ..group }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_come_back_as_they_were_given() {
+        for (of, name, namespace) in
+            [("", "orders", "default"), ("shop", "orders", "shop"), ("", "shop/orders", "shop")]
+        {
+            let names = Names::of(of);
+            let read = names.read(name);
+            assert_eq!((read.namespace.as_str(), read.name.as_str()), (namespace, "orders"));
+            assert_eq!(names.write(&read.namespace, &read.name), name);
+        }
+        assert_eq!(Names::of("shop").write("default", "orders"), "default/orders");
+        assert_eq!((Names::of("shop").namespace(""), Names::of("shop").namespace("a")), ("shop", "a"));
+    }
+}

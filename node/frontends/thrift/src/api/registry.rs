@@ -1,0 +1,96 @@
+//! Schedules, handlers, instances and outcomes of publishes, between `weft.thrift` and `weft.v1`.
+
+use weft_api::{checks, error};
+use weft_batch::handler_name;
+use weft_cluster::registry::names::THRIFT;
+use weft_proto::v1::{self, Cron, Error, ErrorCode, HealthCheck, publish_result, schedule::When};
+use weft_thrift::{Handler, Instance, PublishResult, Schedule};
+
+use super::names::{Named, Names};
+
+pub(super) fn publish_result(result: v1::PublishResult) -> PublishResult {
+    match result.result {
+        Some(publish_result::Result::Receipt(receipt)) => PublishResult { receipt: Some(receipt), failure: None },
+        Some(publish_result::Result::Error(error)) => PublishResult { receipt: None, failure: Some(error) },
+        None => PublishResult::default(),
+    }
+}
+
+pub(super) fn handler(names: &Names, topic: &Named, handler: v1::Handler) -> Handler {
+    let v1::Handler { group, service, method, state, problem, since_ms, .. } = handler;
+    let (topic, handler) = (names.write(&topic.namespace, &topic.name), handler_name(&service, &method));
+    Handler { topic, group, handler, state, problem, since_ms }
+}
+
+/// What is registered, as `weft service register` reads it.
+pub(super) fn registration(of: Named, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
+    let invalid = |message: String| error(ErrorCode::InvalidArgument, message);
+    let kind =
+        (!instance.check.is_empty()).then(|| checks::check_kind(&instance.check)).transpose().map_err(invalid)?;
+    let is_thrift = of.name.starts_with(THRIFT) || !instance.speaks.is_empty();
+    let thrift = is_thrift.then(|| checks::thrift(&instance.speaks)).transpose().map_err(invalid)?;
+    Ok(v1::RegisterInstanceRequest {
+        service: of.name,
+        namespace: of.namespace,
+        address: instance.address,
+        tls: instance.tls,
+        tls_ca_pem: instance.tls_ca_pem,
+        tls_name: instance.tls_name,
+        weight: instance.weight,
+        zone: instance.zone,
+        metadata: instance.metadata,
+        check: kind.map(|kind| HealthCheck { kind: Some(kind), ..HealthCheck::default() }),
+        ttl_ms: instance.ttl_ms,
+        thrift,
+        ..v1::RegisterInstanceRequest::default()
+    })
+}
+
+pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Schedule, Error> {
+    let invalid = |message: &str| error(ErrorCode::InvalidArgument, message);
+    let (Named { namespace, name }, topic) = (names.read(&schedule.name), names.read(&schedule.topic));
+    if topic.namespace != namespace {
+        return Err(invalid("a schedule and its topic are in one namespace"));
+    }
+    let Schedule { cron: expression, time_zone, every_ms, at_ms, .. } = schedule;
+    let when = match (expression.is_empty(), every_ms, at_ms) {
+        (false, 0, 0) => When::Cron(Cron { expression, time_zone }),
+        (true, 1.., 0) => When::EveryMs(every_ms),
+        (true, 0, at_ms) if at_ms != 0 => When::AtMs(at_ms),
+        _ => return Err(invalid("a schedule has one of cron, every_ms and at_ms")),
+    };
+    Ok(v1::Schedule {
+        name,
+        namespace,
+        topic: topic.name,
+        when: Some(when),
+        event: schedule.event,
+        catch_up: schedule.catch_up,
+        catch_up_max: schedule.catch_up_max,
+        paused: schedule.paused,
+        created_ms: 0,
+    })
+}
+
+pub(super) fn of_schedule(names: &Names, schedule: v1::Schedule) -> Schedule {
+    let (mut cron, mut every_ms, mut at_ms) = (Cron::default(), 0, 0);
+    match schedule.when {
+        Some(When::Cron(it)) => cron = it,
+        Some(When::EveryMs(it)) => every_ms = it,
+        Some(When::AtMs(it)) => at_ms = it,
+        None => {}
+    }
+    Schedule {
+        name: names.write(&schedule.namespace, &schedule.name),
+        topic: names.write(&schedule.namespace, &schedule.topic),
+        event: schedule.event,
+        cron: cron.expression,
+        time_zone: cron.time_zone,
+        every_ms,
+        at_ms,
+        catch_up: schedule.catch_up,
+        catch_up_max: schedule.catch_up_max,
+        paused: schedule.paused,
+        created_ms: schedule.created_ms,
+    }
+}

@@ -1,0 +1,109 @@
+//! The client of one call: its answer is gathered, and its connection watched meanwhile.
+
+use std::future::pending;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::AsyncReadExt;
+use weft_api::over;
+use weft_host::Io;
+use weft_mesh::{Client, Failure, Part, Source, Target, Thrift, ThriftAnswer};
+use weft_net::budget::Grant;
+use weft_proto::v1::{Error, ErrorCode};
+
+/// Bytes that are read of what comes behind a call, while it is open.
+pub(super) const AHEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The client of a call.
+pub(super) struct Waiting<'a> {
+    /// Its connection, if it waits for an answer: a oneway call goes on when its client has gone.
+    io: Option<&'a mut Box<dyn Io>>,
+    /// What follows the call.
+    buffer: &'a mut BytesMut,
+    /// What the connection holds, and the call with it.
+    grant: &'a mut Grant,
+    answer: Option<ThriftAnswer>,
+    result: Vec<u8>,
+    bytes_max: usize,
+    /// Why its answer is not taken.
+    refusal: Option<Error>,
+}
+
+impl<'a> Waiting<'a> {
+    /// `io`: its connection, if it waits for an answer of at most `bytes_max`.
+    pub(super) fn new(
+        io: Option<&'a mut Box<dyn Io>>,
+        buffer: &'a mut BytesMut,
+        grant: &'a mut Grant,
+        bytes_max: usize,
+    ) -> Waiting<'a> {
+        Waiting { io, buffer, grant, answer: None, result: Vec::new(), bytes_max, refusal: None }
+    }
+
+    /// The answer, once the call has ended so.
+    pub(super) fn end(self, ended: Result<(), Failure>) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
+        match (ended, self.refusal) {
+            (Err(_), Some(refusal)) => Err(refusal.into()),
+            (Err(failure), None) => Err(failure),
+            (Ok(()), _) => Ok((self.answer.expect("an answer begins with its head"), self.result)),
+        }
+    }
+
+    fn refuse(&mut self, limit: &str, max: u64, why: &str) -> Failure {
+        let message = format!("the call has run, but {why}: {limit} is {max}");
+        self.refusal = Some(over(ErrorCode::OutcomeUnknown, limit, max, message));
+        Failure::Gone
+    }
+}
+
+impl Target<Thrift> for Waiting<'_> {
+    async fn put(&mut self, part: Part<Thrift>) -> Result<(), Failure> {
+        let Part::Data(data, _) = part else { return Ok(()) };
+        let bytes = self.result.len() + data.len();
+        if bytes > self.bytes_max {
+            return Err(self.refuse("thrift.message_bytes_max", self.bytes_max as u64, "its answer is too large"));
+        }
+        if !self.grant.resize(self.grant.bytes() + data.len() as u64) {
+            let max = self.grant.budget().bytes_max().unsigned_abs();
+            return Err(self.refuse("thrift.memory_max", max, "there is no room for its answer"));
+        }
+        self.result.extend_from_slice(&data);
+        Ok(())
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        if let Some(io) = &mut self.io {
+            while self.buffer.len() < AHEAD_BYTES_MAX {
+                self.buffer.reserve(1 << 10);
+                if io.read_buf(self.buffer).await.unwrap_or_default() == 0 {
+                    return Err(Failure::Gone);
+                }
+            }
+        }
+        pending().await
+    }
+}
+
+impl Client<Thrift> for Waiting<'_> {
+    async fn head(&mut self, head: ThriftAnswer, _end: bool) -> Result<(), Failure> {
+        // A call that is made again has had a part of another answer.
+        self.result.clear();
+        self.answer = Some(head);
+        Ok(())
+    }
+
+    /// Nothing has gone out until all of it is here.
+    fn is_answered(&self) -> bool {
+        false
+    }
+}
+
+/// The arguments of a call.
+pub(super) struct Arguments(pub(super) Option<Bytes>);
+
+impl Source<Thrift> for Arguments {
+    async fn next(&mut self) -> Result<Part<Thrift>, Failure> {
+        Ok(self.0.take().map_or(Part::End, |data| Part::Data(data, true)))
+    }
+
+    fn release(&mut self, _bytes: usize) {}
+}

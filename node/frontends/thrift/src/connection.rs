@@ -1,0 +1,374 @@
+//! One connection of a client: its messages are calls, made and answered one after the other.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use weft_api::{error, reason};
+use weft_cluster::caller::Caller;
+use weft_cluster::connections;
+use weft_cluster::registry::names::shown;
+use weft_cluster::route;
+use weft_host::{Connection, Io, Place, hang_up};
+use weft_mesh::{Call, Failure, ThriftAnswer};
+use weft_net::budget::Grant;
+use weft_proto::v1::{Error, ErrorCode};
+use weft_telemetry::Counted;
+use weft_thrift_wire::{
+    self as wire, Envelope, Head, Header, Message, MessageType, Messages, Opening, Protocol, Transport,
+};
+
+use super::Inner;
+use super::api;
+use super::client::{AHEAD_BYTES_MAX, Arguments, Waiting};
+use super::errors;
+use super::metrics::Ending;
+use super::route::Asked;
+
+/// What a connection costs beside its messages: its task, and what is read behind a call.
+const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
+/// Room that is made for each read.
+const READ_BYTES: usize = 8 << 10;
+
+/// Serves a connection until either side ends it.
+pub(super) async fn serve(
+    door: &Arc<Inner>,
+    connection: Connection,
+    place: &Place,
+    service: &str,
+    stop: CancellationToken,
+) {
+    let Connection { mut io, remote } = connection;
+    let mut fault = None;
+    let ended = match door.budget.take(CONNECTION_BYTES) {
+        Some(grant) => {
+            let buffer = BytesMut::new();
+            let (is_encrypted, certified, own, leaving) = (false, None, None, stop.clone());
+            let connected = door.access.connected();
+            let mut served = Served {
+                door,
+                io,
+                is_encrypted,
+                certified,
+                remote,
+                connected,
+                service,
+                buffer,
+                grant,
+                own,
+                stop: leaving,
+                fault: None,
+            };
+            let ended = served.run(place, &stop).await;
+            (io, fault) = (served.io, served.fault);
+            ended
+        }
+        None => Err(Ending::Memory),
+    };
+    if let Err(why) = ended {
+        door.metrics.ended(why);
+        let reason = fault.as_deref().unwrap_or(why.reason());
+        tracing::info!(%remote, service, reason, "a Thrift client's connection is ended");
+        if why == Ending::Handshake {
+            // Others wait for its place, and it has been told nothing that it must read.
+            return;
+        }
+    }
+    // The last answer is on its way.
+    hang_up(&mut io).await;
+}
+
+/// A connection that is served.
+pub(super) struct Served<'a> {
+    pub(super) door: &'a Inner,
+    pub(super) io: Box<dyn Io>,
+    /// It speaks TLS.
+    is_encrypted: bool,
+    /// The name in the certificate that its client has shown.
+    certified: Option<Arc<str>>,
+    pub(super) remote: SocketAddr,
+    connected: connections::Connection,
+    /// That of calls that name none.
+    pub(super) service: &'a str,
+    /// What has come and is no whole message.
+    pub(super) buffer: BytesMut,
+    /// What it holds.
+    pub(super) grant: Grant,
+    /// What its client has begun with Weft's own API.
+    pub(super) own: Option<api::Client>,
+    /// The node leaves.
+    pub(super) stop: CancellationToken,
+    /// What its client has done that ends it, for the log.
+    pub(super) fault: Option<String>,
+}
+
+/// What becomes of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Then {
+    /// The next message is read.
+    GoOn,
+    /// It is over, in order.
+    End,
+}
+
+impl Served<'_> {
+    async fn run(&mut self, place: &Place, stop: &CancellationToken) -> Result<(), Ending> {
+        let Some(transport) = self.detect(place, stop).await? else { return Ok(()) };
+        let mut messages = Messages::new(transport, self.door.limits());
+        loop {
+            let then = match messages.next(&mut self.buffer) {
+                Ok(message) => self.serve(message, transport).await?,
+                // A call that has begun to come is still served.
+                Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => Then::End,
+                Err(wire::Error::Incomplete) => self.read(stop).await?,
+                Err(reason) => errors::answer(self, transport, reason).await?,
+            };
+            if then == Then::End {
+                return Ok(());
+            }
+        }
+    }
+
+    /// What the client speaks; `None` if it says nothing.
+    async fn detect(&mut self, place: &Place, stop: &CancellationToken) -> Result<Option<Transport>, Ending> {
+        let opening = if self.wants_tls() {
+            let shaken = place.handshake(self.door.config.handshake_timeout, self.open(stop)).await;
+            shaken.unwrap_or(Err(Ending::Handshake))?
+        } else {
+            // Clients open connections ahead, and say nothing on them until there is a call.
+            place.settle();
+            self.open(stop).await?
+        };
+        // Within TLS it begins anew.
+        let opening = if opening == Some(Opening::Tls) { self.open(stop).await? } else { opening };
+        match opening {
+            Some(Opening::Thrift(transport)) => Ok(Some(transport)),
+            Some(Opening::Tls) => Err(Ending::Tls),
+            None => Ok(None),
+        }
+    }
+
+    /// What the client begins with, and its TLS handshake if it is that; `None` if it says nothing.
+    async fn open(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, Ending> {
+        loop {
+            match wire::detect(&self.buffer) {
+                Ok(Opening::Tls) => return self.encrypt().await.map(|()| Some(Opening::Tls)),
+                Ok(opening) => return Ok(Some(opening)),
+                Err(wire::Error::Incomplete) => {
+                    if self.read(stop).await? == Then::End {
+                        return Ok(None);
+                    }
+                }
+                Err(reason) => {
+                    self.fault = Some(reason.to_string());
+                    return Err(Ending::Protocol);
+                }
+            }
+        }
+    }
+
+    /// Makes the handshake that the client has begun; what it says next is within TLS.
+    async fn encrypt(&mut self) -> Result<(), Ending> {
+        let door = self.door;
+        let tls = door.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
+        let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
+        match timeout(door.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
+            Ok(Ok((io, certified))) => {
+                (self.io, self.is_encrypted, self.certified) = (io, true, certified);
+                Ok(())
+            }
+            Ok(Err(error)) => {
+                self.fault = Some(format!("its TLS handshake failed: {error}"));
+                Err(Ending::Tls)
+            }
+            Err(_) => Err(Ending::Handshake),
+        }
+    }
+
+    /// It is to begin with TLS, and has not.
+    fn wants_tls(&self) -> bool {
+        !self.is_encrypted && self.door.tls.as_ref().is_some_and(|tls| !tls.takes_plain())
+    }
+
+    /// What it takes between two calls.
+    fn bytes(&self) -> u64 {
+        let waiting = self.buffer.len() + self.own.as_ref().map_or(0, api::Client::bytes);
+        CONNECTION_BYTES + waiting as u64
+    }
+
+    /// Why no call is taken on this connection.
+    fn refusal(&self) -> Option<Error> {
+        let message = "this port takes calls within TLS only (thrift.tls)";
+        self.wants_tls().then(|| error(ErrorCode::FailedPrecondition, message))
+    }
+
+    /// Reads more. The end: the client has ended the connection, or the node stops and no message has begun.
+    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<Then, Ending> {
+        if !self.grant.resize(self.bytes()) {
+            return Err(Ending::Memory);
+        }
+        let (config, begun) = (&self.door.config, !self.buffer.is_empty());
+        let (within, late) =
+            if begun { (config.read_timeout, Ending::Slow) } else { (config.idle_timeout, Ending::Idle) };
+        self.buffer.reserve(READ_BYTES);
+        let read = tokio::select! {
+            biased;
+            read = timeout(within, self.io.read_buf(&mut self.buffer)) => read,
+            () = stop.cancelled(), if !begun => return Ok(Then::End),
+            never = tend(&mut self.own) => match never {},
+        };
+        match read {
+            Ok(Ok(bytes)) if bytes > 0 => Ok(Then::GoOn),
+            Ok(_) => Ok(Then::End),
+            Err(_) => Err(late),
+        }
+    }
+
+    /// Makes the call that a message asks for, and answers it.
+    async fn serve(&mut self, message: Message, transport: Transport) -> Result<Then, Ending> {
+        let Message { payload, envelope } = message;
+        let (head, arguments) = match Head::split(&payload) {
+            Ok(split) => split,
+            Err(wire::Error::Fbthrift) => return errors::answer_fbthrift(self, envelope, &payload).await,
+            Err(reason) => return errors::answer(self, transport, reason).await,
+        };
+        let door = self.door;
+        door.metrics.called(head.protocol, transport);
+        let _open = (door.open.subscribe(), Counted::new(&door.metrics.open));
+        let asked = match self.refusal() {
+            Some(refusal) => Err(refusal),
+            None => Asked::read(&head, &envelope, self.service, Instant::now(), door.config.call_timeout),
+        };
+        let ended = match &asked {
+            Ok(asked) => match (self.caller(asked), door.api.as_ref().filter(|_| asked.is_own())) {
+                (Ok(caller), Some(api)) => self.own(api, caller, asked, &head, &arguments).await,
+                (Ok(caller), None) => self.call(caller, asked, arguments).await,
+                (Err(refusal), _) => Err(refusal.into()),
+            },
+            Err(refusal) => Err(refusal.clone().into()),
+        };
+        let service = asked.as_ref().map_or("", Asked::service);
+        let (answer, result) = match ended {
+            Ok(answered) => answered,
+            Err(Failure::Gone) => {
+                door.calls.metrics().cancelled.inc();
+                return Ok(Then::End);
+            }
+            Err(Failure::Reset(_)) => self.failed(service, &head, error(ErrorCode::Internal, "Thrift has no resets")),
+            Err(Failure::Failed(failed)) => self.failed(service, &head, failed.error),
+        };
+        self.answer(&head, envelope, answer, &result).await
+    }
+
+    /// The hash of the argument that is the key of a call, where its service says one.
+    fn key(&self, call: &Call<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
+        let fields = self.door.calls.key_fields(call)?;
+        // Arguments that cannot be read are the instance's to refuse.
+        let key = wire::field(protocol, arguments, &fields, self.door.limits()).ok()??;
+        Some(route::key_hash(&key))
+    }
+
+    /// Who makes a call.
+    fn caller(&self, asked: &Asked) -> Result<Caller, Error> {
+        let access = &self.door.access;
+        let caller = access.caller(asked.token.as_deref(), self.certified.as_ref(), self.remote)?;
+        if asked.is_own() {
+            access.check_known(&caller)?;
+        }
+        Ok(Caller { via: self.connected.via(), trace: asked.trace(), ..caller })
+    }
+
+    /// Brings a call to its service.
+    async fn call(
+        &mut self,
+        caller: Caller,
+        asked: &Asked,
+        arguments: Bytes,
+    ) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
+        let mut call = asked.call(caller);
+        let default = || self.door.calls.default_deadline(call.namespace, call.service);
+        call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
+        call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));
+        let io = (!call.once).then_some(&mut self.io);
+        let bytes_max = self.door.limits().message_bytes_max;
+        let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
+        let carried = self.door.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
+        let deadline = call.deadline.unwrap_or_else(Instant::now);
+        let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(Failure::late()));
+        client.end(carried)
+    }
+
+    /// Weft's own failure as an answer.
+    pub(super) fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
+        let door = self.door;
+        door.calls.metrics().failed(failure.code());
+        let (remote, method, is_oneway) = (self.remote, head.name, head.kind == MessageType::Oneway);
+        let (service, code) = (shown(service), reason(failure.code()));
+        tracing::info!(%remote, %service, method, is_oneway, code, reason = failure.message, "a Thrift call failed");
+        if is_oneway {
+            door.metrics.oneway_failures.inc();
+        }
+        let info = Vec::new();
+        let exception = errors::exception(&door.node, &failure).write(head.protocol);
+        (ThriftAnswer { kind: MessageType::Exception, info }, exception)
+    }
+
+    /// Sends an answer as the client reads it.
+    pub(super) async fn answer(
+        &mut self,
+        head: &Head<'_>,
+        envelope: Envelope,
+        answer: ThriftAnswer,
+        result: &[u8],
+    ) -> Result<Then, Ending> {
+        // Of a multiplexed call, the answer has the bare method.
+        let name = head.name.rsplit(':').next().unwrap_or_default();
+        let mut payload = Vec::new();
+        if head.kind != MessageType::Oneway {
+            payload = Head { kind: answer.kind, name, ..*head }.join(result);
+        }
+        let (envelope, keep_alive) = match envelope {
+            Envelope::Header(asked) => (Envelope::Header(Header { flags: 0, info: answer.info, ..asked }), true),
+            Envelope::Http(http) => {
+                let keep_alive = http.keep_alive;
+                (Envelope::Http(http), keep_alive)
+            }
+            other => (other, true),
+        };
+        // Over HTTP, a oneway call has an empty answer.
+        if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {
+            self.write(&envelope.wrap(payload)).await?;
+        }
+        // What is left is less than before.
+        self.grant.resize(self.bytes());
+        Ok(if keep_alive { Then::GoOn } else { Then::End })
+    }
+
+    /// Sends bytes, as long as the client takes some now and then.
+    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Ending> {
+        let within = self.door.config.write_timeout;
+        while !bytes.is_empty() {
+            match timeout(within, self.io.write(bytes)).await {
+                Ok(Ok(written)) if written > 0 => bytes = &bytes[written..],
+                // The client has gone: the next read says so.
+                Ok(_) => return Ok(()),
+                Err(_) => return Err(Ending::Stalled),
+            }
+        }
+        let flushed = timeout(within, self.io.flush()).await;
+        flushed.map(drop).map_err(|_| Ending::Stalled)
+    }
+}
+
+/// Keeps up with what comes for a client of Weft's own API.
+async fn tend(own: &mut Option<api::Client>) -> Infallible {
+    match own {
+        Some(own) => own.tend().await,
+        None => std::future::pending().await,
+    }
+}

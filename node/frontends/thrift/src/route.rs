@@ -1,0 +1,193 @@
+//! What a message asks for: its service, its method, and what its client allows.
+
+use std::num::ParseIntError;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weft_api::error;
+use weft_auth::TOKEN;
+use weft_cluster::caller::{Caller, Trace};
+use weft_cluster::registry::names::{THRIFT, THRIFT_OWN};
+use weft_cluster::route;
+use weft_mesh::{Call, ThriftRequest};
+use weft_proto::v1::{Error, ErrorCode};
+use weft_telemetry::{TRACEPARENT, TRACESTATE};
+use weft_thrift_wire::{Envelope, Head, Header, MessageType};
+
+/// The service that is Weft's own API.
+const OWN: &str = "Weft";
+
+/// THeader's info headers that are for Weft. They have the names of gRPC's metadata for the same.
+const SERVICE: &str = "service";
+const NAMESPACE: &str = "weft-namespace";
+const IDEMPOTENT: &str = "weft-idempotent";
+const CALLER: &str = "weft-caller";
+const HOPS: &str = "weft-hops";
+/// Calls with the same key go to the same instance, where the service is balanced so.
+const KEY: &str = "weft-key";
+/// What is left of the client's deadline, in milliseconds.
+const TIMEOUT_MS: &str = "weft-timeout-ms";
+
+/// A call as its client has made it.
+#[derive(Debug)]
+pub(super) struct Asked {
+    /// With what begins the names of Thrift services.
+    service: String,
+    namespace: String,
+    method: String,
+    deadline: Instant,
+    /// Its client has named the deadline.
+    is_limited: bool,
+    idempotent: bool,
+    /// The hash of its key, if it names one.
+    key: Option<u64>,
+    hops: u32,
+    /// What its client calls itself.
+    client: String,
+    /// Its caller's, which goes no further.
+    pub(super) token: Option<String>,
+    pub(super) request: ThriftRequest,
+}
+
+impl Asked {
+    /// Reads what a message asks for. `service`: that of the port, for calls that name none.
+    ///
+    /// The service is, in this order: what is before the colon of a multiplexed call, THeader's `service`, the path of an
+    /// HTTP request, the port's.
+    ///
+    /// # Errors
+    /// It names no service, or is no call: what would be right.
+    pub(super) fn read(
+        head: &Head<'_>,
+        envelope: &Envelope,
+        service: &str,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<Asked, Error> {
+        let is_oneway = match head.kind {
+            MessageType::Call => false,
+            MessageType::Oneway => true,
+            MessageType::Reply | MessageType::Exception => {
+                return Err(error(
+                    ErrorCode::InvalidArgument,
+                    "the message is an answer, and nobody has asked: send calls",
+                ));
+            }
+        };
+        let none = Header::default();
+        let header = if let Envelope::Header(header) = envelope { header } else { &none };
+        let path = match envelope {
+            Envelope::Http(http) => http.path.split('?').next().unwrap_or_default().trim_matches('/'),
+            _ => "",
+        };
+        let (prefix, method) = head.name.split_once(':').unwrap_or(("", head.name));
+        let named = [prefix, header.get(SERVICE).unwrap_or_default(), path, service];
+        let service = named.into_iter().find(|name| !name.is_empty()).unwrap_or(OWN);
+        let number = |name: &str| header.get(name).map(|text| text.parse::<u32>()).transpose();
+        let wrong = |name: &'static str| {
+            move |_: ParseIntError| error(ErrorCode::InvalidArgument, format!("the header {name} is no number"))
+        };
+        let timeout_ms = number(TIMEOUT_MS).map_err(wrong(TIMEOUT_MS))?;
+        let timeout = timeout_ms.map_or(timeout, |timeout_ms| Duration::from_millis(timeout_ms.into()));
+        let hops = number(HOPS).map_err(wrong(HOPS))?.unwrap_or_default();
+        let mut request = ThriftRequest::new(service, method, head.protocol, is_oneway);
+        request.info = header.info.iter().filter(|(name, _)| name != HOPS && name != TOKEN).cloned().collect();
+        request.info.push((HOPS.to_owned(), hops.saturating_add(1).to_string()));
+        Ok(Asked {
+            service: format!("{THRIFT}{service}"),
+            namespace: header.get(NAMESPACE).unwrap_or_default().to_owned(),
+            method: method.to_owned(),
+            deadline: now + timeout,
+            is_limited: timeout_ms.is_some(),
+            idempotent: header.get(IDEMPOTENT) == Some("true"),
+            key: header.get(KEY).map(|key| route::key_hash(key.as_bytes())),
+            hops,
+            client: header.get(CALLER).unwrap_or_default().to_owned(),
+            token: header.get(TOKEN).map(str::to_owned),
+            request,
+        })
+    }
+
+    /// The trace that its client has named.
+    pub(super) fn trace(&self) -> Trace {
+        let info = &self.request.info;
+        let value = |name: &str| info.iter().find(|(named, _)| named == name).map_or("", |(_, value)| value.as_str());
+        Trace::received(value(TRACEPARENT), value(TRACESTATE))
+    }
+
+    /// Whether it is for Weft itself.
+    pub(super) fn is_own(&self) -> bool {
+        self.service == THRIFT_OWN
+    }
+
+    /// The deadline, if its client has named it.
+    pub(super) fn named_deadline(&self) -> Option<Instant> {
+        self.is_limited.then_some(self.deadline)
+    }
+
+    /// As it is registered: with what begins the names of Thrift services.
+    pub(super) fn service(&self) -> &str {
+        &self.service
+    }
+
+    pub(super) fn method(&self) -> &str {
+        &self.method
+    }
+
+    /// Where names are looked up; empty: "default".
+    pub(super) fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// The same for those who decide about calls.
+    pub(super) fn call(&self, caller: Caller) -> Call<'_> {
+        Call {
+            caller,
+            client: &self.client,
+            namespace: &self.namespace,
+            service: &self.service,
+            method: &self.method,
+            deadline: Some(self.deadline),
+            idempotent: self.idempotent,
+            once: self.request.is_oneway,
+            key: self.key,
+            hops: self.hops,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_thrift_wire::{Http, Protocol};
+
+    use super::*;
+
+    fn read(name: &str, envelope: &Envelope, port: &str) -> Result<(String, String), ErrorCode> {
+        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
+        let asked = Asked::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
+        asked.map(|asked| (asked.service, asked.method)).map_err(|error| error.code())
+    }
+
+    #[test]
+    fn the_service_is_the_one_named_nearest_to_the_call() {
+        let header =
+            |name: &str| Envelope::Header(Header { info: vec![(SERVICE.into(), name.into())], ..Header::default() });
+        let http = |path: &str| Envelope::Http(Http { path: path.into(), status: 0, keep_alive: true });
+        let is = |service: &str| Ok((format!("thrift:{service}"), "get".to_owned()));
+        assert_eq!(read("Cart:get", &header("Other"), "Port"), is("Cart"));
+        assert_eq!(read("get", &header("Other"), "Port"), is("Other"));
+        assert_eq!(read("get", &http("/Path?a=b"), "Port"), is("Path"));
+        assert_eq!(read("get", &http("/"), "Port"), is("Port"));
+        assert_eq!(read("get", &Envelope::Framed, "Port"), is("Port"));
+        assert_eq!(read("get", &Envelope::Framed, ""), is(OWN));
+    }
+
+    #[test]
+    fn a_client_may_say_who_it_is() {
+        let info = vec![(CALLER.to_owned(), "shop.Orders".to_owned())];
+        let envelope = Envelope::Header(Header { info, ..Header::default() });
+        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
+        let asked = Asked::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        assert_eq!(asked.call(Caller::anonymous()).client, "shop.Orders");
+    }
+}

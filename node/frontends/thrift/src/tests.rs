@@ -1,0 +1,507 @@
+//! Thrift clients at the door, in front of real sockets.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+mod instances;
+mod limits;
+
+use parking_lot::Mutex;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use weft_auth::Access;
+use weft_cluster::ids::NodeId;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
+use weft_host::{BoxFuture, Connection, Host, Listener};
+use weft_mesh::testing::{MemoryNet, Node, authority, pair, record, view};
+use weft_mesh::{CallsConfig, Thrift};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
+use weft_thrift_wire::{
+    Envelope, Error, Exception, Head, Header, Http, Limits, Message, MessageType, Messages, Protocol, Transport,
+};
+use weft_tls::{HTTP1, ServerTls, ServerTlsConfig};
+
+use super::metrics::Ending;
+use super::{Door, ThriftConfig};
+
+/// The struct {1: "tea"} in binary.
+const TEA: &[u8] = b"\x0b\x00\x01\x00\x00\x00\x03tea\x00";
+const ANY_SIZE: Limits = Limits { message_bytes_max: usize::MAX, depth_max: 64, values_max: usize::MAX };
+const TRANSPORTS: [ThriftTransport; 4] =
+    [ThriftTransport::Framed, ThriftTransport::Unframed, ThriftTransport::Header, ThriftTransport::Http];
+
+fn speaks(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<ThriftInstance> {
+    Some(ThriftInstance { transport: transport.into(), protocol: protocol.into(), ..Default::default() })
+}
+
+fn door(node: &Node<Thrift>, config: ThriftConfig) -> Door {
+    let host = Arc::new(Production::new(Arc::new(OsDisk)));
+    let tls = ServerTls::open_if_on(host, &config.tls, &[HTTP1]).expect("good files");
+    Door::new("n1", node.calls.clone(), (None, Access::off()), config, tls, node.tasks.clone())
+}
+
+/// A port with its clients, the first to come at the end.
+struct Port(Vec<DuplexStream>);
+
+impl Listener for Port {
+    fn local_addr(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], 1))
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async {
+            match self.0.pop() {
+                Some(client) => Ok(Connection { io: Box::new(client), remote: self.local_addr() }),
+                None => std::future::pending().await,
+            }
+        })
+    }
+}
+
+/// A client of the door: what it writes is read there, and what the door writes here.
+pub(super) struct Client {
+    pub(super) io: DuplexStream,
+    buffer: BytesMut,
+    messages: Messages,
+}
+
+impl Client {
+    fn connect(door: &Door, transport: Transport) -> Client {
+        Client::connect_to(door, transport, "Echo", CancellationToken::new())
+    }
+
+    /// To a port of `service`.
+    pub(super) fn connect_to(door: &Door, transport: Transport, service: &str, stop: CancellationToken) -> Client {
+        let (near, far) = duplex(64 << 10);
+        door.serve(Box::new(Port(vec![far])), service.to_owned(), stop);
+        Client::over(near, transport)
+    }
+
+    fn over(io: DuplexStream, transport: Transport) -> Client {
+        Client { io, buffer: BytesMut::new(), messages: Messages::new(transport, ANY_SIZE) }
+    }
+
+    pub(super) async fn send(&mut self, bytes: &[u8]) {
+        self.io.write_all(bytes).await.expect("the door reads");
+    }
+
+    /// Makes a call in framed binary. An exception's message is the error.
+    async fn ask(&mut self, method: &str, body: &[u8]) -> Result<(), String> {
+        self.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 1, body))).await;
+        self.outcome().await
+    }
+
+    async fn outcome(&mut self) -> Result<(), String> {
+        let answer = self.next().await.expect("an answer");
+        let is_reply = Head::split(&answer.payload).expect("a message").0.kind == MessageType::Reply;
+        if is_reply { Ok(()) } else { Err(exception(&answer)) }
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Message> {
+        next(&mut self.io, &mut self.messages, &mut self.buffer).await
+    }
+}
+
+async fn next(io: &mut (impl AsyncRead + Unpin), messages: &mut Messages, buffer: &mut BytesMut) -> Option<Message> {
+    loop {
+        match messages.next(buffer) {
+            Ok(message) => return Some(message),
+            Err(Error::Incomplete) => {}
+            Err(error) => panic!("{error}"),
+        }
+        if io.read_buf(buffer).await.expect("a pipe") == 0 {
+            return None;
+        }
+    }
+}
+
+pub(super) fn call(protocol: Protocol, name: &str, seqid: i32, body: &[u8]) -> Vec<u8> {
+    Head { protocol, kind: MessageType::Call, name, seqid }.join(body)
+}
+
+pub(super) fn exception(message: &Message) -> String {
+    let (head, body) = Head::split(&message.payload).expect("a message");
+    assert_eq!(head.kind, MessageType::Exception);
+    Exception::read(head.protocol, &body).expect("an exception").message
+}
+
+/// An instance that answers `echo` with its arguments and ends the connection at anything else. Says what was called.
+fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<String>>> {
+    let (mut taken, called) = (net.take(port), Arc::new(Mutex::new(Vec::new())));
+    let seen = called.clone();
+    tokio::spawn(async move {
+        while let Some(mut io) = taken.recv().await {
+            let seen = seen.clone();
+            tokio::spawn(async move {
+                let (mut messages, mut buffer) = (Messages::new(transport, ANY_SIZE), BytesMut::new());
+                while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
+                    let (head, body) = Head::split(&payload).expect("a call");
+                    seen.lock().push(head.name.to_owned());
+                    match (head.name, head.kind) {
+                        (_, MessageType::Oneway) => {}
+                        ("echo", _) => {
+                            let answer = Head { kind: MessageType::Reply, ..head }.join(&body);
+                            io.write_all(&envelope.wrap(answer)).await.expect("taken");
+                        }
+                        _ => return,
+                    }
+                }
+            });
+        }
+    });
+    called
+}
+
+fn instances(node: &Node<Thrift>, records: &[InstanceRecord]) {
+    node.view.send_replace(Arc::new(view(node.id(), records, &[])));
+}
+
+/// A node that is the home of instances at these ports.
+async fn home(ports: &[u16]) -> (Arc<MemoryNet>, Node<Thrift>) {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    instances(&node, &Vec::from_iter(ports.iter().map(|port| record((*port).into(), node.id(), *port))));
+    (net, node)
+}
+
+/// The struct {1: a string of so many bytes} in binary.
+fn string(bytes: usize) -> Vec<u8> {
+    [&b"\x0b\x00\x01"[..], &(bytes as u32).to_be_bytes(), &vec![0; bytes + 1]].concat()
+}
+
+#[tokio::test]
+async fn every_client_reaches_every_instance_through_two_nodes() {
+    let (net, near, far) = pair::<Thrift>(2).await;
+    let door = door(&near, ThriftConfig::default());
+    for (at, transport) in TRANSPORTS.into_iter().enumerate() {
+        for protocol in [ThriftProtocol::Binary, ThriftProtocol::Compact] {
+            let port = 80 + at as u16 * 2 + protocol as u16;
+            let spoken = [Transport::Framed, Transport::Unframed, Transport::Header, Transport::Http][at];
+            let called = serve(&net, port, spoken);
+            let instance =
+                InstanceRecord { thrift: speaks(transport, protocol), ..record(port.into(), far.id(), port) };
+            instances(&near, std::slice::from_ref(&instance));
+            instances(&far, &[instance]);
+            for client in [Protocol::Binary, Protocol::OldBinary, Protocol::Compact] {
+                let body = weft_thrift_wire::translate(Protocol::Binary, client, &TEA.into(), Limits::default());
+                let payload = call(client, "echo", 7, &body.clone().expect("a struct"));
+                let ways = [
+                    (Transport::Unframed, payload.clone()),
+                    (Transport::Framed, Envelope::Framed.wrap(payload.clone())),
+                    (
+                        Transport::Header,
+                        Envelope::Header(Header { seqid: 9, ..Header::default() }).wrap(payload.clone()),
+                    ),
+                    (Transport::Http, Http::request("h", "/Echo", &payload)),
+                ];
+                for (way, bytes) in ways {
+                    let mut connection = Client::connect(&door, way);
+                    connection.send(&bytes).await;
+                    let answer = connection.next().await.expect("an answer");
+                    let wanted = Head { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
+                    let read = Head::split(&answer.payload).expect("a message");
+                    assert_eq!(read, (wanted, body.clone().expect("a struct")), "{client:?} {way:?} to {transport:?}");
+                }
+            }
+            assert_eq!(called.lock().len(), 12);
+        }
+    }
+}
+
+#[tokio::test]
+async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it() {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let called = serve(&net, 80, Transport::Framed);
+    instances(&node, &[record(1, node.id(), 80)]);
+    let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
+    let mut client = Client::connect(&door, Transport::Framed);
+    let mut frames = Vec::new();
+    for (seqid, name) in ["echo", "Nobody:echo", "vanish", "echo"].into_iter().enumerate() {
+        frames.extend(Envelope::Framed.wrap(call(Protocol::Binary, name, seqid as i32, TEA)));
+    }
+    client.send(&frames).await;
+    let first = client.next().await.expect("an answer");
+    assert_eq!(Head::split(&first.payload).expect("a message").0.kind, MessageType::Reply);
+    let unknown = exception(&client.next().await.expect("an answer"));
+    assert!(
+        unknown.starts_with("UNKNOWN_SERVICE: nobody has registered") && unknown.ends_with("(node n1)"),
+        "{unknown}"
+    );
+    let lost = exception(&client.next().await.expect("an answer"));
+    assert!(lost.starts_with("OUTCOME_UNKNOWN: "), "{lost}");
+    let last = client.next().await.expect("an answer");
+    assert_eq!(Head::split(&last.payload).expect("a message").0.seqid, 3);
+    // What may have run is not made again.
+    assert_eq!(*called.lock(), ["echo", "vanish", "echo"]);
+
+    let large = Envelope::Framed.wrap(call(Protocol::Compact, "echo", 4, &vec![0; 200 << 10]));
+    client.send(&large).await;
+    let refused = exception(&client.next().await.expect("an answer"));
+    assert!(refused.starts_with("TOO_LARGE: ") && refused.contains("thrift.message_bytes_max"), "{refused}");
+    client.send(&Envelope::Framed.wrap(call(Protocol::Compact, "echo", 5, b"\0"))).await;
+    assert_eq!(Head::split(&client.next().await.expect("it lives").payload).expect("a message").0.seqid, 5);
+}
+
+#[tokio::test]
+async fn a_oneway_call_goes_on_when_its_client_has_gone() {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    instances(&node, &[record(1, node.id(), 80)]);
+    let called = serve(&net, 80, Transport::Framed);
+    let door = door(&node, ThriftConfig::default());
+    let mut client = Client::connect(&door, Transport::Unframed);
+    let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "note", seqid: 0 }.join(TEA);
+    client.send(&[oneway.clone(), oneway].concat()).await;
+    drop(client);
+    let both = async {
+        while called.lock().len() < 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), both).await.expect("both arrive");
+}
+
+#[tokio::test]
+async fn what_is_no_thrift_ends_its_connection_alone() {
+    let node = Node::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+    assert_eq!(node.id(), NodeId(1));
+    let door = door(&node, ThriftConfig { read_timeout: Duration::from_millis(500), ..ThriftConfig::default() });
+    for (bytes, why) in [
+        (&b"\xde\xad\xbe\xef\xca\xfe"[..], Ending::Protocol),
+        (b"\x16\x03\x01\x02\x00\x01", Ending::Tls),
+        (b"\x00\x00\x00\x00\x80\x01", Ending::Protocol),
+        (b"GET / HTTP/1.1\r\n\r\n", Ending::Protocol),
+        // It stops in the middle of a message.
+        (b"\x80\x01\x00\x01\x00\x00", Ending::Slow),
+    ] {
+        let before = door.inner.metrics.ended_count(why);
+        let mut client = Client::connect(&door, Transport::Unframed);
+        client.send(bytes).await;
+        let mut last = Vec::new();
+        client.io.read_to_end(&mut last).await.expect("it ends");
+        assert_eq!(last.starts_with(b"HTTP/1.1 400"), bytes.starts_with(b"GET"), "{bytes:?}");
+        assert_eq!(door.inner.metrics.ended_count(why), before + 1, "{bytes:?}");
+    }
+    assert_eq!(door.inner.metrics.memory_bytes.get(), 0);
+}
+
+/// An instance that breaks the rules as the method's name says.
+async fn misbehave(mut io: DuplexStream) {
+    let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+    while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
+        let (head, body) = Head::split(&payload).expect("a call");
+        let answer = |head: Head<'_>| envelope.wrap(head.join(&body));
+        let right = Head { kind: MessageType::Reply, ..head };
+        let bytes = match head.name {
+            "name" => answer(Head { name: "other", ..right }),
+            "seqid" => answer(Head { seqid: head.seqid + 1, ..right }),
+            "call" => answer(head),
+            "garbage" => Envelope::Framed.wrap(b"\xde\xad\xbe\xef".to_vec()),
+            "half" => answer(right)[..20].to_vec(),
+            "twice" => answer(right).repeat(2),
+            _ => answer(right),
+        };
+        io.write_all(&bytes).await.expect("taken");
+        if head.name == "half" {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    instances(&node, &[record(1, node.id(), 80)]);
+    let mut taken = net.take(80);
+    tokio::spawn(async move {
+        while let Some(io) = taken.recv().await {
+            tokio::spawn(misbehave(io));
+        }
+    });
+    let door = door(&node, ThriftConfig::default());
+    let mut client = Client::connect(&door, Transport::Framed);
+    for (method, why) in [
+        ("name", "to another method"),
+        ("seqid", "to another call"),
+        ("call", "with a call"),
+        ("garbage", "cannot be read"),
+        ("half", "before its answer was whole"),
+    ] {
+        client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 7, TEA))).await;
+        let told = exception(&client.next().await.expect("an answer"));
+        assert!(told.starts_with("OUTCOME_UNKNOWN: ") && told.contains(why), "{method}: {told}");
+    }
+    for (seqid, method) in [(8, "twice"), (9, "echo")] {
+        client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, seqid, TEA))).await;
+        let answer = client.next().await.expect("an answer");
+        let head = Head::split(&answer.payload).expect("a message").0;
+        assert_eq!((head.kind, head.name, head.seqid), (MessageType::Reply, method, seqid));
+    }
+}
+
+#[tokio::test]
+async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    serve(&net, 80, Transport::Framed);
+    instances(&node, &[record(1, node.id(), 80)]);
+    let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
+    let mut client = Client::connect(&door, Transport::Header);
+    let headers = |seqid| Envelope::Header(Header { seqid, info: vec![("a".into(), "b".into())], ..Header::default() });
+    client.send(&headers(1).wrap(call(Protocol::Binary, "echo", 1, &vec![0; 200 << 10]))).await;
+    let refused = client.next().await.expect("an answer");
+    assert!(exception(&refused).starts_with("TOO_LARGE: "), "{}", exception(&refused));
+    assert!(matches!(refused.envelope, Envelope::Header(Header { seqid: 1, .. })), "{:?}", refused.envelope);
+    client.send(&headers(2).wrap(call(Protocol::Binary, "echo", 2, TEA))).await;
+    assert_eq!(Head::split(&client.next().await.expect("it lives").payload).expect("a message").0.seqid, 2);
+}
+
+#[tokio::test]
+async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_may_speak() {
+    let node = Node::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+    let door = door(&node, ThriftConfig::default());
+    for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(Header::default())] {
+        let mut client = Client::connect(&door, Transport::Unframed);
+        client.send(&envelope.wrap(b"\x82\x22\x07\x04echo\x00".to_vec())).await;
+        let mut last = Vec::new();
+        client.io.read_to_end(&mut last).await.expect("it ends");
+        let said = String::from_utf8_lossy(&last);
+        assert!(said.contains("INVALID_ARGUMENT: the compact protocol of fbthrift"), "{envelope:?}: {said}");
+    }
+}
+
+/// One call over `io`, and what is answered.
+async fn echo(mut io: impl AsyncRead + AsyncWrite + Unpin) -> Message {
+    io.write_all(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 7, TEA))).await.expect("it is read");
+    io.flush().await.expect("it is read");
+    let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+    next(&mut io, &mut messages, &mut buffer).await.expect("an answer")
+}
+
+#[tokio::test]
+async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
+    let net = MemoryNet::new();
+    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    serve(&net, 80, Transport::Framed);
+    instances(&node, &[record(1, node.id(), 80)]);
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let (ca, folder) = (authority(), tempfile::tempdir().expect("a folder"));
+    let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
+    let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    std::fs::write(&cert, &issued.cert_pem).and_then(|()| std::fs::write(&key, &issued.key_pem)).expect("written");
+    let roots = Arc::new(weft_tls::roots_in(&ca.issued().cert_pem).expect("a CA"));
+    let client = Arc::new(weft_tls::client(&host, roots, &[]).expect("a client"));
+    for plain in [false, true] {
+        let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), plain, ..Default::default() };
+        let handshake_timeout = Duration::from_secs(5);
+        let door = door(&node, ThriftConfig { tls, handshake_timeout, ..ThriftConfig::default() });
+        let near = Client::connect(&door, Transport::Framed).io;
+        let name = "weft.example".try_into().expect("a name");
+        let encrypted = TlsConnector::from(client.clone()).connect(name, near).await.expect("a handshake");
+        let answer = echo(encrypted).await;
+        assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
+
+        let answer = echo(Client::connect(&door, Transport::Framed).io).await;
+        if plain {
+            assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
+        } else {
+            let refused = exception(&answer);
+            assert!(refused.starts_with("FAILED_PRECONDITION: ") && refused.contains("thrift.tls"), "{refused}");
+            let mut silent = Client::connect(&door, Transport::Framed).io;
+            silent.read_u8().await.expect_err("it holds no place for long");
+            assert_eq!(door.inner.metrics.ended_count(Ending::Handshake), 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_certificate_is_taken_while_connections_stay() {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let folder = tempfile::tempdir().expect("a folder");
+    let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    // Writes a certificate of a new authority, and returns a client that believes no other.
+    let renew = || {
+        let ca = authority();
+        let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
+        std::fs::write(&cert, &issued.cert_pem).and_then(|()| std::fs::write(&key, &issued.key_pem)).expect("written");
+        let roots = Arc::new(weft_tls::roots_in(&ca.issued().cert_pem).expect("a CA"));
+        TlsConnector::from(Arc::new(weft_tls::client(&host, roots, &[]).expect("a client")))
+    };
+    let old = renew();
+    let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), ..Default::default() };
+    let (door, look) = (door(&node, ThriftConfig { tls, ..ThriftConfig::default() }), Arc::default());
+    door.watch_certificate(Arc::clone(&look));
+    let connect = |client: &TlsConnector| {
+        client.connect("weft.example".try_into().expect("a name"), Client::connect(&door, Transport::Framed).io)
+    };
+    let before = connect(&old).await.expect("a handshake");
+    let new = renew();
+    let taken = async {
+        loop {
+            look.notify_waiters();
+            match connect(&new).await {
+                Ok(io) => return io,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    let after = tokio::time::timeout(Duration::from_secs(50), taken).await.expect("the files are read again");
+    for io in [before, after] {
+        assert_eq!(Head::split(&echo(io).await.payload).expect("a message").0.kind, MessageType::Reply);
+    }
+    assert!(connect(&old).await.is_err(), "the old certificate is not shown any more");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_port_has_its_service() {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let text = "listen = '127.0.0.1:1'\nservice = 'Other'\n[[ports]]\nlisten = '127.0.0.1:2'\nservice = 'Echo'";
+    let config: ThriftConfig = toml::from_str(text).expect("a configuration");
+    let (ports, door) = (config.listening().expect("addresses"), door(&node, config));
+    assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
+    let connect = |port: usize| Client::connect_to(&door, Transport::Framed, &ports[port].1, CancellationToken::new());
+    assert!(connect(0).ask("echo", TEA).await.is_err_and(|told| told.contains("thrift:Other")));
+    assert_eq!(connect(0).ask("Echo:echo", TEA).await, Ok(()));
+    assert_eq!(connect(1).ask("echo", TEA).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_failure_has_one_line_in_the_log() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    // With one subscriber alone, another test's thread would decide whether a line is wanted.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().expect("a file")).finish();
+    let _of_this_thread = tracing::subscriber::set_default(logged);
+    let (_net, node) = home(&[]).await;
+    let door = door(&node, ThriftConfig { idle_timeout: Duration::from_secs(5), ..ThriftConfig::default() });
+    let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "Nobody:note", seqid: 0 };
+    let failing = [call(Protocol::Binary, "Nobody:get", 1, TEA), oneway.join(TEA)].concat();
+    for bytes in [&failing[..], b"\xde\xad\xbe\xef\xca\xfe", b"\x16\x03\x01\x02\x00\x01"] {
+        let mut client = Client::connect(&door, Transport::Unframed);
+        client.send(bytes).await;
+        client.io.read_to_end(&mut Vec::new()).await.expect("it ends");
+    }
+    let text = std::fs::read_to_string(log.path()).expect("a log");
+    let lines: Vec<&str> = text.lines().filter(|line| line.contains("remote=127.0.0.1:1 ")).collect();
+    let wanted = [
+        r#"service="thrift:Nobody" method="Nobody:get" is_oneway=false code="UNKNOWN_SERVICE" reason="nobody has"#,
+        r#"service="thrift:Nobody" method="Nobody:note" is_oneway=true code="UNKNOWN_SERVICE""#,
+        "thrift.idle_timeout",
+        r#"service="Echo" reason="bytes that begin with"#,
+        "this port has none (thrift.tls)",
+    ];
+    assert!(lines.len() == wanted.len() && lines.iter().zip(wanted).all(|(line, it)| line.contains(it)), "{text}");
+}

@@ -1,0 +1,140 @@
+//! The limits of the door, in virtual time.
+
+use bytesize::ByteSize;
+use tokio::time::{Instant, sleep, timeout};
+use weft_mesh::testing::THRIFT_BYTES_MAX;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A door in front of one instance that echoes.
+async fn echoing(config: ThriftConfig) -> (Node<Thrift>, Door) {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let door = door(&node, config);
+    (node, door)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_without_calls_is_closed() {
+    let (_node, door) = echoing(ThriftConfig { idle_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
+    let mut client = Client::connect(&door, Transport::Framed);
+    for _ in 0..3 {
+        sleep(9 * SECOND).await;
+        assert_eq!(client.ask("echo", TEA).await, Ok(()));
+    }
+    let began = Instant::now();
+    assert_eq!(client.next().await, None);
+    assert_eq!((began.elapsed().as_secs(), door.inner.metrics.ended_count(Ending::Idle)), (10, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
+    let (_node, door) = echoing(ThriftConfig { write_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
+    let mut client = Client::connect(&door, Transport::Framed);
+    client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(1 << 20)))).await;
+    let metrics = &door.inner.metrics;
+    sleep(9 * SECOND).await;
+    assert!(metrics.ended_count(Ending::Stalled) == 0 && metrics.memory_bytes.get() > 1 << 20);
+    sleep(2 * SECOND).await;
+    assert_eq!((metrics.ended_count(Ending::Stalled), metrics.memory_bytes.get()), (1, 0));
+    assert_eq!(client.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_for_which_there_is_no_memory_ends_its_connection_alone() {
+    let (_node, door) = echoing(ThriftConfig { memory_max: ByteSize::mib(4), ..ThriftConfig::default() }).await;
+    let [mut greedy, mut other] = [(); 2].map(|()| Client::connect(&door, Transport::Framed));
+    greedy.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(5 << 20)))).await;
+    assert_eq!((greedy.next().await, door.inner.metrics.ended_count(Ending::Memory)), (None, 1));
+    assert_eq!(other.ask("echo", &string(1 << 20)).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_connection_too_many_waits_until_another_ends() {
+    let (_node, door) = echoing(ThriftConfig { connections_max: 1, ..ThriftConfig::default() }).await;
+    let ((first, first_far), (second, second_far)) = (duplex(1 << 10), duplex(1 << 10));
+    door.serve(Box::new(Port(vec![second_far, first_far])), "Echo".into(), CancellationToken::new());
+    let [mut first, mut second] = [first, second].map(|io| Client::over(io, Transport::Framed));
+    assert_eq!(first.ask("echo", TEA).await, Ok(()));
+    assert!(timeout(10 * SECOND, second.ask("echo", TEA)).await.is_err());
+    drop(first);
+    assert_eq!(second.outcome().await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_is_too_large_is_refused_between_the_others_of_http() {
+    let (_node, door) =
+        echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
+    let mut client = Client::connect(&door, Transport::Http);
+    let request = |bytes| Http::request("h", "/Echo", &call(Protocol::Binary, "echo", 1, &string(bytes)));
+    client.send(&request(200 << 10)).await;
+    let refused = client.outcome().await.expect_err("an exception");
+    assert!(refused.starts_with("TOO_LARGE: ") && refused.contains("thrift.message_bytes_max"), "{refused}");
+    client.send(&request(10)).await;
+    assert_eq!(client.outcome().await, Ok(()));
+    // Nothing has come that says whom to answer.
+    client.send(b"POST /Echo HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nfffff\r\n").await;
+    let envelope = client.next().await.expect("an answer").envelope;
+    assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_is_far_too_large_or_not_sent_yet_is_not_waited_for() {
+    let (_node, door) =
+        echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
+    for (length, more) in [(200 << 10, "Expect: 100-continue\r\n"), (1 << 31, ""), (u64::MAX, "")] {
+        let mut client = Client::connect(&door, Transport::Http);
+        client.send(format!("POST /Echo HTTP/1.1\r\nContent-Length: {length}\r\n{more}\r\n").as_bytes()).await;
+        let envelope = client.next().await.expect("an answer").envelope;
+        assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
+        assert_eq!(client.next().await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limit_of_messages_holds_towards_instances() {
+    let (net, node) = home(&[]).await;
+    let door = door(&node, ThriftConfig { message_bytes_max: ByteSize::mib(32), ..ThriftConfig::default() });
+    let mut client = Client::connect(&door, Transport::Framed);
+    serve(&net, 80, Transport::Framed);
+    for (protocol, code) in [(ThriftProtocol::Binary, "OUTCOME_UNKNOWN: "), (ThriftProtocol::Compact, "TOO_LARGE: ")] {
+        let thrift = speaks(ThriftTransport::Framed, protocol);
+        instances(&node, &[InstanceRecord { thrift, ..record(1, node.id(), 80) }]);
+        assert_eq!(client.ask("echo", &string(THRIFT_BYTES_MAX - 100)).await, Ok(()), "{protocol:?}");
+        let refused = client.ask("echo", &string(THRIFT_BYTES_MAX + 1)).await.expect_err("too large");
+        assert!(refused.starts_with(code) && refused.contains("thrift.message_bytes_max"), "{refused}");
+    }
+    assert_eq!(*node.failed.lock(), [], "the instance is not to blame");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_has_its_clients_deadline_or_its_services_or_the_doors() {
+    let (net, node) = home(&[80]).await;
+    let _silent = net.take(80);
+    let door = door(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
+    let mut client = Client::connect(&door, Transport::Header);
+    for (named, timeout_ms, seconds) in [(None, 0, 5), (None, 2_000, 2), (None, 9_000, 9), (Some("7000"), 2_000, 7)] {
+        node.configure(|service| service.timeout_ms = timeout_ms);
+        let info = Vec::from_iter(named.map(|named: &str| ("weft-timeout-ms".to_owned(), named.to_owned())));
+        let (envelope, began) = (Envelope::Header(Header { info, ..Header::default() }), Instant::now());
+        client.send(&envelope.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
+        assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
+        assert_eq!(began.elapsed().as_secs(), seconds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_door_that_stops_waits_for_its_calls() {
+    let (net, node) = home(&[80]).await;
+    let (mut silent, stop) = (net.take(80), CancellationToken::new());
+    let door = door(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
+    let (mut client, began) = (Client::connect_to(&door, Transport::Framed, "Echo", stop.clone()), Instant::now());
+    client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
+    let _called = silent.recv().await;
+    stop.cancel();
+    assert_eq!(door.finished(began + SECOND).await, 1);
+    assert_eq!((door.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
+    assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
+}

@@ -1,0 +1,163 @@
+//! Requests of Weft's own services: from h2 to tonic's routes and back.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{Request, Response};
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tower::Service;
+use weft_auth::Access;
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names;
+use weft_net::http2;
+use weft_net::http2::Broken;
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::Inner;
+use super::body::{self, Received};
+use super::message_limits::Messages;
+
+/// The services that this port serves itself.
+const SERVICES: [&str; 11] = [
+    "weft.v1.Events",
+    "weft.v1.Topics",
+    "weft.v1.Cluster",
+    "weft.v1.Schedules",
+    "weft.v1.Schemas",
+    "weft.v1.Services",
+    "weft.v1.Handlers",
+    "weft.v1.Access",
+    "grpc.health.v1.Health",
+    "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
+];
+/// The path of publish streams.
+pub(super) const PUBLISH_STREAM: &str = "/weft.v1.Events/PublishStream";
+/// Weft's own package, with the dot after it: nobody else's services are in it.
+const OWN_PACKAGE: &str = "weft.v1.";
+
+/// Whether a path (`/package.Service/Method`) is one of Weft's own API.
+pub fn is_own(path: &str) -> bool {
+    let service = path.strip_prefix('/').and_then(|path| path.split_once('/')).map_or("", |(service, _)| service);
+    service.starts_with(OWN_PACKAGE) || is_service(service)
+}
+
+/// Refuses requests to Weft's own API of callers that may not even look. Health and reflection are for everybody.
+///
+/// # Errors
+/// As of `Access::check_known`.
+pub fn check_known(access: &Access, caller: &Caller, path: &str) -> Result<(), Error> {
+    let is_api = || path.strip_prefix('/').is_some_and(|path| path.starts_with(OWN_PACKAGE));
+    if access.is_enforced() && is_api() { access.check_known(caller) } else { Ok(()) }
+}
+
+/// Whether this port serves a service (its full name) itself.
+pub fn is_service(name: &str) -> bool {
+    SERVICES.contains(&name)
+}
+
+/// Serves one request until its answer is out, its client has gone or its deadline is over.
+pub(super) async fn serve(
+    door: Arc<Inner>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    caller: Caller,
+    remote: SocketAddr,
+) {
+    let timeout = http2::grpc_timeout(request.headers());
+    let path = request.uri().path().to_owned();
+    let messages = Messages::new(&path, door.config.message_bytes_max.as_u64(), &door.budget);
+    let refused = door.metrics.messages_refused.clone();
+    let mut request = request.map(|stream| Received::new(stream, messages, refused));
+    request.extensions_mut().insert(caller);
+    request.extensions_mut().insert(remote);
+    let mut routes = door.routes.clone();
+    let answering = async {
+        let answer = {
+            let mut answer = pin!(routes.call(request));
+            std::future::poll_fn(|cx| match answer.as_mut().poll(cx) {
+                Poll::Ready(Ok(answer)) => Poll::Ready(Some(answer)),
+                // A client that has gone ends the work for it.
+                Poll::Pending => respond.poll_reset(cx).map(|_| None),
+            })
+            .await
+        };
+        match answer {
+            Some(answer) => body::send(explained(answer, &path), &mut respond, door.config.stream_write_timeout).await,
+            None => Ok(()),
+        }
+    };
+    let outcome = match timeout {
+        None => answering.await,
+        Some(timeout) => match tokio::time::timeout(timeout, answering).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                // If something has been said already, the stream is reset.
+                if respond.send_response(late().into_http::<()>(), true).is_err() {
+                    respond.send_reset(h2::Reason::CANCEL);
+                }
+                return;
+            }
+        },
+    };
+    if outcome == Err(Broken::Stalled) {
+        door.metrics.stalled.inc();
+        respond.send_reset(h2::Reason::CANCEL);
+    }
+}
+
+/// The status of a request whose deadline has passed.
+pub fn late() -> Status {
+    weft_api::status(weft_api::error(ErrorCode::Deadline, "the request's deadline (grpc-timeout) is over"))
+}
+
+/// tonic says of a method that is not there only that it is not there, and of a request that it cannot read that this is
+/// a fault of the server's.
+pub fn explained(mut answer: Response<Body>, path: &str) -> Response<Body> {
+    /// What prost says of such a request.
+    const UNREADABLE: &str = "failed to decode Protobuf message: ";
+    let headers = answer.headers_mut();
+    if !headers.contains_key("grpc-status") {
+        return answer;
+    }
+    let Some(status) = Status::from_header_map(headers) else { return answer };
+    let path = names::shown(path);
+    let said = match (status.code(), status.message().strip_prefix(UNREADABLE)) {
+        (Code::Unimplemented, None) if status.message().is_empty() => {
+            Status::unimplemented(format!("this node's API has no method {path}"))
+        }
+        (Code::Internal, Some(reason)) => {
+            let message = format!("the request is no message that {path} takes: {reason}");
+            weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message))
+        }
+        _ => return answer,
+    };
+    // Refused only for a message that is no header's value, and it is percent-encoded.
+    let _ = said.add_header(headers);
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_paths_are_told_from_calls() {
+        let own = [
+            "/weft.v1.Events/Publish",
+            "/grpc.reflection.v1alpha.ServerReflection/X",
+            "/weft.v1.Nothing/X",
+            "/grpc.health.v1.Health/Check",
+        ];
+        let calls =
+            ["/shop.Cart/Get", "/weft.v1.Events", "/weft.v1x.Events/Get", "", "*", "//", "/grpc.health.v1/Check"];
+        assert!(own.iter().all(|path| is_own(path)));
+        assert!(!calls.iter().any(|path| is_own(path)));
+    }
+}

@@ -1,0 +1,337 @@
+//! HTTP/1.1 on the port: any number of requests on one connection, and upgrades.
+
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use http::header::{CONNECTION, HeaderValue, TRANSFER_ENCODING};
+use http::{Request, Response, StatusCode};
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_host::hang_up;
+use weft_net::http2::Traffic;
+
+use super::budget::Share;
+use super::handshake::{Client, Peer};
+use super::http_requests;
+use super::http1_errors::Explained;
+use super::metrics::Ending;
+use super::request::Open;
+use super::{ApiConfig, Inner};
+
+/// The smallest buffer that hyper reads into.
+const BUFFER_BYTES_MIN: usize = 8 << 10;
+/// What a client is told whose request does not come to its end.
+const LATE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// Serves a connection until either side ends it; one that was upgraded, until its handler has done so.
+pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
+    let Client { io, peer, first, .. } = client;
+    let remote = peer.remote;
+    let _grant = share.without_window();
+    let dropped = CancellationToken::new();
+    let wire = Traffic::new(io).after(first.bytes()).until(&dropped);
+    let (stats, mut outbox) = (wire.stats(), wire.outbox());
+    let talk = Arc::new(Talk::default());
+    let (served, talked) = (door.clone(), talk.clone());
+    let service = service_fn(move |request| {
+        let (door, talk, peer) = (served.clone(), talked.clone(), peer.clone());
+        async move { Ok::<_, Infallible>(talk.answer(&door, request, peer).await) }
+    });
+    let header_bytes_max = usize::try_from(door.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    let serving = http1::Builder::new()
+        // Its time would run between requests, too: `Watch` tells the two apart.
+        .header_read_timeout(None)
+        .max_buf_size(header_bytes_max.max(BUFFER_BYTES_MIN))
+        .serve_connection(TokioIo::new(Explained::new(wire, talk.clone())), service)
+        .with_upgrades();
+    let mut serving = Box::pin(serving);
+    let mut watch = Watch::new(&door.config, Instant::now());
+    let mut looks = interval(watch.period());
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut leaving = false;
+    let verdict = loop {
+        tokio::select! {
+            biased;
+            ended = &mut serving => {
+                if let Err(error) = ended {
+                    tracing::debug!(%remote, %error, "an HTTP/1.1 connection ended");
+                }
+                break Verdict::Well;
+            }
+            () = stop.cancelled(), if !leaving => {
+                leaving = true;
+                serving.as_mut().graceful_shutdown();
+            }
+            _ = looks.tick() => {
+                let seen = talk.seen(stats.read_bytes(), stats.written_bytes(), stats.is_blocked());
+                match watch.look(Instant::now(), seen) {
+                    Verdict::Well => {}
+                    Verdict::Idle => {
+                        door.metrics.ended(Ending::Idle);
+                        serving.as_mut().graceful_shutdown();
+                    }
+                    end => break end,
+                }
+            }
+        }
+    };
+    drop(serving);
+    match verdict {
+        Verdict::Late => {
+            door.metrics.refused(super::Refusal::Handshake);
+            // Who does not take so little has gone.
+            let _ = tokio::time::timeout(Duration::from_secs(1), outbox.write_all(LATE)).await;
+        }
+        Verdict::Stalled => return door.metrics.ended(Ending::Stalled),
+        // Somebody else has it now.
+        _ if talk.upgraded.load(Ordering::Relaxed) => dropped.cancelled().await,
+        _ => {}
+    }
+    hang_up(&mut outbox).await;
+}
+
+/// What goes on on a connection.
+#[derive(Default)]
+pub(super) struct Talk {
+    /// Requests whose answers are not out.
+    open: AtomicU32,
+    /// Requests so far.
+    requests: AtomicU64,
+    upgraded: AtomicBool,
+    /// Nobody has read the last request to its end.
+    unread: AtomicBool,
+}
+
+impl Talk {
+    async fn answer(self: Arc<Self>, door: &Arc<Inner>, request: Request<Incoming>, peer: Peer) -> Response<Held> {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.unread.store(false, Ordering::Relaxed);
+        let busy = Busy(self.clone());
+        let request = request.map(|body| Asked { body, talk: self.clone() });
+        // A request may say its length and be in chunks: what a proxy takes for its end is another place then than what is
+        // taken for it here, and what comes behind is not read as a request (RFC 9112 §6.1).
+        let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
+        let is_known = encoding.as_ref().is_none_or(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"chunked"));
+        let admitted = if is_known { http_requests::admit(door, &request) } else { Err(unknown_encoding()) };
+        let (mut response, open) = match admitted {
+            Ok(open) => (http_requests::answer(door, request, &peer).await, Some(open)),
+            Err(refusal) => {
+                drop(request);
+                (refusal.into_response(), None)
+            }
+        };
+        // What may still come of a body would be in the way of the next request: hyper closes then, and the client is to know.
+        if encoding.is_some() || self.unread.load(Ordering::Relaxed) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            self.upgraded.store(true, Ordering::Relaxed);
+        }
+        response.map(|body| Held { body, _open: open, _busy: busy })
+    }
+
+    /// Requests so far.
+    pub(super) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// The same if no answer is open, nor ever will be: another protocol has none.
+    pub(super) fn answered(&self) -> Option<u64> {
+        let is_answered = self.open.load(Ordering::Relaxed) == 0 && !self.upgraded.load(Ordering::Relaxed);
+        is_answered.then(|| self.requests())
+    }
+
+    fn seen(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> Seen {
+        let busy = self.open.load(Ordering::Relaxed) > 0;
+        Seen { read_bytes, written_bytes, blocked, busy, requests: self.requests() }
+    }
+}
+
+/// Source: RFC 9112 §6.1.
+fn unknown_encoding() -> Problem {
+    let message = "the transfer encoding is not chunked: send a body as it is, with its length or in chunks";
+    Problem::of_http(StatusCode::NOT_IMPLEMENTED, message)
+}
+
+/// Held while an answer is not out.
+struct Busy(Arc<Talk>);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A request's body.
+struct Asked {
+    body: Incoming,
+    talk: Arc<Talk>,
+}
+
+impl Drop for Asked {
+    fn drop(&mut self) {
+        if !http_body::Body::is_end_stream(&self.body) {
+            self.talk.unread.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl http_body::Body for Asked {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// An answer's body; while it is there, its request is open.
+struct Held {
+    body: Body,
+    _open: Option<Open>,
+    _busy: Busy,
+}
+
+impl http_body::Body for Held {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        pin!(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// What is seen of a connection at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+struct Seen {
+    read_bytes: u64,
+    written_bytes: u64,
+    /// Bytes wait that the system does not take.
+    blocked: bool,
+    /// A request has no answer, or not all of it.
+    busy: bool,
+    /// Requests so far.
+    requests: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Well,
+    /// No request for long: let it go in order.
+    Idle,
+    /// The head of a request has begun and does not end.
+    Late,
+    /// The client does not read.
+    Stalled,
+}
+
+/// Decides what becomes of a connection.
+struct Watch {
+    handshake_timeout: Duration,
+    idle_timeout: Duration,
+    write_timeout: Duration,
+    last: Seen,
+    idle_since: Instant,
+    /// When the head of a request was seen to have begun.
+    begun_at: Option<Instant>,
+    stalled_at: Option<Instant>,
+    /// Bytes that had been read when the last request was open.
+    quiet_bytes: u64,
+}
+
+impl Watch {
+    /// A connection whose first request has begun.
+    fn new(config: &ApiConfig, now: Instant) -> Watch {
+        Watch {
+            handshake_timeout: config.handshake_timeout,
+            idle_timeout: config.idle_timeout,
+            write_timeout: config.write_timeout,
+            last: Seen::default(),
+            idle_since: now,
+            begun_at: Some(now),
+            stalled_at: None,
+            quiet_bytes: 0,
+        }
+    }
+
+    /// How often to `look`: each limit holds with half of its time as error.
+    fn period(&self) -> Duration {
+        self.handshake_timeout.min(self.idle_timeout).min(self.write_timeout) / 2
+    }
+
+    fn look(&mut self, now: Instant, seen: Seen) -> Verdict {
+        let stalls = seen.blocked && self.last.blocked && seen.written_bytes == self.last.written_bytes;
+        self.stalled_at = stalls.then(|| self.stalled_at.unwrap_or(now));
+        if seen.busy || seen.requests != self.last.requests {
+            (self.idle_since, self.begun_at, self.quiet_bytes) = (now, None, seen.read_bytes);
+        } else if seen.read_bytes != self.quiet_bytes {
+            self.begun_at = self.begun_at.or(Some(now));
+        }
+        self.last = seen;
+        let is_over = |since: Instant, timeout| now.duration_since(since) >= timeout;
+        match () {
+            () if self.stalled_at.is_some_and(|at| is_over(at, self.write_timeout)) => Verdict::Stalled,
+            () if self.begun_at.is_some_and(|at| is_over(at, self.handshake_timeout)) => Verdict::Late,
+            () if self.begun_at.is_none() && !seen.busy && is_over(self.idle_since, self.idle_timeout) => Verdict::Idle,
+            () => Verdict::Well,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_may_rest_between_requests_and_not_within_one() {
+        let config = ApiConfig { handshake_timeout: Duration::from_secs(10), ..ApiConfig::default() };
+        let start = Instant::now();
+        let mut watch = Watch::new(&config, start);
+        let mut at = |seconds, (read_bytes, written_bytes, blocked, busy, requests)| {
+            let seen = Seen { read_bytes, written_bytes, blocked, busy, requests };
+            watch.look(start + Duration::from_secs(seconds), seen)
+        };
+        assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Well, "the head is coming");
+        assert_eq!(at(300, (100, 0, false, true, 1)), Verdict::Well, "the answer may take long");
+        assert_eq!(at(310, (100, 9, false, false, 1)), Verdict::Well);
+        assert_eq!(at(1_190, (100, 9, false, false, 1)), Verdict::Well, "idle");
+        assert_eq!(at(1_195, (101, 9, false, false, 1)), Verdict::Well, "the next one begins");
+        assert_eq!(at(1_205, (102, 9, false, false, 1)), Verdict::Late, "and drips");
+        assert_eq!(at(1_206, (200, 9, false, false, 2)), Verdict::Well, "it came in the end");
+        assert_eq!(at(2_106, (200, 9, false, false, 2)), Verdict::Idle);
+        assert_eq!(at(2_110, (300, 9, true, true, 3)), Verdict::Well);
+        assert_eq!(at(2_115, (300, 9, true, true, 3)), Verdict::Well);
+        assert_eq!(at(2_145, (300, 9, true, true, 3)), Verdict::Stalled);
+    }
+}

@@ -1,0 +1,138 @@
+//! Requests that are no gRPC, over HTTP/1.1 and HTTP/2: the router answers them, within the limits of the port.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::BoxError;
+use axum::body::Body;
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{Request, Response, StatusCode};
+use http_body::{Frame, SizeHint};
+use tokio::time::{Sleep, sleep};
+use tower::ServiceExt;
+use weft_api::{Problem, over};
+use weft_net::http2::Broken;
+use weft_net::http2::headers::request_bytes;
+use weft_proto::v1::ErrorCode;
+
+use super::body::{self, Received};
+use super::handshake::Peer;
+use super::request::{self, Open};
+use super::{Inner, budget};
+
+/// Takes what a request costs, or says why there is no room for it.
+pub(super) fn admit<B>(door: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
+    let (bytes, bytes_max) = (request_bytes(request.uri(), request.headers()), door.config.header_bytes_max.as_u64());
+    if bytes as u64 > bytes_max {
+        const LIMIT: &str = "api.header_bytes_max";
+        door.metrics.headers_refused.inc();
+        let message = format!("the request's headers have {bytes} bytes, more than {LIMIT} ({bytes_max})");
+        let refusal = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
+        return Err(refusal.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+    }
+    let grant = budget::request(&door.budget, bytes, &door.config).ok_or_else(|| no_memory(door))?;
+    door.metrics.http_requests.inc();
+    Ok(Open::new(door.clone(), grant))
+}
+
+/// Counts and says that there is no room for a request.
+pub(super) fn no_memory(door: &Inner) -> Problem {
+    const LIMIT: &str = "api.memory_max";
+    door.metrics.requests_refused.inc();
+    let message = format!("this node has no memory for another request ({LIMIT})");
+    over(ErrorCode::Overloaded, LIMIT, door.config.memory_max.as_u64(), message).into()
+}
+
+/// What the router says to a request.
+pub(super) async fn answer<B>(door: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
+where
+    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Into<BoxError>,
+{
+    let caller = match request::caller(door, request.headers_mut(), peer) {
+        Ok(caller) => caller,
+        Err(refusal) => return Problem::from(refusal).into_response(),
+    };
+    let within = door.config.body_timeout;
+    let mut request = request.map(|body| Body::new(Paced { body, within, late: None }));
+    request.extensions_mut().insert(caller);
+    request.extensions_mut().insert(peer.scheme());
+    let Ok(response) = door.http.clone().oneshot(request).await;
+    response
+}
+
+/// Runs a request that came over HTTP/2 as a task of its own.
+pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, peer: Peer) {
+    let admitted = admit(door, &request);
+    let (door, timeout) = (door.clone(), door.config.stream_write_timeout);
+    let tasks = door.tasks.clone();
+    let serving = async move {
+        let (response, _open) = match admitted {
+            Ok(open) => {
+                let answer = answer(&door, request.map(Received::of_http), &peer);
+                let Some(response) = unless_gone(answer, &mut respond).await else { return };
+                (response, Some(open))
+            }
+            Err(refusal) => (refusal.into_response(), None),
+        };
+        if body::send(response, &mut respond, timeout).await == Err(Broken::Stalled) {
+            door.metrics.stalled.inc();
+            respond.send_reset(h2::Reason::CANCEL);
+        }
+    };
+    tasks.spawn("http request", serving);
+}
+
+/// What comes of `work` for a client that has no answer yet; `None` if the client has gone, which ends the work for it.
+pub(super) async fn unless_gone<T>(work: impl Future<Output = T>, respond: &mut SendResponse<Bytes>) -> Option<T> {
+    let mut work = pin!(work);
+    let done = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(done) => Poll::Ready(Some(done)),
+        Poll::Pending => respond.poll_reset(cx).map(|_| None),
+    });
+    done.await
+}
+
+/// A request's body, given up when nothing of it comes for long while it is waited for.
+struct Paced<B> {
+    body: B,
+    within: Duration,
+    late: Option<Pin<Box<Sleep>>>,
+}
+
+impl<B> http_body::Body for Paced<B>
+where
+    B: http_body::Body<Data = Bytes> + Unpin,
+    B::Error: Into<BoxError>,
+{
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let paced = &mut *self;
+        if let Poll::Ready(frame) = Pin::new(&mut paced.body).poll_frame(cx) {
+            paced.late = None;
+            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
+        }
+        let within = paced.within;
+        let late = paced.late.get_or_insert_with(|| Box::pin(sleep(within)));
+        late.as_mut().poll(cx).map(|()| {
+            let message = format!("nothing more of the request's body came for {within:?} (api.body_timeout)");
+            Some(Err(io::Error::new(io::ErrorKind::TimedOut, message).into()))
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,361 @@
+//! The messages of a request of Weft's own, looked at as their bytes pass by. What is too large is refused before it is
+//! kept, and what would grow a hundredfold when it is decoded before that is done: an entry of two bytes becomes an event.
+
+use tonic::Status;
+use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
+use weft_api::{error, over, status};
+use weft_batch::HEADERS_MAX;
+use weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX;
+use weft_net::budget::{Budget, Grant};
+use weft_proto::v1::ErrorCode;
+
+/// Bytes of a message's head: whether it is compressed, and its length. Source: the gRPC over HTTP/2 specification.
+const HEAD_BYTES: usize = 5;
+/// A message of so many bytes is paid with its request.
+const SMALL_BYTES: usize = 64 << 10;
+/// Whose messages hold events, and may be as large as `api.message_bytes_max`.
+const EVENTS: &str = "/weft.v1.Events/";
+
+/// How often a repeated field may be in one message, named by the numbers of the fields that lead to it.
+struct Rule {
+    fields: &'static [u32],
+    limit: &'static str,
+    max: usize,
+}
+
+const fn rule(fields: &'static [u32], limit: &'static str, max: usize) -> Rule {
+    Rule { fields, limit, max }
+}
+
+const HEADERS_TOTAL_MAX: usize = PUBLISH_EVENTS_MAX * HEADERS_MAX;
+const PUBLISH: &[Rule] = &[
+    rule(&[4], "publish_events_max", PUBLISH_EVENTS_MAX),
+    rule(&[4, 9], "headers_max", HEADERS_TOTAL_MAX),
+    rule(&[50], "groups_per_topic_max", GROUPS_PER_TOPIC_MAX),
+];
+const PUBLISH_STREAM: &[Rule] = &[
+    rule(&[3, 2], "publish_events_max", PUBLISH_EVENTS_MAX),
+    rule(&[3, 2, 9], "headers_max", HEADERS_TOTAL_MAX),
+    rule(&[1, 50], "groups_per_topic_max", GROUPS_PER_TOPIC_MAX),
+];
+const REQUEST: &[Rule] = &[rule(&[3, 9], "headers_max", HEADERS_MAX)];
+const REPLY: &[Rule] = &[rule(&[2, 9], "headers_max", HEADERS_MAX)];
+const SUBSCRIBE: &[Rule] = &[
+    rule(&[3, 2], "ack_ranges_max", ACK_RANGES_MAX),
+    rule(&[4, 1], "ack_ranges_max", ACK_RANGES_MAX),
+    rule(&[5, 1], "ack_ranges_max", ACK_RANGES_MAX),
+];
+
+/// Where a request's body is, in its messages.
+pub(super) struct Messages {
+    budget: Budget,
+    limit: &'static str,
+    bytes_max: u64,
+    head: [u8; HEAD_BYTES],
+    head_bytes: usize,
+    /// Bytes of the message that are to come.
+    left: usize,
+    entries: Entries,
+    /// Room for the bytes of a large message, until the next one begins: then it is out of the door's hands.
+    held: Option<Grant>,
+}
+
+impl Messages {
+    /// Of a request to `path`, whose large messages are held in `budget`.
+    pub(super) fn new(path: &str, message_bytes_max: u64, budget: &Budget) -> Messages {
+        let rules = match path.strip_prefix(EVENTS) {
+            Some("Publish") => PUBLISH,
+            Some("PublishStream") => PUBLISH_STREAM,
+            Some("Subscribe") => SUBSCRIBE,
+            Some("Request") => REQUEST,
+            Some("Reply") => REPLY,
+            _ => &[],
+        };
+        let (limit, bytes_max) = match path.starts_with(EVENTS) {
+            true => ("api.message_bytes_max", message_bytes_max),
+            false => ("request_bytes_max", REQUEST_BYTES_MAX),
+        };
+        Messages {
+            budget: budget.clone(),
+            limit,
+            bytes_max,
+            head: [0; HEAD_BYTES],
+            head_bytes: 0,
+            left: 0,
+            entries: Entries::new(rules),
+            held: None,
+        }
+    }
+
+    /// Looks at the bytes that come next.
+    ///
+    /// # Errors
+    /// `TOO_LARGE`, or `OVERLOADED` when there is no room for them, with the limit.
+    pub(super) fn read(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
+        while !bytes.is_empty() {
+            if self.left == 0 {
+                self.head[self.head_bytes] = bytes[0];
+                self.head_bytes += 1;
+                bytes = &bytes[1..];
+                if self.head_bytes == HEAD_BYTES {
+                    self.begin()?;
+                }
+                continue;
+            }
+            let (now, later) = bytes.split_at(self.left.min(bytes.len()));
+            if self.held.as_mut().is_some_and(|held| !held.grow(now.len() as u64)) {
+                return Err(status(over(
+                    ErrorCode::Overloaded,
+                    "api.memory_max",
+                    self.budget.bytes_max().unsigned_abs(),
+                    "this node has no memory for a large request: send it again later, or to another node",
+                )));
+            }
+            if let Err(Rule { limit, max, .. }) = self.entries.read(now) {
+                let message = format!("a message of the request has more entries than {limit} allows: {max}");
+                return Err(status(over(ErrorCode::TooLarge, *limit, *max as u64, message)));
+            }
+            self.left -= now.len();
+            bytes = later;
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self) -> Result<(), Status> {
+        let [compressed, length @ ..] = self.head;
+        let length = u32::from_be_bytes(length);
+        if u64::from(length) > self.bytes_max {
+            let message = format!("a message of {length} bytes; at most {} are taken ({})", self.bytes_max, self.limit);
+            return Err(status(over(ErrorCode::TooLarge, self.limit, self.bytes_max, message)));
+        }
+        if compressed != 0 {
+            let message = "a message of the request is compressed: Weft's own API takes none";
+            return Err(status(error(ErrorCode::InvalidArgument, message)));
+        }
+        (self.head_bytes, self.left) = (0, length as usize);
+        self.entries = Entries::new(self.entries.rules);
+        self.held = (self.left > SMALL_BYTES).then(|| self.budget.grant());
+        Ok(())
+    }
+}
+
+/// Counts the entries of a message's repeated fields as its bytes pass by. Source: the encoding of Protocol Buffers.
+struct Entries {
+    rules: &'static [Rule],
+    /// Of each rule.
+    counts: [usize; 3],
+    /// The fields that it is inside of, and where their messages end.
+    fields: Vec<u32>,
+    ends: Vec<usize>,
+    /// Bytes that have passed.
+    at: usize,
+    /// Bytes of a value that is of no interest.
+    skip: usize,
+    /// What is read of a number that may go on with the next bytes.
+    number: u64,
+    number_bits: u32,
+    awaits: Awaits,
+}
+
+#[derive(Clone, Copy)]
+enum Awaits {
+    /// A field's number and the kind of its value.
+    Key,
+    Number,
+    /// The length of a field's value.
+    Length(u32),
+}
+
+impl Entries {
+    fn new(rules: &'static [Rule]) -> Entries {
+        let (fields, ends, awaits) = (Vec::new(), Vec::new(), Awaits::Key);
+        Entries { rules, counts: [0; 3], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
+    }
+
+    /// Takes the bytes that come next; the rule that they break, if any. What is no message is left to its decoder.
+    fn read(&mut self, mut bytes: &[u8]) -> Result<(), &'static Rule> {
+        while let Some(byte) = bytes.first().filter(|_| !self.rules.is_empty()) {
+            if self.skip > 0 {
+                let skipped = self.skip.min(bytes.len());
+                (self.skip, self.at, bytes) = (self.skip - skipped, self.at + skipped, &bytes[skipped..]);
+                continue;
+            }
+            if self.number_bits == 0 && matches!(self.awaits, Awaits::Key) {
+                while self.ends.pop_if(|end| *end <= self.at).is_some() {
+                    self.fields.pop();
+                }
+            }
+            (self.at, bytes) = (self.at + 1, &bytes[1..]);
+            self.number |= u64::from(byte & 0x7f).checked_shl(self.number_bits).unwrap_or(0);
+            self.number_bits += 7;
+            if byte & 0x80 != 0 {
+                continue;
+            }
+            self.number_bits = 0;
+            let number = std::mem::take(&mut self.number);
+            match std::mem::replace(&mut self.awaits, Awaits::Key) {
+                Awaits::Number => {}
+                Awaits::Length(field) => self.enter(field, usize::try_from(number).unwrap_or(usize::MAX))?,
+                Awaits::Key => match (number & 7, u32::try_from(number >> 3).unwrap_or(u32::MAX)) {
+                    (0, _) => self.awaits = Awaits::Number,
+                    (1, _) => self.skip = 8,
+                    (2, field) => self.awaits = Awaits::Length(field),
+                    (5, _) => self.skip = 4,
+                    // A group. The API has none, and what is in it nobody has counted.
+                    _ => return Err(&self.rules[0]),
+                },
+            }
+        }
+        Ok(())
+    }
+
+    /// A field with a value of so many bytes: counted if there is a rule for it, looked into if there is one for what it may
+    /// hold.
+    fn enter(&mut self, field: u32, length: usize) -> Result<(), &'static Rule> {
+        self.fields.push(field);
+        let mut holds = false;
+        for (rule, count) in self.rules.iter().zip(&mut self.counts) {
+            if rule.fields == self.fields {
+                *count += 1;
+                if *count > rule.max {
+                    return Err(rule);
+                }
+            } else {
+                holds |= rule.fields.starts_with(&self.fields);
+            }
+        }
+        if holds {
+            self.ends.push(self.at.saturating_add(length));
+        } else {
+            self.fields.pop();
+            self.skip = length;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::metrics::gauge::Gauge;
+    use prost::Message;
+    use weft_proto::v1::publish_stream_request::Frame;
+    use weft_proto::v1::{
+        AckFrame, Event, ExtendFrame, NackFrame, OffsetRange, PublishBatch, PublishEvents, PublishRequest,
+        PublishStreamRequest, SubscribeRequest, subscribe_request,
+    };
+
+    use super::*;
+
+    /// What is said of a message, however its bytes are cut.
+    fn said(path: &str, message: &impl Message) -> Option<(ErrorCode, String)> {
+        let length = u32::try_from(message.encoded_len()).expect("a small one").to_be_bytes();
+        let bytes = [&[0], &length[..], &message.encode_to_vec()].concat();
+        let said = [1, 3, 7, 1_000, bytes.len()].map(|size| {
+            let budget = Budget::new(1 << 20, Gauge::default());
+            let mut messages = Messages::new(path, 9 << 20, &budget);
+            // The second one is counted anew.
+            let read = bytes.chunks(size).chain(bytes.chunks(size)).try_for_each(|chunk| messages.read(chunk));
+            let error = read.map_err(|status| weft_api::from_status(&status)).err();
+            error.map(|error| (error.code(), error.limit))
+        });
+        assert!(said.iter().all(|other| *other == said[0]), "{said:?}");
+        said[0].clone()
+    }
+
+    #[test]
+    fn what_a_message_holds_is_counted_before_it_is_decoded() {
+        let headers = |count: usize| (0..count).map(|at| (at.to_string(), "v".into())).collect();
+        let event = Event { key: "k".into(), data: vec![0x22; 50].into(), headers: headers(60), ..Event::default() };
+        let events = |count| vec![event.clone(); count];
+        let too_many = |limit: &str| Some((ErrorCode::TooLarge, limit.to_owned()));
+
+        let publish = |events| PublishRequest { topic: "t".into(), ack: 2, events, ..PublishRequest::default() };
+        assert_eq!(said("/weft.v1.Events/Publish", &publish(events(1_000))), None);
+        assert_eq!(said("/weft.v1.Events/Publish", &publish(events(1_001))), too_many("publish_events_max"));
+        let crowded = Event { headers: headers(64_001), ..Event::default() };
+        assert_eq!(said("/weft.v1.Events/Publish", &publish(vec![crowded])), too_many("headers_max"));
+
+        let stream = |frame| PublishStreamRequest { frame: Some(frame) };
+        let frame = |events| stream(Frame::Events(PublishEvents { first_request_id: 1 << 40, events }));
+        assert_eq!(said("/weft.v1.Events/PublishStream", &frame(events(1_000))), None);
+        let empty = frame(vec![Event::default(); 1_001]);
+        assert_eq!(said("/weft.v1.Events/PublishStream", &empty), too_many("publish_events_max"));
+        // What looks like events is the bytes of a batch.
+        let batch = PublishBatch { packed: [0x12, 0].repeat(5_000).into(), ..PublishBatch::default() };
+        assert_eq!(said("/weft.v1.Events/PublishStream", &stream(Frame::Batch(batch))), None);
+
+        let ranges = |count| vec![OffsetRange { partition: 3, epoch: 1, first: 5, last: 5, dispatch: 1 }; count];
+        let frames = |ranges: Vec<OffsetRange>| {
+            [
+                subscribe_request::Frame::Ack(AckFrame {
+                    request_id: 7,
+                    ranges: ranges.clone(),
+                    ..AckFrame::default()
+                }),
+                subscribe_request::Frame::Nack(NackFrame {
+                    ranges: ranges.clone(),
+                    delay_ms: 7,
+                    ..NackFrame::default()
+                }),
+                subscribe_request::Frame::Extend(ExtendFrame { ranges }),
+            ]
+        };
+        for (good, bad) in frames(ranges(4_096)).into_iter().zip(frames(ranges(4_097))) {
+            let said = |frame| said("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
+            assert_eq!((said(good), said(bad)), (None, too_many("ack_ranges_max")));
+        }
+    }
+
+    #[test]
+    fn large_messages_are_refused_by_their_head_or_for_lack_of_room() {
+        let budget = Budget::new(1 << 20, Gauge::default());
+        let said = |path: &str, length: u32, bytes: usize| {
+            let mut messages = Messages::new(path, 9 << 20, &budget);
+            messages.read(&[&[0], &length.to_be_bytes()[..]].concat())?;
+            // Whatever it is, no field of the API.
+            messages.read(&[&[0x7a, 0xff, 0xff, 0xff, 0x7f][..], &vec![0; bytes]].concat())?;
+            Ok(messages)
+        };
+        let limit = |said: Result<Messages, Status>| said.map(drop).map_err(|status| weft_api::from_status(&status));
+        let large = limit(said("/weft.v1.Events/Publish", (9 << 20) + 1, 0)).expect_err("too large");
+        assert_eq!(
+            (large.code(), &*large.limit, large.limit_max),
+            (ErrorCode::TooLarge, "api.message_bytes_max", 9 << 20)
+        );
+        let large = limit(said("/weft.v1.Topics/CreateTopic", (1 << 20) + 1, 0)).expect_err("too large");
+        assert_eq!((large.code(), &*large.limit), (ErrorCode::TooLarge, "request_bytes_max"));
+        // A quarter is left to others, and what was held comes back.
+        let held = said("/weft.v1.Events/Publish", 9 << 20, 700 << 10).expect("there is room");
+        let full = limit(said("/weft.v1.Events/Publish", 9 << 20, 200 << 10)).expect_err("no room");
+        assert_eq!((full.code(), &*full.limit), (ErrorCode::Overloaded, "api.memory_max"));
+        drop(held);
+        assert!(said("/weft.v1.Events/Publish", 9 << 20, 700 << 10).is_ok());
+    }
+
+    #[test]
+    fn fuzz_grpc_messages() {
+        let framed = |message: &dyn Fn() -> Vec<u8>| {
+            let message = message();
+            [&[0], &u32::try_from(message.len()).expect("a small one").to_be_bytes()[..], &message].concat()
+        };
+        let event = Event { key: "k".into(), headers: [("a".into(), "b".into())].into(), ..Event::default() };
+        let events = PublishEvents { first_request_id: 7, events: vec![event; 3] };
+        let ranges = vec![OffsetRange { partition: 3, epoch: 1, first: 5, last: 5, dispatch: 1 }; 3];
+        let ack = subscribe_request::Frame::Ack(AckFrame { request_id: 7, ranges, ..AckFrame::default() });
+        let seeds = [
+            framed(&|| PublishStreamRequest { frame: Some(Frame::Events(events.clone())) }.encode_to_vec()),
+            framed(&|| SubscribeRequest { frame: Some(ack.clone()) }.encode_to_vec()),
+        ];
+        weft_fuzz::run(&seeds, |input| {
+            for path in ["/weft.v1.Events/PublishStream", "/weft.v1.Events/Subscribe", "/weft.v1.Topics/CreateTopic"] {
+                let said = [1, 7, usize::MAX].map(|size| {
+                    let budget = Budget::new(1 << 20, Gauge::default());
+                    let mut messages = Messages::new(path, 9 << 20, &budget);
+                    let read = input.chunks(size).try_for_each(|chunk| messages.read(chunk));
+                    read.map_err(|status| (status.code(), status.message().to_owned()))
+                });
+                assert!(said.iter().all(|other| *other == said[0]), "however it is cut: {said:?}");
+            }
+        });
+    }
+}

@@ -1,0 +1,136 @@
+//! Where a request goes: Weft's own services, or a user's.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
+use http::{HeaderMap, HeaderName, Request, Response};
+use weft_cluster::caller::{Caller, Trace};
+use weft_host::{Bundle, Stage};
+use weft_net::budget::Grant;
+use weft_net::http2::headers::request_bytes;
+use weft_proto::v1::{Error, ErrorCode};
+use weft_telemetry::Counted;
+
+use super::handshake::Peer;
+use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
+
+/// Runs a call or a publish stream `beside` its connection: they do little else than hand it what they get. Any other request is a task of
+/// its own. False: there was no memory for it.
+pub(super) fn dispatch(
+    door: &Arc<Inner>,
+    mut request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    peer: &Peer,
+    beside: &Bundle,
+) -> bool {
+    if websocket::is_asked(&request) {
+        websocket::dispatch(door, request, respond, peer.clone());
+        return true;
+    }
+    if !grpc_checks::is_for_grpc(&request, |request| (door.takes)(request.uri(), request.headers())) {
+        http_requests::dispatch(door, request, respond, peer.clone());
+        return true;
+    }
+    let headers_bytes = request_bytes(request.uri(), request.headers());
+    if headers_bytes as u64 > door.config.header_bytes_max.as_u64() {
+        door.metrics.headers_refused.inc();
+        too_large(headers_bytes, door.config.header_bytes_max.as_u64(), &mut respond);
+        return true;
+    }
+    if let Some(refusal) = grpc_checks::refusal(&request) {
+        let (head, text) = refusal.into_parts();
+        // The client may have gone: then nobody reads it.
+        if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), text.is_empty())
+            && !text.is_empty()
+        {
+            let _ = stream.send_data(text, true);
+        }
+        return true;
+    }
+    let Some(grant) = budget::request(&door.budget, headers_bytes, &door.config) else {
+        door.metrics.requests_refused.inc();
+        // Says that nothing was looked at: the client may send it again, here or elsewhere.
+        respond.send_reset(Reason::REFUSED_STREAM);
+        return false;
+    };
+    let open = Open::new(door.clone(), grant);
+    let is_own = builtin::is_own(request.uri().path());
+    let caller = caller(door, request.headers_mut(), peer);
+    // Only Weft's own paths are looked at there.
+    let caller = caller.and_then(|caller| {
+        builtin::check_known(&door.access, &caller, request.uri().path())?;
+        Ok(caller)
+    });
+    let caller = match caller {
+        Ok(caller) => caller,
+        Err(refusal) => {
+            refuse(refusal, &mut respond);
+            return true;
+        }
+    };
+    if is_own {
+        door.metrics.requests.inc();
+        let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
+        let serving = Stage::Door.of(open.during(builtin::serve(door.clone(), request, respond, caller, peer.remote)));
+        match is_publish_stream {
+            true => beside.spawn(serving),
+            false => door.tasks.spawn("api request", serving),
+        }
+    } else {
+        door.metrics.calls.inc();
+        beside.spawn(Stage::Call.of(open.during((door.calls)(request, respond, caller))));
+    }
+    true
+}
+
+/// Held while a request is open.
+pub(super) struct Open {
+    door: Arc<Inner>,
+    _counted: Counted,
+    _grant: Grant,
+}
+
+impl Open {
+    pub(super) fn new(door: Arc<Inner>, grant: Grant) -> Open {
+        door.requests.fetch_add(1, Ordering::Relaxed);
+        Open { _counted: Counted::new(door.metrics.open.clone()), _grant: grant, door }
+    }
+
+    async fn during(self, work: impl Future<Output = ()>) {
+        work.await;
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.door.requests.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Says so at once: nothing more is kept of the request.
+fn too_large(bytes: usize, bytes_max: u64, respond: &mut SendResponse<Bytes>) {
+    const LIMIT: &str = "api.header_bytes_max";
+    let message = format!("the request's metadata has {bytes} bytes, more than {LIMIT} ({bytes_max})");
+    refuse(weft_api::over(ErrorCode::TooLarge, LIMIT, bytes_max, message), respond);
+}
+
+fn refuse(refusal: Error, respond: &mut SendResponse<Bytes>) {
+    // The client may have gone: then nobody reads it.
+    let _ = respond.send_response(weft_api::status(refusal).into_http::<()>(), true);
+}
+
+/// Who asks, by the headers and the connection.
+///
+/// # Errors
+/// As of `Access::of_request`.
+pub(super) fn caller(door: &Inner, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
+    let caller = door.access.of_request(headers, peer.certified.as_ref(), peer.remote)?;
+    let caller = Caller { via: peer.via.clone(), ..caller };
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };
+    let state = text(HeaderName::from_static("tracestate")).unwrap_or("");
+    Ok(caller.traced(Trace::received(parent, state)))
+}

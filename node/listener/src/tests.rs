@@ -1,0 +1,378 @@
+//! Connections of clients that behave, and of those that do not.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::extract::ws::{WebSocket, WebSocketUpgrade};
+use bytes::BytesMut;
+use h2::client::{self, ResponseFuture, SendRequest};
+use h2::{Reason, SendStream};
+use http::Response;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::mpsc;
+use weft_auth::Access;
+use weft_host::Host;
+use weft_host::testing::{MemoryDisk, TestHost};
+use weft_net::http2::SendBody;
+
+use super::*;
+
+mod access;
+mod floods;
+mod frames;
+mod http1;
+mod shutdown;
+mod tls;
+mod websocket;
+
+const CHECK: &str = "/grpc.health.v1.Health/Check";
+const WATCH: &str = "/grpc.health.v1.Health/Watch";
+const ECHO: &str = "/test.Echo/Echo";
+const POUR: &str = "/test.Echo/Pour";
+const DEAF: &str = "/test.Echo/Deaf";
+/// No test waits longer for what must happen.
+const TIMEOUT_MS: u64 = 60_000;
+/// An empty gRPC message: not compressed, no bytes.
+const EMPTY: [u8; 5] = [0; 5];
+
+/// Hands out the other ends of the streams that a test makes.
+struct Streams(mpsc::Receiver<DuplexStream>);
+
+impl Listener for Streams {
+    fn local_addr(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], 7400))
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async {
+            match self.0.recv().await {
+                Some(stream) => Ok(Connection { io: Box::new(stream), remote: SocketAddr::from(([127, 0, 0, 1], 1)) }),
+                None => std::future::pending().await,
+            }
+        })
+    }
+}
+
+/// A door with a health service of its own; calls are echoed (`ECHO`), answered without end (`POUR`), or not read (`DEAF`).
+struct House {
+    door: Door,
+    connect: mpsc::Sender<DuplexStream>,
+    stop: CancellationToken,
+    /// Closes the connections of all clients.
+    hang_up: CancellationToken,
+    tasks: Tasks,
+}
+
+impl House {
+    fn open(config: ApiConfig) -> House {
+        House::open_with(config, None)
+    }
+
+    fn open_with(config: ApiConfig, tls: Option<Arc<ServerTls>>) -> House {
+        House::open_for(config, tls, Access::off())
+    }
+
+    fn open_for(config: ApiConfig, tls: Option<Arc<ServerTls>>, access: Access) -> House {
+        let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
+        let tasks = Tasks::new(host);
+        let (_, health) = tonic_health::server::health_reporter();
+        let calls: Calls = Arc::new(|request, respond, caller| Box::pin(call(request, respond, caller)));
+        config.check().expect("a good configuration");
+        let http = axum::Router::new()
+            .route("/", axum::routing::get(async || "This is Weft\n"))
+            .route("/echo", axum::routing::post(async |body: axum::body::Body| body))
+            .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
+            .route(
+                "/ws",
+                axum::routing::get(async |asked: WebSocketUpgrade| asked.protocols(["chat"]).on_upgrade(talk)),
+            );
+        let budget = Budget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
+        let serves = Serves { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
+        let door = Door::new(serves, budget, config, tls, tasks.clone());
+        let (connect, streams) = mpsc::channel(1);
+        let stop = CancellationToken::new();
+        door.serve(Box::new(Streams(streams)), stop.clone());
+        House { door, connect, stop, hang_up: CancellationToken::new(), tasks }
+    }
+
+    async fn connect(&self) -> DuplexStream {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        self.connect.send(far).await.expect("the door accepts");
+        near
+    }
+
+    /// An HTTP/2 client that is well.
+    async fn client(&self) -> SendRequest<Bytes> {
+        let (client, connection) = client::handshake(self.connect().await).await.expect("a handshake");
+        let hang_up = self.hang_up.clone();
+        let connection = async move { drop(hang_up.run_until_cancelled_owned(connection).await) };
+        self.tasks.spawn("test client", connection);
+        client.ready().await.expect("ready")
+    }
+
+    fn metrics(&self) -> &Metrics {
+        &self.door.inner.metrics
+    }
+
+    /// Clients hang up; waits until nothing is held of any connection: what is left is the door's own task.
+    async fn becomes_clean(&self) {
+        self.hang_up.cancel();
+        self.becomes(|house| house.held() == (0, 0, 0, 1)).await;
+    }
+
+    /// Connections, requests, bytes and tasks.
+    fn held(&self) -> (u32, i64, i64, usize) {
+        let metrics = self.metrics();
+        (self.door.connections(), metrics.open.get(), metrics.memory_bytes.get(), self.tasks.count())
+    }
+
+    async fn becomes(&self, wanted: impl Fn(&House) -> bool) {
+        for _ in 0..TIMEOUT_MS / 10 {
+            if wanted(self) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("still held (connections, requests, bytes, tasks): {:?}", self.held());
+    }
+}
+
+/// Says what it hears.
+async fn talk(mut socket: WebSocket) {
+    while let Some(Ok(message)) = socket.recv().await {
+        if socket.send(message).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// A user's service.
+async fn call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, caller: Caller) {
+    if request.uri().path() == DEAF {
+        let _reset = std::future::poll_fn(|context| respond.poll_reset(context)).await;
+        return;
+    }
+    let pours = request.uri().path() == POUR;
+    let mut response = Response::new(());
+    if let Some(id) = caller.trace.id() {
+        response.headers_mut().insert("trace", id.parse().expect("hex"));
+    }
+    response.headers_mut().insert("caller", caller.principal.parse().expect("plain text"));
+    response.headers_mut().insert("headers", request.headers().len().into());
+    let Ok(stream) = respond.send_response(response, false) else { return };
+    let mut out = SendBody::new(stream, Some(Duration::from_secs(60)));
+    if pours {
+        while out.data(Bytes::from_static(&[7; 4096]), false).await.is_ok() {}
+        return;
+    }
+    let mut body = request.into_body();
+    while let Some(Ok(data)) = body.data().await {
+        let _ = body.flow_control().release_capacity(data.len());
+        if out.data(data, false).await.is_err() {
+            return;
+        }
+    }
+    let _ = out.data(Bytes::new(), true).await;
+}
+
+/// Sends bytes and returns all that comes until the door closes.
+async fn say_to(house: &House, bytes: &[u8]) -> String {
+    let mut stream = house.connect().await;
+    stream.write_all(bytes).await.expect("it is read");
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await.expect("closed in order");
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+fn request(path: &str) -> Request<()> {
+    let request = Request::post(format!("http://node{path}")).header("content-type", "application/grpc");
+    request.header("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01").body(()).expect("good")
+}
+
+fn ask(client: &mut SendRequest<Bytes>, path: &str, body: &[u8]) -> (ResponseFuture, SendStream<Bytes>) {
+    let (answer, mut stream) = client.send_request(request(path), false).expect("the client is ready");
+    stream.send_data(Bytes::copy_from_slice(body), true).expect("the stream is open");
+    (answer, stream)
+}
+
+/// The whole answer: its body and its gRPC status.
+async fn whole(answer: ResponseFuture) -> Result<(BytesMut, String), h2::Error> {
+    let (head, mut body) = answer.await?.into_parts();
+    let mut data = BytesMut::new();
+    while let Some(part) = body.data().await {
+        let part = part?;
+        body.flow_control().release_capacity(part.len())?;
+        data.extend_from_slice(&part);
+    }
+    let trailers = body.trailers().await?.unwrap_or_default();
+    let status = head.headers.get("grpc-status").or(trailers.get("grpc-status"));
+    Ok((data, status.map(|status| status.to_str().expect("digits").to_owned()).unwrap_or_default()))
+}
+
+/// The health of the node, asked over `client`: one small request of Weft's own.
+async fn check(client: &mut SendRequest<Bytes>) -> Result<(), h2::Error> {
+    let (body, status) = whole(ask(client, CHECK, &EMPTY).0).await?;
+    assert_eq!((&body[..], &*status), (&[0, 0, 0, 0, 2, 8, 1][..], "0"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn own_requests_and_calls_go_their_ways() {
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    check(&mut client).await.expect("an answer");
+    let (_, status) = whole(ask(&mut client, "/grpc.health.v1.Health/Nothing", &EMPTY).0).await.expect("an answer");
+    assert_eq!(status, "12");
+    echoes(&mut client).await;
+    assert_eq!((house.metrics().requests.get(), house.metrics().calls.get()), (2, 1));
+    house.becomes_clean().await;
+}
+
+/// A large request comes back.
+async fn echoes(client: &mut SendRequest<Bytes>) {
+    let large = vec![5; 300_000];
+    let (answer, mut stream) = client.send_request(request(ECHO), false).expect("ready");
+    let send = async {
+        for part in large.chunks(50_000) {
+            stream.reserve_capacity(part.len());
+            stream.send_data(Bytes::copy_from_slice(part), false).expect("open");
+        }
+        stream.send_data(Bytes::new(), true).expect("open");
+    };
+    let head = async {
+        let answer = answer.await.expect("an answer");
+        assert_eq!(answer.headers()["trace"], "4bf92f3577b34da6a3ce929d0e0e4736");
+        let mut body = answer.into_body();
+        let mut bytes = 0;
+        while let Some(part) = body.data().await {
+            let part = part.expect("data");
+            bytes += part.len();
+            body.flow_control().release_capacity(part.len()).expect("open");
+        }
+        bytes
+    };
+    assert_eq!(tokio::join!(send, head).1, large.len());
+}
+
+#[tokio::test]
+async fn uploads_that_nobody_reads_stop_nothing_else_of_their_client() {
+    const UPLOADS: usize = 300;
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    let mut held = Vec::new();
+    for _ in 0..UPLOADS {
+        client = client.ready().await.expect("ready");
+        let (answer, mut stream) = client.send_request(request(DEAF), false).expect("ready");
+        stream.send_data(Bytes::from(vec![1; 5 << 20]), true).expect("open");
+        held.push((answer, stream));
+    }
+    for _ in 0..3 {
+        let echoed = tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), echoes(&mut client)).await;
+        echoed.expect("it does not wait for others");
+    }
+    check(&mut client).await.expect("the node's own services answer");
+    let bytes = house.metrics().memory_bytes.get();
+    assert!(bytes < 300 << 20, "{bytes}");
+    drop(held);
+    // What the client was granted is taken back with the connection.
+    house.becomes(|house| house.metrics().open.get() == 0).await;
+    house.becomes_clean().await;
+}
+
+#[tokio::test]
+async fn deadlines_and_resets_end_requests() {
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    let mut late = request(WATCH);
+    late.headers_mut().insert("grpc-timeout", "500m".parse().expect("good"));
+    let (answer, mut stream) = client.send_request(late, false).expect("ready");
+    stream.send_data(Bytes::from_static(&EMPTY), true).expect("open");
+    let error = whole(answer).await.expect_err("a watch has no end of its own");
+    assert_eq!(error.reason(), Some(Reason::CANCEL));
+    let (answer, mut stream) = ask(&mut client, WATCH, &EMPTY);
+    let open = answer.await.expect("a head");
+    assert_eq!(house.metrics().open.get(), 1);
+    stream.send_reset(Reason::CANCEL);
+    drop(open);
+    check(&mut client).await.expect("the connection goes on");
+    house.becomes_clean().await;
+}
+
+#[tokio::test]
+async fn other_protocols_get_a_page_or_nothing() {
+    let house = House::open(ApiConfig::default());
+    let say = async |bytes: &[u8]| say_to(&house, bytes).await;
+    let page = say(b"GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await;
+    assert!(page.starts_with("HTTP/1.1 200") && page.contains("This is Weft"), "{page}");
+    let post = b"POST / HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+    assert!(say(post).await.starts_with("HTTP/1.1 405"));
+    let unread = say(b"POST / HTTP/1.1\r\nhost: n\r\ncontent-length: 5\r\n\r\n").await;
+    assert!(unread.starts_with("HTTP/1.1 405") && unread.contains("connection: close"), "{unread}");
+    let unreadable = say(b"GET /a>b HTTP/1.1\r\nhost: n\r\n\r\n").await;
+    assert!(unreadable.starts_with("HTTP/1.1 400") && unreadable.contains("percent-encoding"), "{unreadable}");
+    // More than the door has to read to know: the connection ends in order all the same.
+    let encrypted = say(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;
+    assert!(encrypted.starts_with("HTTP/1.1 400") && encrypted.contains("no TLS"), "{encrypted}");
+    assert_eq!(say(b"INVALID CONNECTION PREFACE\r\n\r\n").await, "");
+    let refused = [Refusal::Tls, Refusal::Protocol].map(|reason| house.metrics().refused_count(reason));
+    assert_eq!(refused, [1, 1]);
+    assert_eq!(house.metrics().http1_connections.get(), 4);
+    house.becomes_clean().await;
+    let house = House::open(ApiConfig { handshake_timeout: Duration::from_millis(50), ..ApiConfig::default() });
+    let say = async |bytes: &[u8]| say_to(&house, bytes).await;
+    assert_eq!(say(b"").await, "", "cut off after the handshake's time");
+    assert_eq!(say(b"PRI * HTTP/2.0\r\n\r\n").await, "");
+    house.becomes_clean().await;
+}
+
+#[tokio::test]
+async fn a_node_that_stops_lets_calls_end() {
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    let (answer, mut stream) = client.send_request(request(ECHO), false).expect("ready");
+    stream.send_data(Bytes::from_static(b"one"), false).expect("open");
+    let mut body = answer.await.expect("a head").into_body();
+    house.stop.cancel();
+    stream.send_data(Bytes::from_static(b"two"), true).expect("open");
+    let mut echoed = BytesMut::new();
+    while let Some(part) = body.data().await {
+        echoed.extend_from_slice(&part.expect("data"));
+    }
+    assert_eq!(&echoed[..], b"onetwo");
+    assert!(client.clone().ready().await.is_err() || check(&mut client).await.is_err(), "nothing new is taken");
+    drop((client, stream, body));
+    house.hang_up.cancel();
+    house.becomes(|house| house.held() == (0, 0, 0, 0)).await;
+}
+
+#[tokio::test]
+async fn what_is_no_grpc_is_told_so_in_http() {
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    let mut answered = async |method: &str, uri: &str, kind: &str| {
+        let request = Request::builder().method(method).uri(uri).header("content-type", kind).body(()).expect("good");
+        let answer = client.send_request(request, true).expect("ready").0.await.expect("an answer");
+        let status = answer.status().as_u16();
+        let text = answer.into_body().data().await.transpose().expect("it is whole");
+        let says = text.as_ref().is_some_and(|text| text.starts_with(b"the "));
+        assert_eq!(says, status != 200 && method != "HEAD", "{method} {uri} as {kind}: {text:?}");
+        status
+    };
+    for path in [CHECK, ECHO] {
+        let uri = format!("http://node{path}");
+        for kind in ["text/plain", "application/grpcs", "application/json", ""] {
+            assert_eq!(answered("POST", &uri, kind).await, 415, "{path} as {kind}");
+        }
+        for method in ["GET", "HEAD", "OPTIONS", "BREW"] {
+            assert_eq!(answered(method, &uri, "application/grpc").await, 405, "{method} {path}");
+        }
+    }
+    assert_eq!(answered("CONNECT", "node:80", "application/grpc").await, 501);
+    assert_eq!((house.metrics().requests.get(), house.metrics().calls.get()), (0, 0), "nobody served one");
+    let uri = format!("http://node{ECHO}");
+    for kind in ["application/grpc+proto", "application/grpc;charset=utf-8", "Application/GRPC"] {
+        assert_eq!(answered("POST", &uri, kind).await, 200, "{kind}");
+    }
+    house.becomes_clean().await;
+}

@@ -1,0 +1,315 @@
+//! The two ends of a body: where it comes from and where it goes. Connections and links have the same two ends,
+//! so that one loop (`pass`) carries any to any, as fast as the receiving end has room.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::{Future, pending};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use tokio::time::Instant;
+use weft_proto::v1::ErrorCode;
+
+use super::failure::Failure;
+use super::protocol::Protocol;
+
+/// Bytes of a request that are kept until its answer begins, so that it can be sent again. A request that is all here
+/// and not larger goes to another node as one frame.
+pub(super) const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// Less than this cannot be said to an instance.
+const LEFT_MIN: Duration = Duration::from_micros(1);
+
+/// A piece of a body.
+pub enum Part<P: Protocol> {
+    /// Bytes; true: they are the last, and nothing follows.
+    Data(Bytes, bool),
+    /// The end, with trailers.
+    Trailers(P::Trailers),
+    /// The end.
+    End,
+}
+
+/// Where a body comes from.
+pub trait Source<P: Protocol>: Send {
+    /// The next part, until the end. Cancel-safe.
+    ///
+    /// # Errors
+    /// It will not come to its end.
+    fn next(&mut self) -> impl Future<Output = Result<Part<P>, Failure>> + Send;
+
+    /// So many bytes have been passed on: as many more may come.
+    fn release(&mut self, bytes: usize);
+
+    /// Takes in what comes while nobody can take parts. Ends only if there will be no more. Cancel-safe.
+    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+        pending()
+    }
+}
+
+/// Where a body goes.
+pub trait Target<P: Protocol>: Send {
+    /// Sends a part; waits for room.
+    ///
+    /// # Errors
+    /// The other end takes no more.
+    fn put(&mut self, part: Part<P>) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Resolves when there is something to do for this end: an error if it takes no more, else `attend` is due.
+    /// Cancel-safe.
+    fn due(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Does what is due. Not cancel-safe.
+    fn attend(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+        async { Ok(()) }
+    }
+}
+
+/// Who made the call: where the answer goes.
+pub trait Client<P: Protocol>: Target<P> {
+    /// Begins the answer; `end`: there is no body.
+    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Whether a part of the answer has gone out.
+    fn is_answered(&self) -> bool;
+}
+
+/// Which end of a body has failed, and why.
+#[derive(Debug)]
+pub(super) enum Cut {
+    Source(Failure),
+    Target,
+}
+
+/// Carries a body from one end to the other.
+///
+/// # Errors
+/// What kept it from coming to its end.
+pub(super) async fn pass<P: Protocol>(source: &mut impl Source<P>, target: &mut impl Target<P>) -> Result<(), Cut> {
+    loop {
+        let part = tokio::select! {
+            biased;
+            part = source.next() => part.map_err(Cut::Source)?,
+            due = target.due() => {
+                due.map_err(|_| Cut::Target)?;
+                target.attend().await.map_err(|_| Cut::Target)?;
+                continue;
+            }
+        };
+        let (bytes, end) = match &part {
+            Part::Data(data, end) => (data.len(), *end),
+            Part::Trailers(_) | Part::End => (0, true),
+        };
+        tokio::select! {
+            biased;
+            done = target.put(part) => done.map_err(|_| Cut::Target)?,
+            failure = source.read_ahead() => return Err(Cut::Source(failure)),
+        }
+        if bytes > 0 {
+            source.release(bytes);
+        }
+        if end {
+            return Ok(());
+        }
+    }
+}
+
+/// Carries a request's body, unless it has `ended`; then looks after both ends until it is dropped with the call.
+/// Ends only when the request will not come to its end. A target that takes no more says why in its answer, and what the client
+/// says meanwhile is still heard: room for that answer, too.
+pub(super) async fn pass_and_stay<P: Protocol>(
+    source: &mut impl Source<P>,
+    target: &mut impl Target<P>,
+    ended: bool,
+) -> Failure {
+    match carry_and_stay(source, target, ended).await {
+        Err(Cut::Source(failure)) => failure,
+        Err(Cut::Target) => source.read_ahead().await,
+    }
+}
+
+async fn carry_and_stay<P: Protocol>(
+    source: &mut impl Source<P>,
+    target: &mut impl Target<P>,
+    ended: bool,
+) -> Result<Infallible, Cut> {
+    if !ended {
+        pass(source, target).await?;
+    }
+    loop {
+        tokio::select! {
+            biased;
+            failure = source.read_ahead() => return Err(Cut::Source(failure)),
+            due = target.due() => due.map_err(|_| Cut::Target)?,
+        }
+        target.attend().await.map_err(|_| Cut::Target)?;
+    }
+}
+
+/// What is known of the end of a body whose beginning is kept.
+enum End<T> {
+    /// More may come.
+    Open,
+    /// Nothing follows what is kept.
+    Plain,
+    /// These follow.
+    Trailers(T),
+}
+
+/// A request whose head and first bytes are kept, so that it can be sent again.
+pub struct Opening<'a, P: Protocol, S> {
+    head: &'a P::Request,
+    deadline: Option<Instant>,
+    source: S,
+    kept: VecDeque<Bytes>,
+    kept_bytes: usize,
+    /// Parts of `kept` that this attempt has had.
+    given: usize,
+    /// More than is kept has gone.
+    lost: bool,
+    /// Bytes passed on by this attempt, and by the best one so far: those are released once.
+    passed_bytes: usize,
+    released_bytes: usize,
+    end: End<P::Trailers>,
+}
+
+impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
+    pub(super) fn new(head: &'a P::Request, deadline: Option<Instant>, source: S) -> Self {
+        Opening {
+            head,
+            deadline,
+            source,
+            kept: VecDeque::new(),
+            kept_bytes: 0,
+            given: 0,
+            lost: false,
+            end: End::Open,
+            passed_bytes: 0,
+            released_bytes: 0,
+        }
+    }
+
+    /// What goes before the body.
+    pub(super) fn head(&self) -> &'a P::Request {
+        self.head
+    }
+
+    /// When its client stops waiting.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// What is left of the deadline, if there is one; at least a microsecond.
+    ///
+    /// # Errors
+    /// Nothing is left.
+    pub(super) fn left(&self, now: Instant) -> Result<Option<Duration>, Failure> {
+        let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
+        match left {
+            Some(left) if left < LEFT_MIN => Err(Failure::refused(
+                ErrorCode::Deadline,
+                "the call's deadline passed before it was sent to an instance",
+            )),
+            left => Ok(left),
+        }
+    }
+
+    /// Takes what has come already, without waiting.
+    pub(super) fn gather(&mut self) -> Result<(), Failure> {
+        while matches!(self.end, End::Open) && self.kept_bytes < KEPT_BYTES_MAX {
+            let Some(part) = self.source.next().now_or_never() else { return Ok(()) };
+            self.keep(part?);
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, part: Part<P>) {
+        match part {
+            Part::Data(data, end) => {
+                self.kept_bytes += data.len();
+                self.kept.push_back(data);
+                self.end = if end { End::Plain } else { End::Open };
+            }
+            Part::Trailers(trailers) => self.end = End::Trailers(trailers),
+            Part::End => self.end = End::Plain,
+        }
+    }
+
+    /// Gives the whole body at once, if it is all here, small and without trailers.
+    pub(super) fn take_whole(&mut self) -> Option<Vec<Bytes>> {
+        let whole = !self.lost && matches!(self.end, End::Plain) && self.kept_bytes <= KEPT_BYTES_MAX;
+        if !whole {
+            return None;
+        }
+        self.given = self.kept.len();
+        // It has left its connection's window: others may use that while this call takes its time.
+        self.release(self.kept_bytes);
+        Some(self.kept.iter().cloned().collect())
+    }
+
+    /// Nothing follows: no data, no trailers.
+    pub(super) fn is_empty(&self) -> bool {
+        self.given == self.kept.len() && matches!(self.end, End::Plain)
+    }
+
+    /// Whether all that was given can be given again.
+    pub(super) fn is_replayable(&self) -> bool {
+        !self.lost
+    }
+
+    /// Gives all of it again.
+    pub(super) fn rewind(&mut self) {
+        assert!(!self.lost, "a body that is not kept is not sent again");
+        (self.given, self.passed_bytes) = (0, 0);
+    }
+
+    /// The next part that is kept, or the end if it is known.
+    fn next_kept(&mut self) -> Option<Part<P>> {
+        if self.given < self.kept.len() {
+            let data = self.kept[self.given].clone();
+            self.given += 1;
+            let last = self.given == self.kept.len() && matches!(self.end, End::Plain);
+            return Some(Part::Data(data, last));
+        }
+        match &self.end {
+            End::Trailers(trailers) => Some(Part::Trailers(trailers.clone())),
+            End::Plain => Some(Part::End),
+            End::Open => None,
+        }
+    }
+}
+
+impl<P: Protocol, S: Source<P>> Source<P> for Opening<'_, P, S> {
+    async fn next(&mut self) -> Result<Part<P>, Failure> {
+        if let Some(part) = self.next_kept() {
+            return Ok(part);
+        }
+        let part = self.source.next().await?;
+        if self.lost {
+            return Ok(part);
+        }
+        if let Part::Data(data, _) = &part
+            && self.kept_bytes + data.len() > KEPT_BYTES_MAX
+        {
+            self.lost = true;
+            self.kept.clear();
+            self.given = 0;
+            return Ok(part);
+        }
+        self.keep(part);
+        Ok(self.next_kept().expect("a part was just kept"))
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.passed_bytes += bytes;
+        if self.passed_bytes > self.released_bytes {
+            self.source.release(self.passed_bytes - self.released_bytes);
+            self.released_bytes = self.passed_bytes;
+        }
+    }
+
+    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+        self.source.read_ahead()
+    }
+}

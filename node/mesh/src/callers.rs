@@ -1,0 +1,68 @@
+//! Who calls a service, by the names that clients go by: for people who want to see what depends on what.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+/// Names that are kept for each service. Clients choose them, so there may be any number.
+const NAMES_MAX: usize = 100;
+/// Bytes of a name: as many as a service's may have.
+const NAME_BYTES_MAX: usize = 255;
+
+/// Calls of a service by one client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Called {
+    /// The name that the client goes by.
+    pub caller: String,
+    /// The service, as it is registered.
+    pub service: String,
+    /// Its calls since this node started, retries left out.
+    pub made: u64,
+}
+
+/// The callers of one service, and how often each has called it.
+#[derive(Default)]
+pub(super) struct Callers(Mutex<BTreeMap<Box<str>, u64>>);
+
+impl Callers {
+    /// Counts a call. False if its client has no place any more, or too long a name.
+    pub(super) fn note(&self, caller: &str) -> bool {
+        let mut callers = self.0.lock();
+        if let Some(made) = callers.get_mut(caller) {
+            *made += 1;
+            return true;
+        }
+        let fits = callers.len() < NAMES_MAX && caller.len() <= NAME_BYTES_MAX;
+        if fits {
+            callers.insert(caller.into(), 1);
+        }
+        fits
+    }
+
+    /// All that are kept, by name.
+    pub(super) fn of(&self, service: &str) -> Vec<Called> {
+        let callers = self.0.lock();
+        let called = callers.iter().map(|(caller, made)| Called {
+            caller: caller.to_string(),
+            service: service.to_owned(),
+            made: *made,
+        });
+        called.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_so_many_names_are_kept() {
+        let callers = Callers::default();
+        assert!((0..NAMES_MAX).all(|number| callers.note(&format!("client-{number}"))));
+        assert!(!callers.note("one more") && callers.note("client-7"), "those that are known are counted on");
+        assert!(!Callers::default().note(&"x".repeat(NAME_BYTES_MAX + 1)));
+        let kept = callers.of("shop.Cart");
+        let seventh = kept.iter().find(|called| called.caller == "client-7").expect("it is kept");
+        assert_eq!((kept.len(), seventh.made, &*seventh.service), (NAMES_MAX, 2, "shop.Cart"));
+    }
+}

@@ -1,0 +1,84 @@
+//! Room at an instance that takes one call at a time on each of its connections.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use weft_cluster::errors::over;
+use weft_net::endpoint::Endpoint;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::Counted;
+
+use super::Shared;
+use super::failure::Failure;
+
+/// How many calls may be on their way to an instance at a time; others wait.
+pub(super) struct ConcurrencyLimit {
+    /// The key of the configuration that says so.
+    limit: &'static str,
+    max: usize,
+    places: Arc<Semaphore>,
+    waiting: AtomicUsize,
+}
+
+impl ConcurrencyLimit {
+    /// Room for `max` calls, as `limit` says.
+    pub(super) fn new(limit: &'static str, max: usize) -> ConcurrencyLimit {
+        ConcurrencyLimit { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
+    }
+
+    /// Calls that have a place.
+    pub(super) fn taken(&self) -> usize {
+        self.max.saturating_sub(self.places.available_permits())
+    }
+
+    /// A place for a call, until it is dropped.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`. Not a byte was sent.
+    pub(super) async fn enter(&self, shared: &Shared, endpoint: &Endpoint) -> Result<OwnedSemaphorePermit, Failure> {
+        if let Ok(place) = self.places.clone().try_acquire_owned() {
+            return Ok(place);
+        }
+        let config = &shared.config;
+        let overloaded = |limit: &str, max: usize, message: String| {
+            shared.metrics.overloaded.inc();
+            Failure::from(over(ErrorCode::Overloaded, limit, max as u64, message))
+        };
+        let _waiting = Waiting::enter(self, shared);
+        if self.waiting.load(Ordering::Relaxed) > config.waiting_max {
+            let message = format!("{} calls wait for {endpoint} already: calls.waiting_max", config.waiting_max);
+            return Err(overloaded("calls.waiting_max", config.waiting_max, message));
+        }
+        match timeout(config.room_timeout, self.places.clone().acquire_owned()).await {
+            Ok(place) => Ok(place.expect("nobody closes this semaphore")),
+            Err(_) => {
+                let (max, limit, waited) = (self.max, self.limit, config.room_timeout);
+                let message = format!(
+                    "{endpoint} has {max} calls, and none ended within {waited:?}: {limit}, calls.room_timeout"
+                );
+                Err(overloaded(limit, max, message))
+            }
+        }
+    }
+}
+
+/// Counted among those that wait.
+struct Waiting<'a> {
+    waiting: &'a AtomicUsize,
+    _queued: Counted,
+}
+
+impl Waiting<'_> {
+    fn enter<'a>(room: &'a ConcurrencyLimit, shared: &Shared) -> Waiting<'a> {
+        room.waiting.fetch_add(1, Ordering::Relaxed);
+        Waiting { waiting: &room.waiting, _queued: Counted::new(shared.metrics.queued.clone()) }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,253 @@
+//! Calls as frames on links: heads are written straight from their fields, bodies are parts of their own that are not copied.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::InstanceId;
+use weft_link::Parts;
+use weft_proto::internal::v1::{
+    CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, call_answer, call_frame,
+    call_open,
+};
+
+use super::failure::{Failed, Failure};
+use super::protocol::{Fields, Head};
+
+/// Field numbers of call.proto.
+mod field {
+    pub(super) const HEAD_INSTANCE: u32 = 1;
+    pub(super) const HEAD_PATH: u32 = 2;
+    pub(super) const HEAD_AUTHORITY: u32 = 3;
+    pub(super) const HEAD_HEADERS: u32 = 4;
+    pub(super) const HEAD_TIMEOUT: u32 = 5;
+    pub(super) const HEAD_CALL: u32 = 6;
+    pub(super) const HEAD_BODY: u32 = 7;
+    pub(super) const HEAD_CALLER: u32 = 8;
+    pub(super) const HEAD_PROTOCOL: u32 = 90;
+    pub(super) const NAME: u32 = 1;
+    pub(super) const VALUE: u32 = 2;
+    pub(super) const OPEN_HEAD: u32 = 1;
+    pub(super) const ANSWER_WHOLE: u32 = 1;
+    pub(super) const WHOLE_STATUS: u32 = 1;
+    pub(super) const WHOLE_HEADERS: u32 = 2;
+    pub(super) const WHOLE_TRAILERS: u32 = 3;
+    pub(super) const WHOLE_DATA: u32 = 4;
+    pub(super) const FRAME_RESPONSE: u32 = 1;
+    pub(super) const FRAME_DATA: u32 = 2;
+    pub(super) const FRAME_TRAILERS: u32 = 3;
+    pub(super) const RESPONSE_STATUS: u32 = 1;
+    pub(super) const RESPONSE_HEADERS: u32 = 2;
+    pub(super) const RESPONSE_END: u32 = 3;
+    pub(super) const TRAILERS: u32 = 1;
+}
+
+/// Bytes of a head without its headers, roughly.
+const HEAD_BYTES: usize = 128;
+/// Headers of one head or of trailers, at most: HTTP/2 counts 32 bytes for each, and its limits give fewer.
+pub(super) const HEADERS_MAX: usize = 16_384;
+
+/// A whole call as a request of the lane.
+pub(super) fn whole_call<'a>(
+    instance: InstanceId,
+    caller: &Caller,
+    request: &impl Head,
+    left: Option<Duration>,
+    id: u64,
+    body: impl Iterator<Item = &'a Bytes> + Clone,
+) -> Parts {
+    let mut head = head(instance, caller, request, left, id);
+    let bytes: usize = body.clone().map(Bytes::len).sum();
+    if bytes > 0 {
+        key(&mut head, field::HEAD_BODY, bytes);
+    }
+    let mut parts = Parts::with_capacity(3);
+    parts.push(head.freeze());
+    parts.extend(body.cloned());
+    parts
+}
+
+/// The first frame of a call's own stream.
+pub(super) fn open(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>) -> Parts {
+    let head = head(instance, caller, request, left, 0);
+    let mut open = BytesMut::with_capacity(8);
+    key(&mut open, field::OPEN_HEAD, head.len());
+    vec![open.freeze(), head.freeze()]
+}
+
+fn head(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>, id: u64) -> BytesMut {
+    let mut out = BytesMut::with_capacity(HEAD_BYTES + headers_bytes(request));
+    let Fields { path, authority, headers: pairs, .. } = request.fields();
+    number(&mut out, field::HEAD_INSTANCE, instance.0);
+    bytes(&mut out, field::HEAD_PATH, path.as_bytes());
+    bytes(&mut out, field::HEAD_AUTHORITY, authority.as_bytes());
+    headers(&mut out, field::HEAD_HEADERS, pairs);
+    if let Some(left) = left {
+        // 0 stands for no deadline.
+        number(&mut out, field::HEAD_TIMEOUT, u64::try_from(left.as_micros()).unwrap_or(u64::MAX).max(1));
+    }
+    if id != 0 {
+        encode_key(field::HEAD_CALL, WireType::SixtyFourBit, &mut out);
+        out.extend_from_slice(&id.to_le_bytes());
+    }
+    if let Some(caller) = caller.to_wire() {
+        prost::encoding::message::encode(field::HEAD_CALLER, &caller, &mut out);
+    }
+    if request.protocol() != CallProtocol::Unspecified {
+        number(&mut out, field::HEAD_PROTOCOL, request.protocol() as u64);
+    }
+    out
+}
+
+/// A whole answer.
+pub(super) fn whole_answer(head: &impl Head, data: &[Bytes], trailers: Option<&impl Head>) -> Parts {
+    let mut inner = BytesMut::with_capacity(16 + headers_bytes(head) + trailers.map_or(0, headers_bytes));
+    let Fields { status, headers: pairs, .. } = head.fields();
+    number(&mut inner, field::WHOLE_STATUS, status.into());
+    headers(&mut inner, field::WHOLE_HEADERS, pairs);
+    if let Some(trailers) = trailers {
+        headers(&mut inner, field::WHOLE_TRAILERS, trailers.fields().headers);
+    }
+    let data_bytes: usize = data.iter().map(Bytes::len).sum();
+    if data_bytes > 0 {
+        key(&mut inner, field::WHOLE_DATA, data_bytes);
+    }
+    let mut outer = BytesMut::with_capacity(8);
+    key(&mut outer, field::ANSWER_WHOLE, inner.len() + data_bytes);
+    let mut parts = Parts::with_capacity(2 + data.len());
+    parts.push(outer.freeze());
+    parts.push(inner.freeze());
+    parts.extend(data.iter().cloned());
+    parts
+}
+
+/// Any other answer to a whole call.
+pub(super) fn answer(answer: call_answer::Answer) -> Parts {
+    vec![CallAnswer { answer: Some(answer) }.encode_to_vec().into()]
+}
+
+/// The frame that begins an answer; `end`: it is all.
+pub(super) fn response(head: &impl Head, end: bool) -> Parts {
+    let mut inner = BytesMut::with_capacity(8 + headers_bytes(head));
+    let Fields { status, headers: pairs, .. } = head.fields();
+    number(&mut inner, field::RESPONSE_STATUS, status.into());
+    headers(&mut inner, field::RESPONSE_HEADERS, pairs);
+    number(&mut inner, field::RESPONSE_END, u64::from(end));
+    wrapped(field::FRAME_RESPONSE, inner)
+}
+
+/// The frame of a piece of a body.
+pub(super) fn data(data: Bytes) -> Parts {
+    let mut head = BytesMut::with_capacity(8);
+    key(&mut head, field::FRAME_DATA, data.len());
+    vec![head.freeze(), data]
+}
+
+/// The frame of a body's end.
+pub(super) fn end() -> Parts {
+    wrapped(field::FRAME_TRAILERS, BytesMut::new())
+}
+
+/// The same with trailers.
+pub(super) fn trailers(trailers: &impl Head) -> Parts {
+    let mut inner = BytesMut::with_capacity(headers_bytes(trailers));
+    headers(&mut inner, field::TRAILERS, trailers.fields().headers);
+    wrapped(field::FRAME_TRAILERS, inner)
+}
+
+/// Any other frame.
+pub(super) fn frame(frame: call_frame::Frame) -> Parts {
+    vec![CallFrame { frame: Some(frame) }.encode_to_vec().into()]
+}
+
+/// The first frame of a stream that goes on with a call of the lane.
+pub(super) fn continued(id: u64) -> Parts {
+    vec![CallOpen { open: Some(call_open::Open::Continued(id)) }.encode_to_vec().into()]
+}
+
+/// A failure as the peer is told it.
+pub(super) fn failure(failed: Failed) -> CallFailure {
+    CallFailure { error: Some(failed.error), not_sent: failed.not_sent, homeless: failed.homeless }
+}
+
+/// A failure as the peer tells it. It is the home node that knows whether the instance could be reached.
+pub(super) fn failed(failure: CallFailure) -> Failure {
+    let error = failure.error.unwrap_or_default();
+    let unreachable = failure.not_sent && error.code() == weft_proto::v1::ErrorCode::Unreachable;
+    Failure::Failed(Failed { error, not_sent: failure.not_sent, unreachable, homeless: failure.homeless })
+}
+
+/// The head of a request.
+///
+/// # Errors
+/// The peer broke the rules: one sentence.
+pub(super) fn request_of<H: Head>(head: &mut CallHead) -> Result<H, String> {
+    let (path, authority) = (std::mem::take(&mut head.path), std::mem::take(&mut head.authority));
+    read(Fields { path, authority, headers: std::mem::take(&mut head.headers), ..Fields::default() })
+}
+
+/// The head of an answer.
+///
+/// # Errors
+/// The peer broke the rules: one sentence.
+pub(super) fn response_of<H: Head>(status: u32, headers: Vec<CallHeader>) -> Result<H, String> {
+    read(Fields { status, headers, ..Fields::default() })
+}
+
+/// What comes behind a body.
+///
+/// # Errors
+/// The peer broke the rules: one sentence.
+pub(super) fn trailers_of<H: Head>(headers: Vec<CallHeader>) -> Result<H, String> {
+    read(Fields { headers, ..Fields::default() })
+}
+
+fn read<H: Head>(fields: Fields<String, Vec<CallHeader>>) -> Result<H, String> {
+    match fields.headers.len() {
+        count if count > HEADERS_MAX => Err(format!("{count} headers are more than {HEADERS_MAX}")),
+        _ => H::read(fields),
+    }
+}
+
+fn wrapped(number: u32, inner: BytesMut) -> Parts {
+    let mut outer = BytesMut::with_capacity(8 + inner.len());
+    key(&mut outer, number, inner.len());
+    outer.extend_from_slice(&inner);
+    vec![outer.freeze()]
+}
+
+fn key(out: &mut BytesMut, field: u32, length: usize) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+fn number(out: &mut BytesMut, field: u32, number: u64) {
+    encode_key(field, WireType::Varint, out);
+    encode_varint(number, out);
+}
+
+fn bytes(out: &mut BytesMut, field: u32, bytes: &[u8]) {
+    key(out, field, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+fn headers<'a>(out: &mut BytesMut, field: u32, headers: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+    for (name, value) in headers {
+        key(out, field, header_bytes(name, value));
+        bytes(out, field::NAME, name);
+        bytes(out, field::VALUE, value);
+    }
+}
+
+/// Bytes of a `CallHeader`: two fields, each with a key of one byte.
+fn header_bytes(name: &[u8], value: &[u8]) -> usize {
+    let part = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
+    part(name.len()) + part(value.len())
+}
+
+/// Enough room for the headers of a head.
+fn headers_bytes(head: &impl Head) -> usize {
+    head.fields().headers.map(|(name, value)| 4 + header_bytes(name, value)).sum()
+}

@@ -1,0 +1,293 @@
+//! The home node's side: calls that other nodes bring for instances whose home is here. They go to no other node.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{InstanceId, NodeId};
+use weft_host::{BoxFuture, Stage};
+use weft_link::{Lane, LinkStream, Parts};
+use weft_proto::internal::v1::{CallHead, InstanceRecord, call_answer};
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::{Counted, Kind, Span};
+
+use super::body::{Client, Opening, Part, Source, Target};
+use super::failure::Failure;
+use super::link_stream::{LinkClient, LinkSource};
+use super::protocol::Head;
+use super::{Calls, Protocol, Router, frames, link_stream};
+
+/// The largest answer that goes back as one frame.
+const WHOLE_ANSWER_BYTES_MAX: usize = 64 << 10;
+/// The reset of a call that nobody waits for, as HTTP/2 has it (CANCEL).
+const CANCELLED: u32 = 8;
+/// How long after its head an answer may end and still go back as one frame.
+const WHOLE_ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
+
+/// A call that a peer has brought.
+type Accepted<P> = (<P as Protocol>::Request, Option<Instant>, Arc<InstanceRecord>, Option<Span>);
+
+impl<P: Protocol> Calls<P> {
+    /// Serves a whole call of another node: a request of the call lane.
+    pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
+        let calls = self.clone();
+        Box::pin(Stage::Call.of(async move {
+            let (body, id) = (std::mem::take(&mut head.body), head.call);
+            let (request, deadline, instance, span) = match calls.accept(head).await {
+                Ok(accepted) => accepted,
+                Err(failure) => return Ok(answer_of(failure)),
+            };
+            let (tell, continues) = oneshot::channel();
+            let mut client = WholeClient::new(calls.router.clone(), from, id, tell);
+            let serving = calls.clone();
+            let mut work = Box::pin(async move {
+                // It lasts until the call is over.
+                let _span = span;
+                let request = Opening::new(&request, deadline, Whole(Some(body)));
+                let ended = serving.serve(&instance, request, &mut client).await;
+                client.end(ended).await
+            });
+            tokio::select! {
+                biased;
+                answer = &mut work => Ok(answer.unwrap_or_else(|| frames::answer(call_answer::Answer::Continued(id)))),
+                Ok(()) = continues => {
+                    calls.metrics().continued.inc();
+                    calls.router.shared.tasks.spawn("call answer", async move { drop(work.await) });
+                    Ok(frames::answer(call_answer::Answer::Continued(id)))
+                }
+            }
+        }))
+    }
+
+    /// Goes on with a whole call of this node, whose answer from `home` needs a stream.
+    pub fn go_on(&self, home: NodeId, id: u64, stream: LinkStream) {
+        self.router.continuations.give(home, id, stream);
+    }
+
+    /// Serves a call of another node on its own stream, which began with `head`.
+    pub async fn serve_stream(&self, head: CallHead, stream: LinkStream) {
+        let (source, target) = link_stream::ends(stream, true);
+        let mut client = LinkClient::new(target);
+        let ended = match self.accept(head).await {
+            Ok((request, deadline, instance, _span)) => {
+                self.serve(&instance, Opening::new(&request, deadline, source), &mut client).await
+            }
+            Err(failure) => Err(failure),
+        };
+        client.end(ended).await;
+    }
+
+    /// The request in a peer's frame, its deadline, the instance that it is for, and what is seen of it in its trace. Views differ
+    /// for a moment after an instance has got another home: whichever node the call has come to brings it to the instance.
+    ///
+    /// # Errors
+    /// `UNREACHABLE` if the instance is gone; not sent.
+    async fn accept(&self, mut head: CallHead) -> Result<Accepted<P>, Failure> {
+        let now = Instant::now();
+        let id = InstanceId(head.instance);
+        let caller = Caller::from_wire(head.caller.take());
+        let deadline = (head.timeout_us > 0).then(|| now.checked_add(Duration::from_micros(head.timeout_us))).flatten();
+        let known = self.router.view.borrow().registry.instance(id).cloned();
+        let instance = match known {
+            Some(instance) => instance,
+            // A box of its own, so that it takes no room in calls that do not wait.
+            None => Box::pin(self.router.learn(id, now, deadline)).await.ok_or_else(|| {
+                tracing::debug!(%caller, instance = %id, "a call comes for an instance that is not known here");
+                Failure::homeless(format!("instance {id} is not known at its home node (any more)"))
+            })?,
+        };
+        let request = frames::request_of(&mut head);
+        let request: P::Request = request.map_err(|reason| Failure::refused(ErrorCode::InvalidArgument, reason))?;
+        let span = self.router.tracer.follow(&caller.trace, Kind::Client, || "call an instance".into());
+        let span = span.map(|span| span.with("server.address", instance.address.as_str()));
+        let within = span.as_ref().and_then(|span| request.traced(span.trace()));
+        Ok((within.unwrap_or(request), deadline, instance, span))
+    }
+
+    async fn serve(
+        &self,
+        instance: &InstanceRecord,
+        mut request: Opening<'_, P, impl Source<P>>,
+        client: &mut impl Client<P>,
+    ) -> Result<(), Failure> {
+        let counted = self.metrics();
+        counted.served.inc();
+        let _open = Counted::new(&counted.served_open);
+        request.gather()?;
+        let deadline = request.deadline();
+        let local = pin!(self.local(instance, &mut request, client, || {}));
+        match deadline {
+            Some(deadline) => timeout_at(deadline, local).await.unwrap_or_else(|_| Err(Failure::late())),
+            None => local.await,
+        }
+    }
+}
+
+impl Router {
+    /// An instance that this node does not know of. If its copy of the registry is too old for it (a node that has just
+    /// started), it waits as long as a call waits for an instance.
+    async fn learn(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {
+        let _waiting = self.wait_in_line()?;
+        let until = now + self.shared.config.instance_wait;
+        let mut views = self.view.clone();
+        let settled = views.wait_for(|view| view.registry.instance(id).is_some() || view.registry.instance_gone(id));
+        let view = timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), settled).await.ok()?.ok()?;
+        view.registry.instance(id).cloned()
+    }
+}
+
+fn answer_of(failure: Failure) -> Parts {
+    frames::answer(match failure {
+        Failure::Failed(failed) => call_answer::Answer::Failure(frames::failure(failed)),
+        Failure::Reset(code) => call_answer::Answer::Reset(code),
+        // Nobody reads it.
+        Failure::Gone => call_answer::Answer::Reset(CANCELLED),
+    })
+}
+
+/// A whole body.
+struct Whole(Option<Bytes>);
+
+impl<P: Protocol> Source<P> for Whole {
+    async fn next(&mut self) -> Result<Part<P>, Failure> {
+        match self.0.take().filter(|data| !data.is_empty()) {
+            Some(data) => Ok(Part::Data(data, true)),
+            None => Ok(Part::End),
+        }
+    }
+    fn release(&mut self, _bytes: usize) {}
+}
+
+/// The client's node of a whole call: its answer is gathered, and goes back as one frame if it is short and quick.
+/// Otherwise a stream of its own takes it.
+struct WholeClient<P: Protocol> {
+    router: Arc<Router>,
+    from: NodeId,
+    id: u64,
+    state: State<P>,
+    /// Told when the answer needs a stream.
+    tell: Option<oneshot::Sender<()>>,
+}
+
+enum State<P: Protocol> {
+    Waiting,
+    Gathering { head: P::Response, since: Instant, data: Vec<Bytes>, bytes: usize, trailers: Option<P::Trailers> },
+    Streaming { client: LinkClient<P>, back: Box<LinkSource<P>> },
+}
+
+impl<P: Protocol> WholeClient<P> {
+    fn new(router: Arc<Router>, from: NodeId, id: u64, tell: oneshot::Sender<()>) -> Self {
+        WholeClient { router, from, id, state: State::Waiting, tell: Some(tell) }
+    }
+
+    /// The answer to the lane's request, unless it goes on in a stream.
+    async fn end(self, ended: Result<(), Failure>) -> Option<Parts> {
+        match (self.state, ended) {
+            (State::Streaming { client, .. }, ended) => {
+                client.end(ended).await;
+                None
+            }
+            (State::Gathering { head, data, trailers, .. }, Ok(())) => {
+                Some(frames::whole_answer(&head, &data, trailers.as_ref()))
+            }
+            (_, Err(failure)) => Some(answer_of(failure)),
+            (State::Waiting, Ok(())) => unreachable!("an answer has a head"),
+        }
+    }
+
+    /// Opens a stream for what is here and what follows.
+    async fn stream(&mut self) -> Result<(), Failure> {
+        let State::Gathering { head, data, .. } = std::mem::replace(&mut self.state, State::Waiting) else {
+            unreachable!("only a gathered answer is streamed")
+        };
+        let opened = self.router.links.open(self.from, Lane::Call).await;
+        let (back, mut target) = link_stream::ends(opened.map_err(|_| Failure::Gone)?, true);
+        target.say(frames::continued(self.id)).await?;
+        if let Some(tell) = self.tell.take() {
+            let _ = tell.send(());
+        }
+        let mut client = LinkClient::new(target);
+        client.head(head, false).await?;
+        // Within the first credit: nothing has to come back for it.
+        for data in data {
+            client.put(Part::Data(data, false)).await?;
+        }
+        self.state = State::Streaming { client, back: Box::new(back) };
+        Ok(())
+    }
+
+    /// Passes a part on, on the stream.
+    async fn pass_on(&mut self, part: Part<P>) -> Result<(), Failure> {
+        let State::Streaming { client, back } = &mut self.state else { unreachable!("the stream is open") };
+        tokio::select! {
+            biased;
+            done = client.put(part) => done,
+            failure = back.read_ahead() => Err(failure),
+        }
+    }
+}
+
+impl<P: Protocol> Target<P> for WholeClient<P> {
+    async fn put(&mut self, part: Part<P>) -> Result<(), Failure> {
+        match &mut self.state {
+            State::Waiting => unreachable!("an answer begins with its head"),
+            State::Gathering { data, bytes, trailers, .. } => match part {
+                Part::Data(more, _) if *bytes + more.len() <= WHOLE_ANSWER_BYTES_MAX => {
+                    *bytes += more.len();
+                    data.push(more);
+                    Ok(())
+                }
+                Part::Data(..) => {
+                    self.stream().await?;
+                    self.pass_on(part).await
+                }
+                Part::Trailers(last) => {
+                    *trailers = Some(last);
+                    Ok(())
+                }
+                Part::End => Ok(()),
+            },
+            State::Streaming { .. } => self.pass_on(part).await,
+        }
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        match &mut self.state {
+            State::Waiting => pending().await,
+            State::Gathering { since, .. } => {
+                tokio::time::sleep_until(*since + WHOLE_ANSWER_TIMEOUT).await;
+                Ok(())
+            }
+            State::Streaming { client, back } => tokio::select! {
+                biased;
+                failure = back.read_ahead() => Err(failure),
+                due = client.due() => due,
+            },
+        }
+    }
+
+    async fn attend(&mut self) -> Result<(), Failure> {
+        match &mut self.state {
+            State::Waiting => Ok(()),
+            State::Gathering { .. } => self.stream().await,
+            State::Streaming { client, .. } => client.attend().await,
+        }
+    }
+}
+
+impl<P: Protocol> Client<P> for WholeClient<P> {
+    async fn head(&mut self, head: P::Response, _end: bool) -> Result<(), Failure> {
+        let since = Instant::now();
+        self.state = State::Gathering { head, since, data: Vec::new(), bytes: 0, trailers: None };
+        Ok(())
+    }
+
+    fn is_answered(&self) -> bool {
+        !matches!(self.state, State::Waiting)
+    }
+}

@@ -1,0 +1,172 @@
+//! The ends of calls that are HTTP bodies, not streams of a connection.
+
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use http_body::{Body, Frame};
+use http_body_util::BodyExt;
+use parking_lot::Mutex;
+use weft_host::BoxFuture;
+
+use crate::{Client, Failure, Part, Protocol, Source, Target};
+
+/// A body that a call takes.
+pub struct Given<B: Body> {
+    body: B,
+    failure: fn(B::Error) -> Failure,
+}
+
+impl<B: Body> Given<B> {
+    /// `failure` says what it means when the body breaks.
+    pub fn new(body: B, failure: fn(B::Error) -> Failure) -> Given<B> {
+        Given { body, failure }
+    }
+
+    pub(super) fn body(&mut self) -> &mut B {
+        &mut self.body
+    }
+}
+
+impl<P, B> Source<P> for Given<B>
+where
+    P: Protocol<Trailers = HeaderMap>,
+    B: Body<Data = Bytes> + Send + Unpin,
+{
+    async fn next(&mut self) -> Result<Part<P>, Failure> {
+        loop {
+            let Some(frame) = self.body.frame().await else { return Ok(Part::End) };
+            match frame.map_err(self.failure)?.into_data() {
+                Ok(data) if data.is_empty() => {}
+                // Bodies that are translated on the way do not know which part is their last.
+                Ok(data) => return Ok(Part::Data(data, self.body.is_end_stream())),
+                Err(frame) => return Ok(frame.into_trailers().map_or(Part::End, Part::Trailers)),
+            }
+        }
+    }
+
+    fn release(&mut self, _: usize) {}
+}
+
+/// What the client of a call gets.
+enum Piece {
+    Head(Response<()>),
+    Frame(Frame<Bytes>),
+}
+
+/// What a call has given and nobody has read. The call goes on only while it is read, in the same task: so nobody has to be woken.
+type Place = Arc<Mutex<Option<Piece>>>;
+
+/// Makes a call by `work`, which answers to the client that it is given. The body that is returned drives it on as it is read, and
+/// cancels it when it is dropped.
+///
+/// # Errors
+/// `work` has failed before there was an answer.
+pub async fn answer<W>(work: impl FnOnce(Taker) -> W) -> Result<Response<Answering>, Failure>
+where
+    W: Future<Output = Result<(), Failure>> + Send + 'static,
+{
+    let place = Place::default();
+    let work = Box::pin(work(Taker { place: place.clone(), answered: false }));
+    let mut answering = Answering { work: Some(work), place, failure: None, has_yielded: false };
+    match poll_fn(|cx| answering.poll_piece(cx)).await {
+        Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
+        _ => Err(answering.failure.take().unwrap_or(Failure::Gone)),
+    }
+}
+
+/// Passes an answer on, as fast as it is read.
+pub struct Taker {
+    place: Place,
+    answered: bool,
+}
+
+impl Taker {
+    /// Waits until what was given before has been read.
+    async fn give(&self, piece: Piece) -> Result<(), Failure> {
+        let mut piece = Some(piece);
+        poll_fn(|_| {
+            let mut place = self.place.lock();
+            if place.is_some() {
+                return Poll::Pending;
+            }
+            *place = piece.take();
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+}
+
+impl<P: Protocol<Trailers = HeaderMap>> Target<P> for Taker {
+    async fn put(&mut self, part: Part<P>) -> Result<(), Failure> {
+        match part {
+            Part::Data(data, _) if data.is_empty() => Ok(()),
+            Part::Data(data, _) => self.give(Piece::Frame(Frame::data(data))).await,
+            Part::Trailers(trailers) => self.give(Piece::Frame(Frame::trailers(trailers))).await,
+            Part::End => Ok(()),
+        }
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        // The call is dropped with its answer.
+        pending().await
+    }
+}
+
+impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> Client<P> for Taker {
+    async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), Failure> {
+        self.answered = true;
+        self.give(Piece::Head(head)).await
+    }
+
+    fn is_answered(&self) -> bool {
+        self.answered
+    }
+}
+
+/// A call and what has come of it: the one goes on while the other is waited for.
+pub struct Answering {
+    work: Option<BoxFuture<'static, Result<(), Failure>>>,
+    place: Place,
+    failure: Option<Failure>,
+    /// Its reader has had a turn to write what came before the failure.
+    has_yielded: bool,
+}
+
+impl Answering {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+        if let Some(work) = &mut self.work
+            && let Poll::Ready(ended) = work.as_mut().poll(cx)
+        {
+            self.failure = ended.err();
+            self.work = None;
+        }
+        match self.place.lock().take() {
+            None if self.work.is_some() => Poll::Pending,
+            piece => Poll::Ready(piece),
+        }
+    }
+}
+
+impl Body for Answering {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
+        Poll::Ready(match ready!(self.poll_piece(cx)) {
+            Some(Piece::Frame(frame)) => Some(Ok(frame)),
+            Some(Piece::Head(_)) => None,
+            // hyper drops what it has not written when a body fails.
+            None if self.failure.is_some() && !self.has_yielded => {
+                self.has_yielded = true;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            // What has come must not look whole.
+            None => self.failure.take().map(|_| Err("the answer broke off")),
+        })
+    }
+}

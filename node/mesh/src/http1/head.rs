@@ -1,0 +1,43 @@
+//! Heads of HTTP requests as links carry them. Answers have the same as those of gRPC.
+
+use http::{Method, Uri};
+use weft_cluster::caller::Trace;
+use weft_proto::internal::v1::{CallHeader, CallProtocol};
+
+use crate::protocol::{Fields, Head};
+
+/// The name of the first header.
+const METHOD: &[u8] = b":method";
+
+/// What goes before the body of a request. Its target is a path; `host` is a header.
+#[derive(Debug)]
+pub struct Request(pub http::Request<()>);
+
+impl Head for Request {
+    fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
+        let method = (METHOD, self.0.method().as_str().as_bytes());
+        let headers = self.0.headers().iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
+        let path = self.0.uri().path_and_query().map_or("/", |path| path.as_str());
+        Fields { path, authority: "", status: 0, headers: std::iter::once(method).chain(headers) }
+    }
+
+    fn traced(&self, trace: &Trace) -> Option<Self> {
+        self.0.traced(trace).map(Request)
+    }
+
+    fn protocol(&self) -> CallProtocol {
+        CallProtocol::Http
+    }
+
+    fn read(mut fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
+        if fields.headers.first().is_none_or(|first| first.name != METHOD) {
+            return Err("the first header is no :method".into());
+        }
+        let method = Method::from_bytes(&fields.headers.remove(0).value).map_err(|error| format!("method: {error}"))?;
+        let path = Uri::try_from(fields.path).map_err(|error| format!("the path is not good: {error}"))?;
+        let mut request = http::Request::new(());
+        *request.headers_mut() = Head::read(Fields { headers: fields.headers, ..Fields::default() })?;
+        (*request.method_mut(), *request.uri_mut()) = (method, path);
+        Ok(Request(request))
+    }
+}

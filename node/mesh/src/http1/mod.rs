@@ -1,0 +1,81 @@
+//! HTTP: requests to instances over HTTP/1.1, with one on each connection at a time, and WebSockets.
+
+pub(super) mod bodies;
+mod connection;
+mod exchange;
+mod head;
+mod pool;
+mod request_body;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+use http::header::HOST;
+use http::{HeaderMap, HeaderName, Uri};
+use weft_cluster::errors::error;
+use weft_cluster::registry::HttpKey;
+use weft_cluster::route;
+use weft_proto::v1::{Error, ErrorCode};
+
+pub use head::Request;
+pub use pool::Http;
+
+use super::Calls;
+
+/// The client's deadline, as "1500ms" or "5s"; an instance is told what is left of it.
+pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
+/// The namespace in which the service is looked up.
+const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
+/// Requests with the same key go to the same instance, where the service is balanced so.
+const KEY: HeaderName = HeaderName::from_static("weft-key");
+
+/// The service that a request is for.
+pub struct Found {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name, "http:shop".
+    pub service: String,
+    /// By which an instance is chosen where the service is balanced so.
+    pub key: Option<u64>,
+}
+
+impl Calls<Http> {
+    /// The service that takes a request, if one does: see `route::http_service`.
+    pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<Found> {
+        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+        let namespace = text(NAMESPACE).unwrap_or_default();
+        let host = uri.authority().map(|authority| authority.as_str()).or_else(|| text(HOST)).unwrap_or_default();
+        let view = self.router.view.borrow();
+        let service = route::http_service(&view.registry, namespace, host, uri.path())?;
+        let key = headers.get(KEY).map(|key| key.as_bytes());
+        let key = key.or_else(|| service.http_keys().find_map(|place| key_at(place, uri, headers)));
+        let record = service.record();
+        Some(Found { namespace: record.namespace.clone(), service: record.name.clone(), key: key.map(route::key_hash) })
+    }
+
+    /// The same where `find` has found none: the service may have been registered a moment ago, through another node.
+    ///
+    /// # Errors
+    /// It is not known whether there is one.
+    pub async fn find_newest(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<Found>, Error> {
+        let is_newest = self.router.catch_up(None).await?;
+        match self.find(uri, headers) {
+            None if !is_newest => {
+                let message =
+                    "no service is known here that takes this request, and the registry's leader does not answer";
+                Err(error(ErrorCode::NotReady, message))
+            }
+            found => Ok(found),
+        }
+    }
+}
+
+fn key_at<'a>(place: HttpKey<'_>, uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+    match place {
+        HttpKey::Header(name) => headers.get(name).map(|value| value.as_bytes()),
+        HttpKey::Segment(number) => uri.path().split('/').nth(number).map(str::as_bytes),
+    }
+    .filter(|key| !key.is_empty())
+}

@@ -1,0 +1,125 @@
+//! The connections to one instance: opened when they are needed, closed when idle.
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, Response};
+use tokio::time::{Instant, timeout};
+use weft_cluster::ids::InstanceId;
+use weft_net::endpoint::{Endpoint, Speaks, Wire};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_telemetry::Counted;
+
+use super::connection::{Connection, Lease};
+use super::exchange;
+use super::head::Request;
+use crate::body::{Client, Opening, Source};
+use crate::concurrency::ConcurrencyLimit;
+use crate::failure::Failure;
+use crate::idle::{Age, Probe};
+use crate::{Protocol, Shared};
+
+/// HTTP servers close what is idle after 5 s and less, and would meet the next request with a closed door.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// HTTP: the connections to one instance.
+pub struct Http {
+    id: InstanceId,
+    pub(super) endpoint: Endpoint,
+    pub(super) shared: Arc<Shared>,
+    pub(super) room: ConcurrencyLimit,
+    /// Those without a request, the last one used at the end.
+    idle: Mutex<Vec<Connection>>,
+}
+
+impl Protocol for Http {
+    type Request = Request;
+    type Response = Response<()>;
+    type Trailers = HeaderMap;
+
+    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Http> {
+        let room = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
+        let endpoint = Endpoint::of(instance);
+        Arc::new(Http { id: InstanceId(instance.id), endpoint, shared, room, idle: Mutex::default() })
+    }
+
+    fn fits(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.is_of(instance)
+    }
+
+    fn carry(
+        self: &Arc<Self>,
+        request: &mut Opening<'_, Http, impl Source<Http>>,
+        client: &mut impl Client<Http>,
+        on_head: &mut (impl FnMut() + Send),
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
+        exchange::carry(self, request, client, on_head)
+    }
+
+    fn sweep(self: &Arc<Self>, healthy: bool) {
+        let now = Instant::now();
+        self.idle.lock().retain_mut(|it| healthy && !it.age.is_over(now, IDLE_TIMEOUT) && it.is_quiet());
+    }
+}
+
+impl Http {
+    /// A connection without a request: one that is there, or a new one.
+    ///
+    /// # Errors
+    /// `UNREACHABLE` if none can be opened. Not a byte was sent.
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+        let connection = match self.take_idle() {
+            Some(connection) => connection,
+            // A box of its own, so that it takes no room in calls that find one.
+            None => Box::pin(self.open()).await.map_err(Failure::unreachable)?,
+        };
+        Ok(Lease::new(connection, self.clone()))
+    }
+
+    /// The connection is there for the next request.
+    pub(super) fn keep(&self, connection: Connection) {
+        self.idle.lock().push(connection);
+    }
+
+    /// Of a request that is sent now.
+    pub(super) fn probe(&self) -> Probe<'_, Connection> {
+        Probe::new(&self.idle)
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        let (mut idle, now) = (self.idle.lock(), Instant::now());
+        while let Some(mut connection) = idle.pop() {
+            if !connection.age.is_over(now, IDLE_TIMEOUT) && connection.is_quiet() {
+                return Some(connection);
+            }
+        }
+        None
+    }
+
+    async fn open(&self) -> Result<Connection, String> {
+        let (metrics, config) = (&self.shared.metrics, &self.shared.config);
+        let within = config.connect_timeout;
+        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, Speaks::Http1)).await;
+        match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
+            Ok(opened) => {
+                metrics.connects.inc();
+                let wire = Wire::new(opened.io, Counted::new(metrics.connections_open.clone()));
+                let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+                Connection::new(wire, head_bytes_max, Age::new(&self.endpoint, config))
+                    .await
+                    .map_err(|error| error.to_string())
+            }
+            Err(reason) => {
+                metrics.connect_failures.inc();
+                Err(reason)
+            }
+        }
+    }
+
+    /// The instance is in doubt: it is checked at once.
+    pub(super) fn failed(&self, reason: &str) {
+        tracing::debug!(instance = %self.id, reason, "an instance cannot be reached");
+        (self.shared.failed)(self.id, reason);
+    }
+}

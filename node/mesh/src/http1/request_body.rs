@@ -1,0 +1,95 @@
+//! The body of a request on its way to an instance.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use tokio::sync::mpsc;
+
+use super::pool::Http;
+use crate::body::{Part, Target};
+use crate::failure::Failure;
+
+/// What hyper reads.
+pub(super) enum Sent {
+    /// All of it is here.
+    Whole(std::vec::IntoIter<Bytes>),
+    /// Parts, as they come; true: the last one has been read.
+    Parts(mpsc::Receiver<Part<Http>>, bool),
+}
+
+/// Where parts go; none do if the body was whole.
+pub(super) struct Parts(Option<mpsc::Sender<Part<Http>>>);
+
+/// A body that is all here: `whole`, which may be nothing. Or one in two halves: parts go into one, and hyper takes them out of the
+/// other.
+pub(super) fn body(whole: Option<Vec<Bytes>>) -> (Parts, Sent) {
+    match whole {
+        Some(whole) => (Parts(None), Sent::Whole(whole.into_iter())),
+        None => {
+            let (parts, received) = mpsc::channel(1);
+            (Parts(Some(parts)), Sent::Parts(received, false))
+        }
+    }
+}
+
+impl Target<Http> for Parts {
+    async fn put(&mut self, part: Part<Http>) -> Result<(), Failure> {
+        let is_last = !matches!(part, Part::Data(_, false));
+        let Some(parts) = &self.0 else { return Err(Failure::Gone) };
+        parts.send(part).await.map_err(|_| Failure::Gone)?;
+        if is_last {
+            self.0 = None;
+        }
+        Ok(())
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        match &self.0 {
+            None => pending().await,
+            Some(parts) => {
+                parts.closed().await;
+                Err(Failure::Gone)
+            }
+        }
+    }
+}
+
+impl Body for Sent {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
+        let (received, ended) = match &mut *self {
+            Sent::Whole(parts) => return Poll::Ready(parts.next().map(|data| Ok(Frame::data(data)))),
+            Sent::Parts(_, true) => return Poll::Ready(None),
+            Sent::Parts(received, ended) => (received, ended),
+        };
+        let part = ready!(received.poll_recv(cx));
+        *ended = !matches!(part, Some(Part::Data(_, false)));
+        Poll::Ready(match part {
+            Some(Part::Data(data, _)) => Some(Ok(Frame::data(data))),
+            Some(Part::Trailers(trailers)) => Some(Ok(Frame::trailers(trailers))),
+            Some(Part::End) => None,
+            // The instance must not take a part for the whole.
+            None => Some(Err("the call is given up")),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Sent::Whole(parts) => parts.as_slice().is_empty(),
+            Sent::Parts(_, ended) => *ended,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Sent::Whole(parts) => SizeHint::with_exact(parts.as_slice().iter().map(|data| data.len() as u64).sum()),
+            Sent::Parts(_, true) => SizeHint::with_exact(0),
+            Sent::Parts(..) => SizeHint::default(),
+        }
+    }
+}

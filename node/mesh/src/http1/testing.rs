@@ -1,0 +1,67 @@
+//! An HTTP instance.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::UPGRADE;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
+
+use crate::testing::MemoryNet;
+
+/// The connections of an instance, and the requests that came on them.
+#[derive(Clone, Default)]
+pub struct Seen {
+    pub connections: Arc<Mutex<usize>>,
+    pub requests: Arc<Mutex<Vec<String>>>,
+}
+
+/// An instance at a port: it gives bodies back, also those of WebSockets. Requests of /vanish end their
+/// connection.
+pub fn serve(net: &MemoryNet, port: u16) -> Seen {
+    let (mut taken, seen) = (net.take(port), Seen::default());
+    let told = seen.clone();
+    tokio::spawn(async move {
+        while let Some(io) = taken.recv().await {
+            *told.connections.lock() += 1;
+            let told = told.clone();
+            let service = service_fn(move |request| answer(told.clone(), request));
+            let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service);
+            tokio::spawn(serving.with_upgrades());
+        }
+    });
+    seen
+}
+
+async fn answer(seen: Seen, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
+    seen.requests.lock().push(format!("{} {}", request.method(), request.uri()));
+    let status = if request.uri().path() == "/teapot" { StatusCode::IM_A_TEAPOT } else { StatusCode::OK };
+    if request.uri().path() == "/vanish" {
+        return Err("gone");
+    }
+    if let Some(protocol) = request.headers().get(UPGRADE).cloned() {
+        tokio::spawn(echo(hyper::upgrade::on(&mut request)));
+        let mut answer = Response::new(Full::default());
+        *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        answer.headers_mut().insert(UPGRADE, protocol);
+        return Ok(answer);
+    }
+    let body = request.into_body().collect().await.map_err(|_| "a broken body")?.to_bytes();
+    let mut answer = Response::new(Full::new(body));
+    *answer.status_mut() = status;
+    Ok(answer)
+}
+
+async fn echo(connection: OnUpgrade) {
+    let (mut read, mut write) = tokio::io::split(TokioIo::new(connection.await.expect("an upgrade")));
+    tokio::io::copy(&mut read, &mut write).await.expect("an echo");
+    write.shutdown().await.expect("an end");
+}

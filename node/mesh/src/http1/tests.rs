@@ -1,0 +1,238 @@
+//! Requests to instances, over connections of memory.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
+use http::{Method, StatusCode};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::InstanceId;
+use weft_proto::internal::v1::{CallHead, InstanceRecord};
+use weft_proto::v1::ErrorCode;
+
+use super::exchange::frame;
+use super::testing::serve;
+use super::{Http, Request};
+use crate::frames::{request_of, whole_call};
+use crate::testing::{MemoryNet, Node, SERVICE, authority, pair, record, view};
+use crate::{Call, CallsConfig, Failure, Whole};
+
+const GOLDEN: &str = "08ac0212092f636172743f783d311a00220e0a073a6d6574686f64120350555422140a04686f7374120c73686f702e6578616d706c65310100000000000000d00502";
+
+fn request(method: Method, path: &'static str) -> Request {
+    let request = http::Request::builder().method(method).uri(path).header("host", "shop.example");
+    Request(request.body(()).expect("a head"))
+}
+
+async fn ask(node: &Node<Http>, method: Method, path: &'static str, body: &str) -> Result<Whole<Http>, Failure> {
+    let Request(mut head) = request(method, path);
+    if !body.is_empty() {
+        head.headers_mut().insert(CONTENT_LENGTH, body.len().into());
+    }
+    let head = Request(head);
+    let call = Call {
+        caller: Caller::anonymous(),
+        client: "",
+        namespace: "",
+        service: SERVICE,
+        method: head.0.method().as_str(),
+        deadline: None,
+        idempotent: *head.0.method() != Method::POST,
+        once: false,
+        key: None,
+        hops: 0,
+    };
+    node.calls.exchange(&call, &head, Bytes::from(body.to_owned())).await
+}
+
+#[tokio::test]
+async fn requests_go_to_instances_here_and_at_other_nodes() {
+    for is_home in [true, false] {
+        let (net, near, far) = pair::<Http>(2).await;
+        let seen = serve(&net, 80);
+        let node = if is_home { &far } else { &near };
+        for body in ["".to_owned(), "x".to_owned(), "x".repeat(300_000)] {
+            let whole = ask(node, Method::POST, "/cart?x=1", &body).await.expect("an answer");
+            assert_eq!((whole.head.status(), whole.data), (StatusCode::OK, Bytes::from(body)));
+        }
+        assert_eq!(
+            ask(node, Method::GET, "/teapot", "").await.expect("an answer").head.status(),
+            StatusCode::IM_A_TEAPOT
+        );
+        assert_eq!(*seen.requests.lock(), ["POST /cart?x=1", "POST /cart?x=1", "POST /cart?x=1", "GET /teapot"]);
+        assert_eq!(*seen.connections.lock(), 1, "one connection has all of them");
+    }
+}
+
+#[test]
+fn the_instance_is_told_how_a_body_ends_and_not_what_its_client_says() {
+    for (method, length, ended, wanted) in [
+        (Method::GET, None, true, (None, None, None)),
+        (Method::GET, None, false, (None, Some("chunked"), Some("close"))),
+        (Method::GET, Some("5"), true, (Some("0"), None, None)),
+        (Method::POST, None, true, (Some("0"), None, None)),
+        (Method::POST, Some("5"), false, (Some("5"), None, None)),
+    ] {
+        let Request(mut head) = request(method, "/");
+        if let Some(length) = length {
+            head.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static(length));
+        }
+        frame(&mut head, ended);
+        let text = |name| head.headers().get(name).map(|value| value.to_str().expect("text"));
+        let found = (text(CONTENT_LENGTH), text(TRANSFER_ENCODING), text(CONNECTION));
+        assert_eq!(found, wanted, "{} {length:?}", head.method());
+    }
+}
+
+#[tokio::test]
+async fn only_what_may_run_twice_is_sent_again() {
+    let (net, near, _far) = pair::<Http>(2).await;
+    let seen = serve(&net, 80);
+    let code = |ended: Result<Whole<Http>, Failure>| match ended {
+        Err(Failure::Failed(failed)) => failed.error.code(),
+        _ => panic!("there is no answer"),
+    };
+    assert_eq!(code(ask(&near, Method::POST, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(seen.requests.lock().len(), 1);
+    assert_eq!(code(ask(&near, Method::PUT, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(seen.requests.lock().len(), 1 + CallsConfig::default().attempts_max as usize);
+}
+
+#[tokio::test]
+async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() {
+    for (is_home, method, wanted) in [
+        (true, Method::PUT, Ok("ok")),
+        (false, Method::PUT, Ok("ok")),
+        (true, Method::POST, Err(ErrorCode::OutcomeUnknown)),
+    ] {
+        let (net, near, far) = pair::<Http>(2).await;
+        let mut taken = net.take(80);
+        tokio::spawn(async move {
+            for body in ["", "ok"] {
+                let Some(mut io) = taken.recv().await else { return };
+                let mut asked = Vec::new();
+                while !asked.ends_with(b"\r\n\r\nx") {
+                    asked.push(io.read_u8().await.expect("a request"));
+                }
+                let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{body}");
+                io.write_all(answer.as_bytes()).await.expect("there is room");
+            }
+        });
+        let found = match ask(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
+            Ok(whole) => Ok(whole.data),
+            Err(Failure::Failed(failed)) => Err(failed.error.code()),
+            Err(_) => panic!("the client is there"),
+        };
+        assert_eq!(found, wanted.map(Bytes::from), "{method}, at home: {is_home}");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_has_ended_takes_no_request() {
+    let (net, _near, far) = pair::<Http>(2).await;
+    let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
+    let counted = connections.clone();
+    tokio::spawn(async move {
+        while let Some(mut io) = taken.recv().await {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let mut asked = Vec::new();
+            while !asked.ends_with(b"\r\n\r\nx") {
+                asked.push(io.read_u8().await.expect("a request"));
+            }
+            // It does not say that it hangs up.
+            io.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.expect("there is room");
+        }
+    });
+    for _ in 0..3 {
+        let whole = ask(&far, Method::POST, "/", "x").await.expect("an answer");
+        assert_eq!(whole.data, "ok");
+    }
+    assert_eq!(connections.load(Ordering::Relaxed), 3);
+}
+
+#[tokio::test]
+async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
+    for (method, body, answer, wanted) in [
+        (Method::GET, "", "200 OK\r\ncontent-length: 0\r\n\r\n", 1),
+        (Method::POST, "x", "200 OK\r\ncontent-length: 0\r\n\r\n", 1),
+        (Method::GET, "x", "200 OK\r\ncontent-length: 0\r\n\r\n", 2),
+        (Method::HEAD, "", "200 OK\r\ncontent-length: 2\r\n\r\n", 2),
+        (Method::GET, "", "304 Not Modified\r\ncontent-length: 2\r\n\r\n", 2),
+    ] {
+        let (net, _near, far) = pair::<Http>(2).await;
+        let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
+        let counted = connections.clone();
+        tokio::spawn(async move {
+            while let Some(mut io) = taken.recv().await {
+                counted.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(async move {
+                    let (mut asked, end) = (Vec::new(), format!("\r\n\r\n{body}"));
+                    while let Ok(byte) = io.read_u8().await {
+                        asked.push(byte);
+                        if asked.ends_with(end.as_bytes()) {
+                            asked.clear();
+                            io.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.expect("there is room");
+                        }
+                    }
+                });
+            }
+        });
+        for _ in 0..2 {
+            ask(&far, method.clone(), "/", body).await.expect("an answer");
+        }
+        assert_eq!(connections.load(Ordering::Relaxed), wanted, "{method} {body:?}, {answer:?}");
+    }
+}
+
+/// A node that is the home of an instance whose name leads to port 80.
+async fn home() -> (Arc<MemoryNet>, Node<Http>) {
+    let net = MemoryNet::new();
+    net.name("shop.example:1", &[80]);
+    let node = Node::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let instance = InstanceRecord { address: "shop.example:1".into(), ..record(1, node.id(), 80) };
+    node.view.send_replace(Arc::new(view(node.id(), &[instance], &[])));
+    (net, node)
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_have_gone_silent_cost_one_request() {
+    let (net, node) = home().await;
+    let (relay, seen) = (net.relay(80, 90), serve(&net, 90));
+    let post = || tokio::time::timeout(Duration::from_millis(100), ask(&node, Method::POST, "/", "x"));
+    futures::future::join_all([post(), post(), post()]).await;
+    assert_eq!(*seen.connections.lock(), 3);
+    relay.send_replace(());
+    assert!(post().await.is_err());
+    assert_eq!(post().await.expect("in time").expect("an answer").data, "x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_follow_the_name_of_their_instance() {
+    let (net, node) = home().await;
+    let [old, new] = [80, 81].map(|port| serve(&net, port));
+    let seconds = CallsConfig::default().resolve_interval.as_secs() as usize;
+    for _ in 0..seconds + 2 {
+        ask(&node, Method::GET, "/", "").await.expect("an answer");
+        net.name("shop.example:1", &[81]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!((old.requests.lock().len(), new.requests.lock().len()), (seconds, 2));
+}
+
+/// Other nodes may be older or newer: they read these bytes.
+#[test]
+fn heads_stay_as_they_are() {
+    let head = request(Method::PUT, "/cart?x=1");
+    let bytes = whole_call(InstanceId(300), &Caller::anonymous(), &head, None, 1, [].iter()).concat();
+    assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);
+    let mut read = CallHead::decode(&*bytes).expect("readable");
+    let Request(read) = request_of(&mut read).expect("good");
+    assert_eq!((read.method(), read.uri(), read.headers()), (head.0.method(), head.0.uri(), head.0.headers()));
+    assert!(request_of::<Request>(&mut CallHead { path: "/".into(), ..Default::default() }).is_err(), "no method");
+}

@@ -1,0 +1,98 @@
+//! WebSockets and other protocols that begin as HTTP: once an instance has agreed, the connection carries bytes both ways, which are the bodies of the call.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use http::header::UPGRADE;
+use http::{Response, StatusCode};
+use http_body::Frame;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncWriteExt, WriteHalf};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::io::ReaderStream;
+
+use super::bodies::Given;
+use super::connection::Answer;
+use super::exchange::{failure, frame, reason, to_instance};
+use super::pool::Http;
+use super::{Request, request_body};
+use crate::body::{Client, Opening, Part, Source, Target, pass_and_stay};
+use crate::failure::Failure;
+use crate::relay::relay;
+
+/// Bytes that are read at once.
+const READ_BYTES: usize = 16 << 10;
+
+/// Whether a request asks for that.
+pub(super) fn is_asked(head: &Request) -> bool {
+    head.0.headers().contains_key(UPGRADE)
+}
+
+/// Brings such a request to the instance, and what it says to `client`.
+pub(super) async fn carry(
+    pool: &Arc<Http>,
+    request: &mut Opening<'_, Http, impl Source<Http>>,
+    client: &mut impl Client<Http>,
+    on_head: &mut impl FnMut(),
+) -> Result<(), Failure> {
+    let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
+    frame(&mut head, true);
+    let (agreed, opened) = oneshot::channel();
+    let begin = async {
+        let mut lease = pool.lease().await?;
+        let asked = lease.ask(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
+        let mut response = asked.map_err(|error| failure(&error))?;
+        let mut answer = Response::new(());
+        (*answer.status_mut(), *answer.headers_mut()) = (response.status(), response.headers().clone());
+        let body: UnsyncBoxBody<Bytes, String> = match response.status() {
+            StatusCode::SWITCHING_PROTOCOLS => {
+                let io = lease.drive(hyper::upgrade::on(&mut response)).await;
+                let io = io.map_err(|error| Failure::unknown(reason(&error)))?;
+                let (read, write) = tokio::io::split(TokioIo::new(io));
+                // The other end of it is in this call.
+                let _ = agreed.send(write);
+                let read = ReaderStream::with_capacity(read, READ_BYTES);
+                let frames = read.map(|data| data.map(Frame::data).map_err(|error| error.to_string()));
+                StreamBody::new(frames).boxed_unsync()
+            }
+            // It does not want to: this is an answer as all others.
+            _ => Answer { body: response.into_body(), lease }.map_err(|error| reason(&error)).boxed_unsync(),
+        };
+        Ok((answer, Given::new(body, Failure::unknown), false))
+    };
+    let up = async {
+        let mut out = match opened.await {
+            Ok(write) => Out(write),
+            Err(_) => std::future::pending().await,
+        };
+        pass_and_stay(request, &mut out, false).await
+    };
+    relay(pin!(up), pin!(begin), client, on_head).await
+}
+
+/// What goes to the instance.
+struct Out(WriteHalf<TokioIo<Upgraded>>);
+
+impl Target<Http> for Out {
+    async fn put(&mut self, part: Part<Http>) -> Result<(), Failure> {
+        let written = match part {
+            Part::Data(data, _) => match self.0.write_all(&data).await {
+                Ok(()) => self.0.flush().await,
+                broken => broken,
+            },
+            Part::Trailers(_) | Part::End => self.0.shutdown().await,
+        };
+        written.map_err(|_| Failure::Gone)
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        // Its answer says when it has gone.
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,120 @@
+//! The two ends of a body that are HTTP/2 streams.
+
+use std::future::{Future, pending, poll_fn};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::RecvStream;
+use weft_net::budget::Budget;
+use weft_net::http2::{Broken, SendBody};
+
+use super::pool::Http2;
+use super::read_ahead::Ahead;
+use crate::body::{Part, Source, Target};
+use crate::failure::Failure;
+
+/// The body of an HTTP/2 message that comes in.
+pub struct H2Source {
+    stream: RecvStream,
+    /// What was read ahead.
+    ahead: Ahead,
+    /// Data has ended, trailers have not.
+    trailers: bool,
+    /// What came after the data that was read ahead.
+    broken: Option<Failure>,
+    failure: fn(h2::Error) -> Failure,
+}
+
+impl H2Source {
+    /// `failure` says what it means when the stream breaks; `unread` is what all calls may hold of what nobody takes.
+    pub fn new(stream: RecvStream, unread: &Budget, failure: fn(h2::Error) -> Failure) -> Self {
+        H2Source { stream, ahead: Ahead::new(unread), trailers: false, broken: None, failure }
+    }
+
+    /// Nothing follows.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.ahead.is_empty() && self.stream.is_end_stream()
+    }
+
+    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<Failure> {
+        while !self.trailers && self.broken.is_none() {
+            match ready!(self.stream.poll_data(context)) {
+                Some(Ok(data)) => {
+                    if !self.ahead.push(data) {
+                        return Poll::Ready(self.ahead.refusal());
+                    }
+                }
+                Some(Err(error)) => self.broken = Some((self.failure)(error)),
+                None => self.trailers = true,
+            }
+        }
+        // What follows is taken in its turn.
+        Poll::Pending
+    }
+}
+
+impl Source<Http2> for H2Source {
+    fn next(&mut self) -> impl Future<Output = Result<Part<Http2>, Failure>> + Send {
+        poll_fn(|context| {
+            if let Some(data) = self.ahead.pop() {
+                let end = !self.trailers && self.broken.is_none() && self.is_ended();
+                return Poll::Ready(Ok(Part::Data(data, end)));
+            }
+            if let Some(failure) = self.broken.take() {
+                return Poll::Ready(Err(failure));
+            }
+            while !self.trailers {
+                match self.stream.poll_data(context) {
+                    Poll::Pending => return Poll::Pending,
+                    Poll::Ready(Some(Ok(data))) => {
+                        let end = self.stream.is_end_stream();
+                        if !data.is_empty() || end {
+                            return Poll::Ready(Ok(Part::Data(data, end)));
+                        }
+                    }
+                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Err((self.failure)(error))),
+                    Poll::Ready(None) => self.trailers = true,
+                }
+            }
+            self.stream.poll_trailers(context).map(|trailers| match trailers {
+                Ok(Some(trailers)) => Ok(Part::Trailers(trailers)),
+                Ok(None) => Ok(Part::End),
+                Err(error) => Err((self.failure)(error)),
+            })
+        })
+    }
+
+    fn release(&mut self, bytes: usize) {
+        // Refused only for bytes released before.
+        let _ = self.stream.flow_control().release_capacity(bytes);
+    }
+
+    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+        poll_fn(|context| self.poll_ahead(context))
+    }
+}
+
+impl From<Broken> for Failure {
+    /// Whatever the reason, nobody takes more.
+    fn from(_: Broken) -> Failure {
+        Failure::Gone
+    }
+}
+
+/// An HTTP/2 message that goes out.
+impl Target<Http2> for SendBody {
+    async fn put(&mut self, part: Part<Http2>) -> Result<(), Failure> {
+        match part {
+            Part::Data(data, end) => Ok(self.data(data, end).await?),
+            Part::Trailers(trailers) => Ok(self.trailers(trailers)?),
+            Part::End => Ok(self.data(Bytes::new(), true).await?),
+        }
+    }
+
+    async fn due(&mut self) -> Result<(), Failure> {
+        if self.is_ended() {
+            return pending().await;
+        }
+        Err(poll_fn(|context| self.poll_gone(context)).await.into())
+    }
+}

@@ -1,0 +1,77 @@
+//! One call over a connection to an instance, and what came of it.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use http::Response;
+use tokio::time::Instant;
+use weft_net::http2::SendBody;
+use weft_proto::v1::ErrorCode;
+
+use super::body::H2Source;
+use super::pool::{Http2, Lease};
+use super::response::Answer;
+use super::{failure, request};
+use crate::body::{Client, Opening, Source, pass_and_stay};
+use crate::failure::Failure;
+use crate::relay::{beside, relay};
+
+/// Brings a request to the instance, over whichever connection has a place.
+pub(super) async fn carry(
+    pool: &Arc<Http2>,
+    request: &mut Opening<'_, Http2, impl Source<Http2>>,
+    client: &mut impl Client<Http2>,
+    on_head: &mut impl FnMut(),
+) -> Result<(), Failure> {
+    let mut lease = beside(client, pin!(pool.lease())).await??;
+    let ended = over(&mut lease, request, client, on_head).await;
+    match ended {
+        Err(Failure::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
+            lease.close();
+            Err(Failure::refused(ErrorCode::Unreachable, failed.error.message))
+        }
+        Err(Failure::Failed(failed)) if failed.is_stale() => {
+            lease.close();
+            Err(Failure::Failed(failed))
+        }
+        ended => ended,
+    }
+}
+
+/// Sends the call over a connection and passes its answer on.
+async fn over(
+    lease: &mut Lease,
+    request: &mut Opening<'_, Http2, impl Source<Http2>>,
+    client: &mut impl Client<Http2>,
+    on_head: &mut impl FnMut(),
+) -> Result<(), Failure> {
+    let head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
+    lease.check_headers(&head)?;
+    let ended = request.is_empty();
+    let (response, stream) = lease.sender().send_request(head, ended).map_err(not_taken)?;
+    let (unread, header_bytes_max, broken) = (lease.unread().clone(), lease.header_bytes_max(), lease.broken());
+    // Dropped with the lease: it knows when the instance may be told that the call is given up.
+    let window = lease.window();
+    let target = lease.hold(if ended { SendBody::ended(stream) } else { SendBody::sharing(stream, window) });
+    let begin = async {
+        let (head, body) = response.await.map_err(failure::of_instance)?.into_parts();
+        let head = Response::from_parts(head, ());
+        let body = H2Source::new(body, &unread, failure::of_answer);
+        let end = body.is_ended();
+        let answer = Answer::new(&head, body, end, header_bytes_max, broken)?;
+        Ok((head, answer, end))
+    };
+    let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client, on_head).await;
+    if matches!(relayed, Ok(()) | Err(Failure::Reset(_))) {
+        lease.is_over();
+    }
+    relayed
+}
+
+/// The connection has not taken the call: not a byte was sent.
+fn not_taken(error: h2::Error) -> Failure {
+    if error.is_io() || error.is_go_away() {
+        return Failure::refused(ErrorCode::Unreachable, format!("the connection to the instance has ended: {error}"));
+    }
+    Failure::refused(ErrorCode::Internal, format!("the call cannot be sent on: {error}"))
+}

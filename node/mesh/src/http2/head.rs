@@ -1,0 +1,280 @@
+//! Heads and trailers of HTTP as links carry them.
+
+use http::uri::Scheme;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use tonic::Code;
+use weft_cluster::caller::Trace;
+use weft_cluster::route;
+use weft_proto::internal::v1::CallHeader;
+use weft_telemetry::TRACEPARENT;
+
+use crate::outcome::OK;
+use crate::protocol::{Fields, Head};
+
+impl Head for Request<()> {
+    fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
+        let path = self.uri().path_and_query().map_or("", |path| path.as_str());
+        let authority = self.uri().authority().map_or("", |authority| authority.as_str());
+        Fields { path, authority, status: 0, headers: pairs(self.headers()) }
+    }
+
+    fn traced(&self, trace: &Trace) -> Option<Self> {
+        let parent = HeaderValue::from_str(trace.parent()?).ok()?;
+        let mut request = self.clone();
+        request.headers_mut().insert(HeaderName::from_static(TRACEPARENT), parent);
+        Some(request)
+    }
+
+    fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
+        let mut uri = Uri::builder().path_and_query(fields.path);
+        if !fields.authority.is_empty() {
+            uri = uri.scheme(Scheme::HTTP).authority(fields.authority);
+        }
+        let mut request = Request::new(());
+        *request.headers_mut() = map(fields.headers)?;
+        *request.uri_mut() = uri.build().map_err(|error| format!("the path or the authority is not good: {error}"))?;
+        route::method_of(request.uri().path()).ok_or("the path names no method")?;
+        Ok(request)
+    }
+}
+
+impl Head for Response<()> {
+    fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
+        Fields { path: "", authority: "", status: self.status().as_u16().into(), headers: pairs(self.headers()) }
+    }
+
+    fn code(&self) -> Option<&'static str> {
+        match self.status().as_u16() / 100 {
+            4 => Some("HTTP_4XX"),
+            5 => Some("HTTP_5XX"),
+            _ => self.headers().code(),
+        }
+    }
+
+    fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
+        let code = u16::try_from(fields.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
+        let mut response = Response::new(());
+        *response.status_mut() = code.ok_or_else(|| format!("{} is no HTTP status", fields.status))?;
+        *response.headers_mut() = map(fields.headers)?;
+        Ok(response)
+    }
+}
+
+/// Trailers.
+impl Head for HeaderMap {
+    fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
+        Fields { path: "", authority: "", status: 0, headers: pairs(self) }
+    }
+
+    fn code(&self) -> Option<&'static str> {
+        self.get("grpc-status").map(|status| grpc_name(status.as_bytes()))
+    }
+
+    fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
+        map(fields.headers)
+    }
+}
+
+/// What the specification of gRPC calls a status.
+fn grpc_name(status: &[u8]) -> &'static str {
+    match Code::from_bytes(status) {
+        Code::Ok => OK,
+        Code::Cancelled => "CANCELLED",
+        Code::Unknown => "UNKNOWN",
+        Code::InvalidArgument => "INVALID_ARGUMENT",
+        Code::DeadlineExceeded => "DEADLINE_EXCEEDED",
+        Code::NotFound => "NOT_FOUND",
+        Code::AlreadyExists => "ALREADY_EXISTS",
+        Code::PermissionDenied => "PERMISSION_DENIED",
+        Code::ResourceExhausted => "RESOURCE_EXHAUSTED",
+        Code::FailedPrecondition => "FAILED_PRECONDITION",
+        Code::Aborted => "ABORTED",
+        Code::OutOfRange => "OUT_OF_RANGE",
+        Code::Unimplemented => "UNIMPLEMENTED",
+        Code::Internal => "INTERNAL",
+        Code::Unavailable => "UNAVAILABLE",
+        Code::DataLoss => "DATA_LOSS",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+    }
+}
+
+fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
+    headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
+}
+
+fn map(headers: Vec<CallHeader>) -> Result<HeaderMap, String> {
+    let mut map = HeaderMap::with_capacity(headers.len());
+    for header in headers {
+        let name = HeaderName::from_bytes(&header.name).map_err(|error| format!("a header's name: {error}"))?;
+        let value = HeaderValue::from_maybe_shared(header.value).map_err(|error| format!("header {name}: {error}"))?;
+        map.append(name, value);
+    }
+    Ok(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use prost::Message;
+    use weft_cluster::caller::Caller;
+    use weft_cluster::ids::InstanceId;
+    use weft_link::Parts;
+    use weft_proto::internal::v1::{
+        CallAnswer, CallFrame, CallHead, CallOpen, CallResponseHead, CallTrailers, CallWhole, call_answer, call_frame,
+        call_open,
+    };
+
+    use super::*;
+    use crate::failure::Failure;
+    use crate::frames::{
+        HEADERS_MAX, answer, continued, data, end, failure, frame, open, request_of, response, response_of, trailers,
+        trailers_of, whole_answer, whole_call,
+    };
+
+    const GOLDEN: [&str; 15] = [
+        "08ac0212112f742e4563686f2f556e6172793f613d621a0c73686f702e6578616d706c6522200a0c636f6e74656e742d7479706512106170706c69636174696f6e2f67727063220d0a05612d62696e12044141454322090a05612d62696e120028d00f31090000000000000042090a076e6f64653a6e313a0568656c6c6f",
+        "0801120d2f742e4563686f2f556e6172791a00310100000000000000",
+        "0a6d08ac0212112f742e4563686f2f556e6172793f613d621a0c73686f702e6578616d706c6522200a0c636f6e74656e742d7479706512106170706c69636174696f6e2f67727063220d0a05612d62696e12044141454322090a05612d62696e1200280142090a076e6f64653a6e31",
+        "0a5808c80112200a0c636f6e74656e742d7479706512106170706c69636174696f6e2f67727063120d0a05612d62696e12044141454312090a05612d62696e12001a100a0b677270632d737461747573120130220568656c6c6f",
+        "0a0308c801",
+        "12100a0a08191204676f6e65180210011801",
+        "1808",
+        "210900000000000000",
+        "0a4108c80112200a0c636f6e74656e742d7479706512106170706c69636174696f6e2f67727063120d0a05612d62696e12044141454312090a05612d62696e12001800",
+        "0a0508c8011801",
+        "12026865",
+        "1a120a100a0b677270632d737461747573120130",
+        "1a00",
+        "30808004",
+        "110900000000000000",
+    ];
+
+    fn header(name: &str, value: &[u8]) -> CallHeader {
+        CallHeader { name: name.to_owned().into(), value: value.to_vec().into() }
+    }
+
+    fn headers_map(pairs: &[(&str, &[u8])]) -> HeaderMap {
+        map(pairs.iter().map(|(name, value)| header(name, value)).collect()).expect("good headers")
+    }
+
+    fn request(uri: &'static str, headers: HeaderMap) -> Request<()> {
+        let mut request = Request::new(());
+        (*request.uri_mut(), *request.headers_mut()) = (Uri::from_static(uri), headers);
+        request
+    }
+
+    fn joined(parts: &Parts) -> Bytes {
+        Bytes::from(parts.concat())
+    }
+
+    #[test]
+    fn what_is_written_is_what_prost_reads() {
+        let long = vec![b'x'; 300];
+        let headers = headers_map(&[("a", b"1"), ("b-bin", &long), ("a", b"2")]);
+        let (caller, request) = (Caller::node("n1"), request("http://shop.example/t.Echo/Unary", headers.clone()));
+        let body = [Bytes::from(vec![7; 2_000]), Bytes::from_static(b"end")];
+        let parts = whole_call(InstanceId(300), &caller, &request, Some(Duration::from_millis(2)), 9, body.iter());
+        assert_eq!(parts[1].as_ptr(), body[0].as_ptr(), "the body is not copied");
+        let mut head = CallHead::decode(joined(&parts)).expect("readable");
+        assert_eq!((head.instance, head.timeout_us, head.call), (300, 2_000, 9));
+        assert_eq!(head.body, body.concat());
+        assert_eq!(Caller::from_wire(head.caller.take()), caller);
+        let read: Request<()> = request_of(&mut head).expect("good");
+        assert_eq!((read.uri(), read.headers()), (request.uri(), &headers));
+
+        let open = CallOpen::decode(joined(&open(InstanceId(1), &caller, &request, None))).expect("readable");
+        let Some(call_open::Open::Head(head)) = open.open else { panic!("{open:?}") };
+        assert_eq!((head.timeout_us, head.headers.len()), (0, 3));
+
+        let mut answer = Response::new(());
+        *answer.headers_mut() = headers.clone();
+        let trailers_map = headers_map(&[("grpc-status", b"0")]);
+        let answered =
+            CallAnswer::decode(joined(&whole_answer(&answer, &body, Some(&trailers_map)))).expect("readable");
+        let Some(call_answer::Answer::Whole(CallWhole { status, headers: heads, trailers: trails, data: whole })) =
+            answered.answer
+        else {
+            panic!("it is whole")
+        };
+        assert_eq!((status, map(heads), trailers_of(trails)), (200, Ok(headers), Ok(trailers_map.clone())));
+        assert_eq!(whole, body.concat());
+
+        let read = |parts: Parts| CallFrame::decode(joined(&parts)).expect("readable").frame.expect("there");
+        let call_frame::Frame::Response(CallResponseHead { status, headers, end: is_all }) =
+            read(response(&answer, true))
+        else {
+            panic!("a response")
+        };
+        assert_eq!((status, headers.len(), is_all), (200, 3, true));
+        assert_eq!(read(data(body[0].clone())), call_frame::Frame::Data(body[0].clone()));
+        let wanted = CallTrailers { trailers: vec![header("grpc-status", b"0")] };
+        assert_eq!(read(trailers(&trailers_map)), call_frame::Frame::Trailers(wanted));
+        assert_eq!(read(end()), call_frame::Frame::Trailers(CallTrailers::default()));
+    }
+
+    /// Other nodes may be older or newer: they read these bytes.
+    #[test]
+    fn frames_stay_as_they_are() {
+        let headers = headers_map(&[("content-type", b"application/grpc"), ("a-bin", b"AAEC"), ("a-bin", b"")]);
+        let trailers_map = headers_map(&[("grpc-status", b"0")]);
+        let (node, nobody) = (Caller::node("n1"), Caller::anonymous());
+        let call = request("http://shop.example/t.Echo/Unary?a=b", headers.clone());
+        let bare = request("/t.Echo/Unary", HeaderMap::new());
+        let body = [Bytes::from_static(b"he"), Bytes::from_static(b"llo")];
+        let mut head = Response::new(());
+        *head.headers_mut() = headers;
+        let Failure::Failed(failed) = Failure::homeless("gone") else { panic!("it is Weft's own") };
+        let frames = [
+            whole_call(InstanceId(300), &node, &call, Some(Duration::from_millis(2)), 9, body.iter()),
+            whole_call(InstanceId(1), &nobody, &bare, None, 1, [].iter()),
+            open(InstanceId(300), &node, &call, Some(Duration::ZERO)),
+            whole_answer(&head, &body, Some(&trailers_map)),
+            whole_answer(&Response::new(()), &[], None::<&HeaderMap>),
+            answer(call_answer::Answer::Failure(failure(failed))),
+            answer(call_answer::Answer::Reset(8)),
+            answer(call_answer::Answer::Continued(9)),
+            response(&head, false),
+            response(&Response::new(()), true),
+            data(body[0].clone()),
+            trailers(&trailers_map),
+            end(),
+            frame(call_frame::Frame::Credit(65_536)),
+            continued(9),
+        ];
+        let hex = |parts: &Parts| parts.concat().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let frames: Vec<String> = frames.iter().map(hex).collect();
+        assert_eq!(frames, GOLDEN);
+    }
+
+    #[test]
+    fn an_answer_says_how_the_call_has_ended() {
+        let answer = |status: u16, headers| {
+            let mut answer = Response::new(());
+            *answer.status_mut() = StatusCode::from_u16(status).expect("a status");
+            *answer.headers_mut() = headers_map(headers);
+            answer.code()
+        };
+        assert_eq!(answer(200, &[]), None, "the trailers say it");
+        assert_eq!(answer(200, &[("grpc-status", b"5")]), Some("NOT_FOUND"));
+        assert_eq!([answer(404, &[]), answer(503, &[])], [Some("HTTP_4XX"), Some("HTTP_5XX")]);
+        let trailers = [&b"0"[..], b"13", b"99"].map(|status| headers_map(&[("grpc-status", status)]).code());
+        assert_eq!(trailers, [Some("OK"), Some("INTERNAL"), Some("UNKNOWN")]);
+    }
+
+    #[test]
+    fn what_is_not_http_is_refused() {
+        let trailers_of = trailers_of::<HeaderMap>;
+        assert!(trailers_of(vec![header("No Name", b"1")]).is_err());
+        assert!(trailers_of(vec![header("a", b"1\n2")]).is_err());
+        assert!(trailers_of(vec![header("a", b"1"); HEADERS_MAX + 1]).is_err());
+        for status in [99, 70_000] {
+            assert!(response_of::<Response<()>>(status, vec![]).is_err());
+        }
+        for path in ["/a b", "/t.Echo"] {
+            let mut head = CallHead { path: path.into(), ..Default::default() };
+            assert!(request_of::<Request<()>>(&mut head).is_err());
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! gRPC over HTTP/2: connections to instances that many calls share, and its rules for answers.
+
+mod body;
+mod connect;
+mod connection;
+mod connections;
+mod exchange;
+mod failure;
+mod head;
+pub(super) mod pool;
+mod read_ahead;
+mod request;
+mod response;
+pub(super) mod unary;
+
+use h2::RecvStream;
+use weft_net::http2::hops;
+
+use super::config::HOPS_MOST;
+use super::{Calls, Http2};
+use body::H2Source;
+
+const _: () = assert!(HOPS_MOST <= hops::HOPS_MAX);
+
+impl Calls<Http2> {
+    /// The body of a client's request.
+    pub fn source(&self, body: RecvStream) -> H2Source {
+        H2Source::new(body, &self.router.shared.unread, failure::of_client)
+    }
+}

@@ -1,0 +1,424 @@
+//! The HTTP/2 connections to one instance: opened when they are needed, shared by many calls, closed when idle.
+
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{HeaderMap, Request, Response};
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::time::Instant;
+use weft_cluster::errors::over;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::keepalive::Keepalive;
+use weft_net::budget::Budget;
+use weft_net::endpoint::Endpoint;
+use weft_net::http2::headers::sent_bytes;
+use weft_net::http2::{SendBody, SendWindow};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::Counted;
+
+use super::connection::{self, Connection};
+use super::connections::Connections;
+use super::{connect, exchange};
+use crate::body::{Client, Opening, Source};
+use crate::failure::Failure;
+use crate::{Protocol, Shared};
+
+/// A call that waits for room looks for it so often, whatever it is told.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// gRPC over HTTP/2: the connections to one instance.
+pub struct Http2 {
+    id: InstanceId,
+    endpoint: Endpoint,
+    shared: Arc<Shared>,
+    state: Mutex<State>,
+    /// A call has ended, or a connection has come or gone.
+    freed: Notify,
+    waiting: AtomicUsize,
+}
+
+struct State {
+    connections: Connections,
+    /// A connection is being opened; says how that ended.
+    opening: Option<watch::Receiver<Option<Result<(), String>>>>,
+    /// The instance's name was last looked up then.
+    looked_up: Instant,
+}
+
+/// A call's place on a connection.
+pub(super) struct Lease {
+    pool: Arc<Http2>,
+    connection: Arc<Connection>,
+    written: u64,
+    /// The stream of a call that is not over.
+    stream: Option<SendBody>,
+}
+
+/// What a look at the connections says.
+enum Look {
+    Use(Arc<Connection>),
+    Opening(watch::Receiver<Option<Result<(), String>>>),
+    Full,
+}
+
+impl Protocol for Http2 {
+    type Request = Request<()>;
+    type Response = Response<()>;
+    type Trailers = HeaderMap;
+
+    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Http2> {
+        Arc::new(Http2 {
+            id: InstanceId(instance.id),
+            endpoint: Endpoint::of(instance),
+            shared,
+            state: Mutex::new(State { connections: Connections::default(), opening: None, looked_up: Instant::now() }),
+            freed: Notify::new(),
+            waiting: AtomicUsize::new(0),
+        })
+    }
+
+    fn fits(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.is_of(instance)
+    }
+
+    fn carry(
+        self: &Arc<Self>,
+        request: &mut Opening<'_, Http2, impl Source<Http2>>,
+        client: &mut impl Client<Http2>,
+        on_head: &mut (impl FnMut() + Send),
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
+        exchange::carry(self, request, client, on_head)
+    }
+
+    fn sweep(self: &Arc<Self>, healthy: bool) {
+        self.close_idle(Instant::now());
+        match healthy {
+            true => self.follow_name(Instant::now()),
+            false => self.state().connections.close(),
+        }
+    }
+}
+
+impl Http2 {
+    /// A place on the connection with the fewest calls; opens one if there is none, or if all are busy.
+    ///
+    /// # Errors
+    /// `UNREACHABLE` if none can be opened, `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`.
+    /// Not a byte was sent.
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+        // Most calls do not wait, and need no clock.
+        if let Look::Use(connection) = self.look() {
+            return Ok(Lease::new(self, connection));
+        }
+        let _waiting = self.wait()?;
+        let timeout = self.shared.config.connect_timeout + self.shared.config.room_timeout;
+        tokio::time::timeout(timeout, self.room()).await.unwrap_or_else(|_| Err(self.no_room()))
+    }
+
+    /// Waits for a place.
+    async fn room(self: &Arc<Self>) -> Result<Lease, Failure> {
+        loop {
+            // Made before the look, so that no connection is freed unheard in between.
+            let freed = self.freed.notified();
+            match self.look() {
+                Look::Use(connection) => return Ok(Lease::new(self, connection)),
+                Look::Opening(mut opening) => match opening.wait_for(Option::is_some).await.as_deref() {
+                    Ok(Some(Err(reason))) => return Err(Failure::unreachable(reason.clone())),
+                    Ok(_) => {}
+                    // Its task was cancelled.
+                    Err(_) => return Err(Failure::refused(ErrorCode::NotReady, "the node is stopping")),
+                },
+                // An instance that does not read frees nothing: it is looked at again in any case.
+                Look::Full => drop(tokio::time::timeout(LOOK_EVERY, freed).await),
+            }
+        }
+    }
+
+    fn look(self: &Arc<Self>) -> Look {
+        let config = &self.shared.config;
+        let mut state = self.state();
+        let least = state.connections.least();
+        let busy = least.as_ref().is_none_or(|least| least.calls() >= config.connection_calls);
+        if busy
+            && state.opening.is_none()
+            && state.connections.may_grow(config, &self.shared.metrics)
+            && let Ok(place) = self.shared.places.clone().try_acquire_owned()
+        {
+            state.opening = Some(self.open(place));
+        }
+        match (least, &state.opening) {
+            (Some(least), _) => {
+                // Under the lock, so that two calls do not take one place.
+                least.enter();
+                Look::Use(least)
+            }
+            (None, Some(opening)) => Look::Opening(opening.clone()),
+            (None, None) => Look::Full,
+        }
+    }
+
+    fn wait(&self) -> Result<Waiting<'_>, Failure> {
+        let most = self.shared.config.waiting_max;
+        let waiting = Waiting { pool: self, _queued: Counted::new(&self.shared.metrics.queued) };
+        if self.waiting.fetch_add(1, Ordering::Relaxed) < most {
+            return Ok(waiting);
+        }
+        let message = format!("{most} calls wait for {} already: calls.waiting_max", self.endpoint);
+        Err(self.overloaded("calls.waiting_max", most, message))
+    }
+
+    fn no_room(&self) -> Failure {
+        let config = &self.shared.config;
+        let (open, timeout, endpoint) = (self.state().connections.len(), config.room_timeout, &self.endpoint);
+        if open < config.connections_max && self.shared.places.available_permits() == 0 {
+            let (limit, max) = ("calls.connections_total_max", config.connections_total_max);
+            let message = format!(
+                "this node has {max} connections to instances, which is all that it may have ({limit}), and none more for \
+                 {endpoint} within {timeout:?}"
+            );
+            return self.overloaded(limit, max as usize, message);
+        }
+        let message = format!(
+            "{endpoint} takes no more calls on any of {open} connections, and took none within {timeout:?}: \
+             calls.connections_max, calls.room_timeout"
+        );
+        self.overloaded("calls.connections_max", config.connections_max, message)
+    }
+
+    fn overloaded(&self, limit: &str, max: usize, message: String) -> Failure {
+        self.shared.metrics.overloaded.inc();
+        over(ErrorCode::Overloaded, limit, max as u64, message).into()
+    }
+
+    /// Opens a connection in a task of its own: calls that wait for it may come and go.
+    fn open(self: &Arc<Self>, place: OwnedSemaphorePermit) -> watch::Receiver<Option<Result<(), String>>> {
+        let (done, opening) = watch::channel(None);
+        let pool = self.clone();
+        self.shared.tasks.spawn("call connection", async move {
+            let opened = connect::open(&pool.endpoint, &pool.shared).await;
+            match opened {
+                Ok(opened) => pool.run(opened, place, done).await,
+                Err(reason) => {
+                    drop(place);
+                    pool.shared.metrics.connect_failures.inc();
+                    pool.state().opening = None;
+                    let reason = format!("{}: {reason}", pool.endpoint);
+                    tracing::debug!(instance = %pool.id, reason, "an instance cannot be reached");
+                    (pool.shared.failed)(pool.id, &reason);
+                    done.send_replace(Some(Err(reason)));
+                    pool.freed.notify_waiters();
+                }
+            }
+        });
+        opening
+    }
+
+    /// Serves a connection until it ends; so long it has its `place` among all.
+    async fn run(
+        self: Arc<Self>,
+        opened: connect::Opened,
+        place: OwnedSemaphorePermit,
+        done: watch::Sender<Option<Result<(), String>>>,
+    ) {
+        let metrics = self.shared.metrics.clone();
+        let connection =
+            Connection::new(opened.sender, opened.stats, opened.remote, metrics.connections_stalled.clone());
+        metrics.connects.inc();
+        let _open = Counted::new(&metrics.connections_open);
+        {
+            let mut state = self.state();
+            state.opening = None;
+            state.connections.add(connection.clone());
+        }
+        done.send_replace(Some(Ok(())));
+        self.freed.notify_waiters();
+        // The pool may go while the connection's last calls end.
+        let (pool, id) = (Arc::downgrade(&self), self.id);
+        let config = &self.shared.config;
+        let now = Instant::now().into_std();
+        let keepalive = Keepalive::new(now, config.keepalive_interval, config.keepalive_timeout);
+        drop(self);
+        let closing = connection_closing(&pool, &connection);
+        let freed = || pool.upgrade().iter().for_each(|pool| pool.freed.notify_waiters());
+        let ended = connection::run(
+            opened.connection,
+            opened.outbox,
+            opened.stream_window,
+            keepalive,
+            Arc::downgrade(&connection),
+            freed,
+        );
+        drop(connection);
+        let ended = ended.await;
+        drop(place);
+        closing.closed();
+        match &ended {
+            Ok(()) => tracing::debug!(instance = %id, "a connection to an instance ended"),
+            Err(error) => {
+                tracing::debug!(instance = %id, %error, "a connection to an instance broke");
+                if let Some(pool) = pool.upgrade() {
+                    (pool.shared.failed)(id, &format!("{}: the connection broke: {error}", pool.endpoint));
+                }
+            }
+        }
+    }
+
+    /// Closes connections that had no call for too long. When this node may have no more of them, those without a call go at
+    /// once, and one on which the instance does not read.
+    fn close_idle(&self, now: Instant) {
+        let (mut state, shared) = (self.state(), &self.shared);
+        if shared.places.available_permits() > 0 {
+            return state.connections.close_idle(now, shared.config.idle_timeout);
+        }
+        state.connections.close_idle(now, Duration::ZERO);
+        state.connections.shed_longest(now, &shared.metrics);
+    }
+
+    /// Looks the instance's name up again, if it is time: connections that lead elsewhere take no new calls.
+    fn follow_name(self: &Arc<Self>, now: Instant) {
+        {
+            let mut state = self.state();
+            let is_due = now.saturating_duration_since(state.looked_up) >= self.shared.config.resolve_interval;
+            if state.connections.is_empty() || !is_due {
+                return;
+            }
+            state.looked_up = now;
+        }
+        let pool = self.clone();
+        self.shared.tasks.spawn("call name", async move {
+            let found = pool.shared.dialer.look_up(&pool.endpoint).await;
+            if !found.is_empty() {
+                pool.state().connections.keep_to(&found);
+            }
+        });
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+/// Marks a connection as closed when its task ends, without keeping it open.
+struct Closing {
+    pool: Weak<Http2>,
+    connection: Weak<Connection>,
+}
+
+fn connection_closing(pool: &Weak<Http2>, connection: &Arc<Connection>) -> Closing {
+    Closing { pool: pool.clone(), connection: Arc::downgrade(connection) }
+}
+
+impl Closing {
+    fn closed(&self) {
+        if let Some(connection) = self.connection.upgrade() {
+            connection.close();
+        }
+        if let Some(pool) = self.pool.upgrade() {
+            pool.freed.notify_waiters();
+        }
+    }
+}
+
+/// Counted among those that wait.
+struct Waiting<'a> {
+    pool: &'a Http2,
+    _queued: Counted<&'a Gauge>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.pool.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Lease {
+    /// A place that was taken with the look at the connections.
+    fn new(pool: &Arc<Http2>, connection: Arc<Connection>) -> Lease {
+        let written = connection.stats.written_bytes();
+        Lease { pool: pool.clone(), connection, written, stream: None }
+    }
+
+    /// Refuses a request whose metadata is more than the instance takes: it might end the connection for that, with the
+    /// calls of all others.
+    pub(super) fn check_headers(&self, request: &Request<()>) -> Result<(), Failure> {
+        const LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
+        let (bytes, max) = (sent_bytes(request), self.connection.stats.header_bytes_max());
+        if bytes <= max as usize {
+            return Ok(());
+        }
+        let endpoint = &self.pool.endpoint;
+        let message = format!("the call's metadata has {bytes} bytes, and {endpoint} takes {max} at most ({LIMIT})");
+        Err(over(ErrorCode::TooLarge, LIMIT, max.into(), message).into())
+    }
+
+    /// Keeps the call's stream until it `is_over`. If it never is, the call was given up.
+    pub(super) fn hold(&mut self, stream: SendBody) -> &mut SendBody {
+        self.stream.insert(stream)
+    }
+
+    /// The call has ended in order: there is nothing to tell the instance.
+    pub(super) fn is_over(&mut self) {
+        self.stream = None;
+    }
+
+    /// The connection's sender, for one request.
+    pub(super) fn sender(&self) -> SendRequest<Bytes> {
+        self.connection.sender.clone()
+    }
+
+    /// What calls may hold of what nobody reads.
+    pub(super) fn unread(&self) -> &Budget {
+        &self.pool.shared.unread
+    }
+
+    /// Bytes that the head of an answer may have, and its trailers.
+    pub(super) fn header_bytes_max(&self) -> u64 {
+        self.pool.shared.config.header_bytes_max.as_u64()
+    }
+
+    /// Counts answers that broke behind a part of their body.
+    pub(super) fn broken(&self) -> Counter {
+        self.pool.shared.metrics.broken.clone()
+    }
+
+    /// What its calls may send together.
+    pub(super) fn window(&self) -> Arc<SendWindow> {
+        self.connection.window.clone()
+    }
+
+    /// Where it leads.
+    pub(super) fn endpoint(&self) -> &Endpoint {
+        &self.pool.endpoint
+    }
+
+    /// No new call goes over this connection.
+    pub(super) fn close(&self) {
+        self.connection.close();
+    }
+
+    /// Whether not a byte was written to the connection since the lease was taken.
+    pub(super) fn is_unwritten(&self) -> bool {
+        self.connection.stats.written_bytes() == self.written
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Some(mut stream) = self.stream.take()
+            && !stream.is_gone()
+        {
+            // Its place is free when the instance has been told.
+            return self.connection.give_up(stream);
+        }
+        self.connection.leave();
+        if self.pool.waiting.load(Ordering::Relaxed) > 0 {
+            self.pool.freed.notify_one();
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The head of a request on its way to an instance.
+
+use std::time::Duration;
+
+use http::uri::Scheme;
+use http::{Method, Request, Uri};
+use weft_net::endpoint::Endpoint;
+use weft_net::http2::timeout;
+
+/// The head as an instance gets it: that of the client, with what is `left` of its deadline.
+pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: &Endpoint) -> Request<()> {
+    let mut request = Request::new(());
+    *request.method_mut() = Method::POST;
+    *request.headers_mut() = head.headers().clone();
+    if let Some(left) = left {
+        request.headers_mut().insert(timeout::NAME, timeout::write(left));
+    }
+    *request.uri_mut() = uri_for(head.uri(), endpoint);
+    request
+}
+
+/// The client's URI, with the scheme that the instance is really called by, and its address if the client named none.
+fn uri_for(uri: &Uri, endpoint: &Endpoint) -> Uri {
+    let scheme = if endpoint.tls { Scheme::HTTPS } else { Scheme::HTTP };
+    if uri.scheme() == Some(&scheme) {
+        return uri.clone();
+    }
+    let mut parts = uri.clone().into_parts();
+    parts.scheme = Some(scheme);
+    if parts.authority.is_none() {
+        parts.authority = endpoint.address.parse().ok();
+    }
+    Uri::from_parts(parts).unwrap_or_else(|_| uri.clone())
+}

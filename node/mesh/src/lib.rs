@@ -1,0 +1,319 @@
+//! Calls: brings a call of a user's service to one of its instances, and the answer back.
+//!
+//! The client's node chooses the instance and makes the call again where that is honest (P8). An instance at home here
+//! is reached over a connection in its protocol; any other over the link to its home node, which never forwards again.
+//! Bodies are opaque and pass as they come, as fast as the receiving end takes them.
+//!
+//! All of that is the same for every [`Protocol`]. What only one of them understands is in its folder.
+
+mod balancer;
+mod body;
+mod buffered;
+mod call;
+mod callers;
+mod commit_index;
+mod concurrency;
+mod config;
+mod failure;
+mod frames;
+mod home_node;
+mod http1;
+mod http2;
+mod idle;
+mod instance_wait;
+mod link_stream;
+mod local;
+mod metrics;
+mod outcome;
+mod protocol;
+mod proxy;
+mod relay;
+mod remote;
+mod sampling;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod thrift;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use weft_auth::Audit;
+use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::quota::Rates;
+use weft_cluster::registry::names;
+use weft_cluster::view::ClusterView;
+use weft_cluster::{rng, route};
+use weft_host::instants::interval;
+use weft_host::{Host, Tasks};
+use weft_link::Links;
+use weft_net::budget::Budget;
+use weft_net::endpoint::Dialer;
+use weft_proto::internal::v1::InstanceRecord;
+use weft_telemetry::decisions::Decisions;
+use weft_telemetry::{Counted, Telemetry, Tracer};
+
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+pub use body::{Client, Part, Source, Target};
+pub use buffered::Whole;
+pub use call::Call;
+pub use callers::Called;
+pub use commit_index::Newest;
+pub use config::CallsConfig;
+pub use failure::Failure;
+pub use http1::bodies::{Answering, Given, Taker, answer};
+#[cfg(any(test, feature = "testing"))]
+pub use http1::testing as http1_testing;
+pub use http1::{Found, Http, Request as HttpRequest, TIMEOUT as HTTP_TIMEOUT};
+pub use http2::pool::Http2;
+pub use http2::unary::Unanswered;
+pub use metrics::Metrics;
+#[cfg(any(test, feature = "testing"))]
+pub use metrics::ServiceLabel;
+pub use protocol::Protocol;
+pub use thrift::{Answer as ThriftAnswer, Request as ThriftRequest, Thrift};
+
+use balancer::Rotations;
+use commit_index::News;
+use remote::Continuations;
+use sampling::Turns;
+
+/// How often connections are looked for that are idle, or whose instance is not what it was. Often enough to see one that
+/// fails its checks before it passes them again.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// What calls need of the node.
+pub struct Parts {
+    /// The world.
+    pub host: Arc<dyn Host>,
+    /// Where its tasks run.
+    pub tasks: Tasks,
+    /// The way to other nodes.
+    pub links: Links,
+    /// The way to instances.
+    pub dialer: Dialer,
+    /// Who is there, and who serves what.
+    pub view: watch::Receiver<Arc<ClusterView>>,
+    /// The way to the registry's leader.
+    pub newest: Newest,
+    /// Settings.
+    pub config: CallsConfig,
+    /// `thrift.message_bytes_max`.
+    pub thrift_bytes_max: u64,
+    /// How they are seen from outside.
+    pub telemetry: Telemetry,
+    /// Told when an instance whose home is here could not be reached, or a connection to it broke. Must not block.
+    pub failed: OnFailed,
+    /// Where a few calls are noted.
+    pub decisions: Decisions,
+    /// Notes calls that their callers may not make.
+    pub audit: Audit,
+}
+
+/// How the room of the instances is told that one could not be reached.
+pub type OnFailed = Arc<dyn Fn(InstanceId, &str) + Send + Sync>;
+
+/// Calls in one protocol. Cheap to clone.
+pub struct Calls<P: Protocol> {
+    router: Arc<Router>,
+    /// The connections to instances whose home is here.
+    pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
+}
+
+/// What decides about calls, in whatever protocol they are: all choose by the same state and keep the same limits.
+pub struct Router {
+    me: NodeId,
+    /// `access.mode`.
+    enforces_access: bool,
+    audit: Audit,
+    /// What clients have taken of the quotas of their namespaces.
+    quotas: Rates,
+    shared: Arc<Shared>,
+    tracer: Tracer,
+    links: Links,
+    view: watch::Receiver<Arc<ClusterView>>,
+    news: News,
+    rotations: Rotations,
+    continuations: Continuations,
+    decisions: Decisions,
+    /// Of failed calls that are noted.
+    failures: Turns,
+    rng: AtomicU64,
+    /// Calls that wait for the registry, or for an instance.
+    waiting: AtomicUsize,
+    started: Instant,
+}
+
+/// What connections need.
+pub struct Shared {
+    dialer: Dialer,
+    tasks: Tasks,
+    config: CallsConfig,
+    /// `thrift.message_bytes_max`.
+    thrift_bytes_max: u64,
+    metrics: Metrics,
+    /// What calls may hold of what nobody reads.
+    unread: Budget,
+    /// One for each connection to an instance that there may be.
+    places: Arc<Semaphore>,
+    failed: OnFailed,
+}
+
+impl Router {
+    /// A router that has seen nothing yet.
+    pub fn new(parts: Parts) -> Arc<Router> {
+        let Parts {
+            host,
+            tasks,
+            links,
+            dialer,
+            view,
+            newest,
+            config,
+            thrift_bytes_max,
+            telemetry,
+            failed,
+            decisions,
+            audit,
+        } = parts;
+        let metrics = Metrics::new(telemetry.label_sets_max);
+        let rng = AtomicU64::new(host.random_id());
+        let rotations = Rotations::new(config.clone(), metrics.clone());
+        let unread = Budget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
+        let places = Arc::new(Semaphore::new(config.connections_total_max as usize));
+        let shared = Arc::new(Shared {
+            dialer,
+            tasks: tasks.clone(),
+            config,
+            thrift_bytes_max,
+            metrics,
+            unread,
+            places,
+            failed,
+        });
+        let enforces_access = view.borrow().enforces_access;
+        Arc::new(Router {
+            me: links.me().id,
+            enforces_access,
+            audit,
+            quotas: Rates::default(),
+            shared,
+            tracer: telemetry.tracer,
+            links,
+            view,
+            news: News::new(newest),
+            rotations,
+            continuations: Continuations::default(),
+            decisions,
+            failures: Turns::default(),
+            rng,
+            waiting: AtomicUsize::new(0),
+            started: Instant::now(),
+        })
+    }
+
+    /// One more call waits until the guard drops; `None` if `calls.waiting_max` do already.
+    fn wait_in_line(&self) -> Option<InLine<'_>> {
+        let counted = Counted::new(&self.shared.metrics.waiting);
+        let line = InLine { waiting: &self.waiting, _counted: counted };
+        (self.waiting.fetch_add(1, Ordering::Relaxed) < self.shared.config.waiting_max).then_some(line)
+    }
+
+    fn now_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
+    }
+
+    fn roll(&self) -> u64 {
+        rng::mix(self.rng.fetch_add(rng::STEP, Ordering::Relaxed))
+    }
+}
+
+impl<P: Protocol> Clone for Calls<P> {
+    fn clone(&self) -> Self {
+        Calls { router: self.router.clone(), pools: self.pools.clone() }
+    }
+}
+
+impl<P: Protocol> Calls<P> {
+    /// Starts to carry calls as `router` decides.
+    pub fn start(router: Arc<Router>) -> Calls<P> {
+        let tasks = router.shared.tasks.clone();
+        let calls = Calls { router, pools: Arc::default() };
+        tasks.spawn("calls sweep", calls.clone().sweep());
+        calls
+    }
+
+    /// What it counts.
+    pub fn metrics(&self) -> &Metrics {
+        &self.router.shared.metrics
+    }
+
+    /// Who has called the services of a namespace through this node, in whatever protocol; clients without a name left out.
+    pub fn callers(&self, namespace: &str) -> Vec<Called> {
+        self.router.rotations.callers(names::namespace_or_default(namespace))
+    }
+
+    /// Calls of this node whose answer may still come on a stream of its own.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn continuing(&self) -> usize {
+        self.router.continuations.count()
+    }
+
+    /// The fields that lead to the key of a call in its arguments, where its service says so: see `Service::key_fields`.
+    pub fn key_fields(&self, call: &Call<'_>) -> Option<Vec<i16>> {
+        let view = self.router.view.borrow();
+        let service = route::service(&view, call.namespace, call.service).ok()?;
+        service.key_fields(call.service, call.method)
+    }
+
+    /// When a call that begins now has taken too long, if its client names no deadline and its service has a timeout.
+    pub fn default_deadline(&self, namespace: &str, service: &str) -> Option<Instant> {
+        let timeout_ms = route::service(&self.router.view.borrow(), namespace, service).ok()?.record().timeout_ms;
+        (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms.into()))
+    }
+
+    /// Closes what is idle and forgets what is gone, until the node stops.
+    async fn sweep(self) {
+        let mut sweeps = interval(SWEEP_EVERY);
+        loop {
+            sweeps.tick().await;
+            let view = self.router.view.borrow().clone();
+            self.router.rotations.sweep(&view);
+            let mut pools = self.pools.lock();
+            pools.retain(|id, _| view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me));
+            for (id, pool) in pools.iter() {
+                pool.sweep(view.registry.instance(*id).is_none_or(|instance| instance.healthy));
+            }
+        }
+    }
+
+    /// The connections to an instance whose home is here.
+    fn pool(&self, instance: &InstanceRecord) -> Arc<P> {
+        let id = InstanceId(instance.id);
+        let mut pools = self.pools.lock();
+        if let Some(pool) = pools.get(&id).filter(|pool| pool.fits(instance)) {
+            return pool.clone();
+        }
+        let pool = P::new(instance, self.router.shared.clone());
+        pools.insert(id, pool.clone());
+        pool
+    }
+}
+
+/// A call that waits.
+struct InLine<'a> {
+    waiting: &'a AtomicUsize,
+    _counted: Counted<&'a Gauge>,
+}
+
+impl Drop for InLine<'_> {
+    fn drop(&mut self) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,222 @@
+//! A small world for calls: nodes with links on loopback, and instances behind connections of memory.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+mod net;
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use bytesize::ByteSize;
+use prost::Message;
+use tokio::sync::watch;
+use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::registry::{State, names};
+use weft_cluster::view::ClusterView;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
+use weft_host::{BoxFuture, Host, Tasks};
+use weft_link::{Inbound, Lane, LinkConfig, LinkStream, Links, Me, Parts};
+use weft_net::endpoint::Dialer;
+use weft_proto::internal::v1::{
+    CallHead, CallOpen, InstanceRecord, NodeRecord, RegistryState, ServiceRecord, call_open,
+};
+use weft_telemetry::Telemetry;
+use weft_telemetry::decisions::{Decisions, DecisionsConfig};
+use weft_tls::Authority;
+
+pub use net::{MemoryNet, SILENT, address};
+
+use super::{Calls, CallsConfig, Http2, Parts as CallParts, Protocol, Router};
+
+/// The service that all instances have.
+pub const SERVICE: &str = "t.Echo";
+/// Bytes in a connection of memory.
+pub const PIPE_BYTES: usize = 64 << 10;
+/// `thrift.message_bytes_max` towards instances.
+pub const THRIFT_BYTES_MAX: usize = 17 << 20;
+
+/// The door for peers, as far as calls need it.
+struct PeerDoor<P: Protocol>(Calls<P>);
+
+impl<P: Protocol> Inbound for PeerDoor<P> {
+    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+        assert_eq!(lane, Lane::Call);
+        self.0.serve_whole(from, CallHead::decode(body).expect("a call"))
+    }
+    fn stream(&self, from: NodeId, lane: Lane, mut stream: LinkStream) -> BoxFuture<'static, ()> {
+        assert_eq!(lane, Lane::Call);
+        let calls = self.0.clone();
+        Box::pin(async move {
+            if let Ok(Some(first)) = stream.receive.next().await {
+                match CallOpen::decode(first).expect("a call").open.expect("a call") {
+                    call_open::Open::Head(head) => calls.serve_stream(head, stream).await,
+                    call_open::Open::Continued(id) => calls.go_on(from, id, stream),
+                }
+            }
+        })
+    }
+    fn gossip(&self, _from: SocketAddr, _packet: Bytes) {}
+}
+
+/// A node that carries calls.
+pub struct Node<P: Protocol = Http2> {
+    pub calls: Calls<P>,
+    pub tasks: Tasks,
+    pub view: watch::Sender<Arc<ClusterView>>,
+    pub failed: Arc<Mutex<Vec<(InstanceId, String)>>>,
+    /// The index of the newest entry of the registry, as its leader says.
+    pub newest: Arc<AtomicU64>,
+    links: Links,
+}
+
+impl<P: Protocol> Node<P> {
+    pub async fn start(ca: &Authority, net: Arc<MemoryNet>, id: u64, config: CallsConfig) -> Node<P> {
+        let host: Arc<dyn Host> = net;
+        let tasks = Tasks::new(host.clone());
+        let links = links(ca, id, &tasks).await;
+        let view = watch::Sender::new(Arc::new(view(NodeId(id), &[], &[])));
+        let failed: Arc<Mutex<Vec<_>>> = Arc::default();
+        let (told, newest) = (failed.clone(), Arc::<AtomicU64>::default());
+        let committed = newest.clone();
+        // Full soon: a test counts the bytes that calls leave behind.
+        let decisions = DecisionsConfig { bytes_max: ByteSize::kib(8) };
+        let calls = Calls::start(Router::new(CallParts {
+            dialer: Dialer::new(host.clone(), &config.tls_ca).expect("no file is named"),
+            tasks: tasks.clone(),
+            decisions: Decisions::new(host.clone(), &decisions),
+            host,
+            links: links.clone(),
+            view: view.subscribe(),
+            newest: Arc::new(move || Box::pin(std::future::ready(Ok(committed.load(Ordering::Relaxed))))),
+            config,
+            thrift_bytes_max: THRIFT_BYTES_MAX as u64,
+            telemetry: Telemetry::default(),
+            failed: Arc::new(move |id, reason: &str| told.lock().push((id, reason.to_owned()))),
+            audit: weft_auth::Audit::default(),
+        }));
+        links.serve(Arc::new(PeerDoor(calls.clone())));
+        Node { calls, tasks, view, failed, newest, links }
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.links.me().id
+    }
+
+    /// Changes the settings of the service, as this node knows them.
+    pub fn configure(&self, change: impl FnOnce(&mut ServiceRecord)) {
+        self.view.send_modify(|view| {
+            let mut state = view.registry.to_proto();
+            change(&mut state.services[0]);
+            Arc::make_mut(view).registry = Arc::new(State::from_proto(state).expect("a good state"));
+        });
+    }
+
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+}
+
+/// Two nodes with a link; the instance is at home on the second.
+pub async fn pair<P: Protocol>(home: u64) -> (Arc<MemoryNet>, Node<P>, Node<P>) {
+    let (ca, net) = (authority(), MemoryNet::new());
+    let near = Node::start(&ca, net.clone(), 1, CallsConfig::default()).await;
+    let far = Node::start(&ca, net.clone(), 2, CallsConfig::default()).await;
+    near.links().dial(far.links().me().peer_address).await.expect("it answers");
+    near.view.send_replace(Arc::new(view(near.id(), &[record(1, far.id(), 80)], &[])));
+    far.view.send_replace(Arc::new(view(far.id(), &[record(1, NodeId(home), 80)], &[])));
+    (net, near, far)
+}
+
+async fn links(ca: &Authority, id: u64, tasks: &Tasks) -> Links {
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    let name = format!("n{id}");
+    let issued = ca.issue(&*host, &name, &[], &[]).expect("a certificate");
+    let credentials = weft_tls::credentials(&ca.issued().cert_pem, &issued).expect("credentials");
+    let me = Me {
+        id: NodeId(id),
+        name,
+        zone: "a".into(),
+        generation: weft_cluster::ids::Generation(1),
+        start: 1,
+        secret: [id as u8; 32],
+        cluster: 7,
+        client_address: "127.0.0.1:1".into(),
+        peer_address: ([127, 0, 0, 1], 0).into(),
+        version: "test".into(),
+        level_max: 1,
+        edge: false,
+    };
+    Links::start(host, LinkConfig::default(), ([127, 0, 0, 1], 0).into(), me, credentials, tasks)
+        .await
+        .expect("links start")
+}
+
+pub fn authority() -> Authority {
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+    Authority::create(&*host, "test").expect("a CA")
+}
+
+/// An instance on a port of the net.
+pub fn record(id: u64, home: NodeId, port: u16) -> InstanceRecord {
+    InstanceRecord {
+        id,
+        namespace: "default".into(),
+        service: "echo".into(),
+        home: home.0,
+        address: address(port).to_string(),
+        weight: 100,
+        healthy: true,
+        ..Default::default()
+    }
+}
+
+/// A view with these instances of one service, whose idempotent methods are these.
+pub fn view(me: NodeId, instances: &[InstanceRecord], idempotent: &[&str]) -> ClusterView {
+    let service = ServiceRecord {
+        namespace: "default".into(),
+        name: "echo".into(),
+        grpc_services: vec![SERVICE.into(), "thrift:Echo".into(), "echo".into(), names::http_route("shop.example", "")],
+        idempotent_methods: idempotent.iter().map(|name| name.to_string()).collect(),
+        balance: weft_proto::v1::Balance::RoundRobin.into(),
+        ..ServiceRecord::default()
+    };
+    let nodes =
+        [1, 2].map(|id| NodeRecord { id, name: format!("n{id}"), registry_replica_id: id, ..Default::default() });
+    let registry = RegistryState {
+        cluster_id: 7,
+        shards_total: 1,
+        nodes: nodes.to_vec(),
+        services: vec![service],
+        instances: instances.to_vec(),
+        next_instance_id: 100,
+        ..Default::default()
+    };
+    let member = |id: u64| weft_cluster::view::Member {
+        id: NodeId(id),
+        name: format!("n{id}"),
+        zone: String::new(),
+        generation: weft_cluster::ids::Generation(1),
+        client_address: String::new(),
+        peer_address: String::new(),
+        version: String::new(),
+        disk_full: false,
+        replicas_fenced: 0,
+        state: weft_cluster::view::MemberState::Alive,
+    };
+    ClusterView {
+        me,
+        registry: Arc::new(State::from_proto(registry).expect("a good state")),
+        registry_leader: Some(me),
+        members: [1, 2].map(|id| (NodeId(id), member(id))).into(),
+        owners: BTreeMap::new(),
+        cut_off: Default::default(),
+        enforces_access: false,
+        audit_topic: Default::default(),
+        as_of: Default::default(),
+    }
+}

@@ -1,0 +1,123 @@
+//! Calls in a protocol that is not HTTP/2: they find their instance, are made again and fail by the same rules.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+mod line;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use weft_cluster::caller::Caller;
+use weft_proto::internal::v1::AskDecisions;
+use weft_proto::v1::ErrorCode;
+
+use super::body::{Opening, Part, Source};
+use super::buffered::Body;
+use super::instance_wait::{LastPassed, Watched};
+use super::testing::{MemoryNet, Node, SERVICE, address, authority, pair, record, view};
+use super::{Call, Called, CallsConfig, Failure, ServiceLabel};
+use line::{Line, Word, serve};
+
+/// A node with instances at home on these ports.
+async fn world(ports: &[u16]) -> (Arc<MemoryNet>, Node<Line>) {
+    let net = MemoryNet::new();
+    // What cannot be reached is left out for as long as the test takes.
+    let config = CallsConfig { instance_backoff: Duration::from_secs(3_600), ..CallsConfig::default() };
+    let node = Node::start(&authority(), net.clone(), 1, config).await;
+    let records: Vec<_> = ports.iter().map(|port| record((*port).into(), node.id(), *port)).collect();
+    node.view.send_replace(Arc::new(view(node.id(), &records, &[])));
+    (net, node)
+}
+
+async fn call(node: &Node<Line>, method: &str, idempotent: bool, body: impl Into<Bytes>) -> Result<String, Failure> {
+    let call = Call {
+        caller: Caller::anonymous(),
+        client: "shop.Orders",
+        namespace: "",
+        service: SERVICE,
+        method,
+        deadline: None,
+        idempotent,
+        once: false,
+        key: None,
+        hops: 0,
+    };
+    let whole = node.calls.exchange(&call, &Word(method.into()), body.into()).await?;
+    Ok(String::from_utf8(whole.data.into()).expect("text"))
+}
+
+fn code(answer: Result<String, Failure>) -> ErrorCode {
+    match answer {
+        Err(Failure::Failed(failed)) => failed.error.code(),
+        other => panic!("Weft's own failure, not {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn calls_go_round_and_past_instances_that_do_not_answer() {
+    let (net, node) = world(&[1, 2, 3]).await;
+    let (one, two) = (serve(&net, 1), serve(&net, 2));
+    for _ in 0..30 {
+        assert!(call(&node, "Echo", false, "x").await.expect("answered").ends_with(" x"));
+    }
+    // Nobody is at the third: one call is made again, then the first has its share, too.
+    assert_eq!((one.lock().len(), two.lock().len()), (20, 10));
+    let label = ServiceLabel { namespace: "default".into(), service: "echo".into() };
+    assert_eq!(node.calls.metrics().retries.get_or_create(&label).get(), 1);
+    let called = Called { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
+    assert_eq!(node.calls.callers(""), [called], "a call that is made again counts once");
+}
+
+#[tokio::test]
+async fn what_may_have_run_is_made_again_only_if_it_may() {
+    let (net, node) = world(&[1, 2]).await;
+    let (one, two) = (serve(&net, 1), serve(&net, 2));
+    assert_eq!(code(call(&node, "Vanish", false, "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(one.lock().len() + two.lock().len(), 1);
+    assert_eq!(code(call(&node, "Vanish", true, "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(one.lock().len() + two.lock().len(), 1 + CallsConfig::default().attempts_max as usize);
+}
+
+#[tokio::test]
+async fn a_few_calls_are_noted_with_where_they_went_and_why() {
+    let (net, node) = world(&[1, 2]).await;
+    let (_one, _two) = (serve(&net, 1), serve(&net, 2));
+    for _ in 0..50 {
+        call(&node, "Echo", false, "x").await.expect("answered");
+    }
+    assert_eq!(code(call(&node, "Vanish", true, "x").await), ErrorCode::OutcomeUnknown);
+    let asked = AskDecisions { namespace: "default".into(), service: "echo".into(), ..AskDecisions::default() };
+    let noted = node.calls.router.decisions.here(&asked, node.id());
+    assert!((2..50).contains(&noted.len()), "{noted:?}");
+    let (sent, failed) = (&noted[0], &noted[noted.len() - 1]);
+    assert!(sent.method == "Echo" && sent.text.ends_with("by way of n1: of 2 it was next in turn"), "{sent:?}");
+    let tried = |port| failed.text.contains(&address(port).to_string());
+    assert!(failed.method == "Vanish" && tried(1) && tried(2), "{failed:?}");
+}
+
+#[tokio::test]
+async fn calls_go_one_hop() {
+    let (net, near, _far) = pair::<Line>(2).await;
+    let called = serve(&net, 80);
+    // In one frame, and on a stream of its own.
+    for body in ["x".to_owned(), "x".repeat(300_000)] {
+        assert_eq!(call(&near, "Echo", false, body.clone()).await, Ok(format!("80 {body}")));
+    }
+    assert_eq!(call(&near, "Cut", true, "x").await, Err(Failure::Reset(7)));
+    assert_eq!(code(call(&near, "Vanish", false, "x").await), ErrorCode::OutcomeUnknown);
+    assert_eq!(*called.lock(), ["Echo", "Echo", "Cut", "Vanish"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_does_not_answer_for_the_time_that_a_request_took() {
+    let (passed, head) = (LastPassed::new(), Word("Echo".into()));
+    let source = Watched { source: Body(Some(Bytes::from_static(b"late"))), passed: &passed };
+    let mut request = Opening::<Line, _>::new(&head, None, source);
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_eq!(passed.elapsed(), Duration::from_secs(10));
+    assert!(matches!(request.next().await, Ok(Part::Data(..))));
+    request.release(4);
+    tokio::time::advance(Duration::from_millis(3)).await;
+    assert_eq!(passed.elapsed(), Duration::from_millis(3));
+}

@@ -1,0 +1,134 @@
+//! A protocol of lines, to show what a protocol has to bring: "method body" there, "ok body" or "cut code" back.
+
+use parking_lot::Mutex;
+use std::iter;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufStream};
+use tokio::time::Instant;
+use weft_host::Io;
+use weft_net::endpoint::{Endpoint, Speaks};
+use weft_proto::internal::v1::{CallHeader, InstanceRecord};
+
+use crate::body::{Client, Opening, Part, Source};
+use crate::buffered::Body;
+use crate::protocol::{Fields, Head, Protocol};
+use crate::relay::{beside, relay};
+use crate::testing::MemoryNet;
+use crate::{Failure, Shared};
+
+/// Connections to one instance, with one call on each.
+pub(super) struct Line {
+    endpoint: Endpoint,
+    shared: Arc<Shared>,
+    idle: Mutex<Vec<BufStream<Box<dyn Io>>>>,
+}
+
+/// The head of a request is its method. That of an answer says nothing, and trailers there are none.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Word(pub(super) String);
+
+impl Head for Word {
+    fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
+        Fields { path: &*self.0, authority: "", status: 0, headers: iter::empty() }
+    }
+
+    fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
+        if fields.path.contains(' ') { Err("a method is one word".into()) } else { Ok(Word(fields.path)) }
+    }
+}
+
+impl Protocol for Line {
+    type Request = Word;
+    type Response = Word;
+    type Trailers = Word;
+
+    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Line { endpoint: Endpoint::of(instance), shared, idle: Mutex::default() })
+    }
+
+    fn fits(&self, instance: &InstanceRecord) -> bool {
+        self.endpoint.is_of(instance)
+    }
+
+    async fn carry(
+        self: &Arc<Self>,
+        request: &mut Opening<'_, Self, impl Source<Self>>,
+        client: &mut impl Client<Self>,
+        on_head: &mut (impl FnMut() + Send),
+    ) -> Result<(), Failure> {
+        request.left(Instant::now())?;
+        let idle = self.idle.lock().pop();
+        let mut io = match idle {
+            Some(io) => io,
+            None => {
+                let opening = self.shared.dialer.open(&self.endpoint, Speaks::Http1);
+                BufStream::new(beside(client, pin!(opening)).await?.map_err(Failure::unreachable)?.io)
+            }
+        };
+        let mut line = format!("{} ", request.head().0).into_bytes();
+        let gathered = async {
+            while let Part::Data(data, end) = request.next().await? {
+                line.extend_from_slice(&data);
+                request.release(data.len());
+                if end {
+                    break;
+                }
+            }
+            Ok::<(), Failure>(())
+        };
+        beside(client, pin!(gathered)).await??;
+        line.push(b'\n');
+        let begin = async {
+            let broke = |error: std::io::Error| Failure::unknown(format!("the connection broke: {error}"));
+            io.write_all(&line).await.map_err(broke)?;
+            io.flush().await.map_err(broke)?;
+            let mut answer = String::new();
+            io.read_line(&mut answer).await.map_err(broke)?;
+            match answer.trim_end().split_once(' ') {
+                Some(("ok", body)) => {
+                    self.idle.lock().push(io);
+                    Ok((Word::default(), Body(Some(Bytes::copy_from_slice(body.as_bytes()))), false))
+                }
+                Some(("cut", code)) => Err(Failure::Reset(code.parse().expect("a number"))),
+                _ => Err(Failure::unknown("the instance ended the connection")),
+            }
+        };
+        relay(pin!(request.read_ahead()), pin!(begin), client, on_head).await
+    }
+
+    fn sweep(self: &Arc<Self>, healthy: bool) {
+        if !healthy {
+            self.idle.lock().clear();
+        }
+    }
+}
+
+/// An instance; its port is what it answers. Says which methods were called.
+pub(super) fn serve(net: &MemoryNet, port: u16) -> Arc<Mutex<Vec<String>>> {
+    let (mut taken, called) = (net.take(port), Arc::new(Mutex::new(Vec::new())));
+    let seen = called.clone();
+    tokio::spawn(async move {
+        while let Some(io) = taken.recv().await {
+            let seen = seen.clone();
+            tokio::spawn(async move {
+                let (mut io, mut line) = (BufStream::new(io), String::new());
+                while io.read_line(&mut line).await.is_ok_and(|bytes| bytes > 0) {
+                    let (method, body) = line.trim_end().split_once(' ').expect("a method and a body");
+                    seen.lock().push(method.to_owned());
+                    let answer = match method {
+                        "Echo" => format!("ok {port} {body}\n"),
+                        "Cut" => "cut 7\n".to_owned(),
+                        _ => return,
+                    };
+                    io.write_all(answer.as_bytes()).await.expect("taken");
+                    io.flush().await.expect("taken");
+                    line.clear();
+                }
+            });
+        }
+    });
+    called
+}

@@ -1,0 +1,168 @@
+//! One connection to an instance, with one call at a time.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
+use weft_host::Io;
+use weft_net::budget::{Budget, Grant};
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::Counted;
+use weft_thrift_wire::{Error, Message, Messages};
+
+use crate::failure::Failure;
+use crate::idle::Age;
+
+/// The limit of messages, as the configuration has it.
+pub(super) const BYTES_MAX: &str = "thrift.message_bytes_max";
+/// Room that is made for each read.
+const READ_BYTES: usize = 16 << 10;
+/// Each answer may hold so many bytes, whatever the others hold.
+const FREE_BYTES: usize = 64 << 10;
+
+/// A connection that is up.
+pub(super) struct Connection {
+    io: Box<dyn Io>,
+    buffer: BytesMut,
+    messages: Messages,
+    seqid: i32,
+    pub(super) age: Age,
+    free_from: Instant,
+    _open: Counted,
+}
+
+impl Connection {
+    pub(super) fn new(io: Box<dyn Io>, messages: Messages, age: Age, open: Gauge) -> Connection {
+        let (buffer, free_from) = (BytesMut::new(), Instant::now());
+        Connection { io, buffer, messages, seqid: 0, age, free_from, _open: Counted::new(open) }
+    }
+
+    /// The number of the next call on it.
+    pub(super) fn next_seqid(&mut self) -> i32 {
+        self.seqid = self.seqid.wrapping_add(1) & i32::MAX;
+        self.seqid
+    }
+
+    /// Whether it can take a call: the instance has neither closed it nor said anything that nobody asked for.
+    pub(super) fn is_quiet(&mut self) -> bool {
+        self.buffer.is_empty() && self.io.read_buf(&mut self.buffer).now_or_never().is_none()
+    }
+
+    /// No call is on it any more, or will not be after `pause`.
+    pub(super) fn rest(&mut self, pause: Duration) {
+        let now = Instant::now();
+        self.age.rest(now);
+        self.free_from = now + pause;
+    }
+
+    /// Whether a call on it would be served at once.
+    pub(super) fn is_free(&self, now: Instant) -> bool {
+        now >= self.free_from
+    }
+
+    /// Sends a message.
+    ///
+    /// # Errors
+    /// Honest about whether a byte of it went out.
+    pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), Failure> {
+        let mut sent = 0;
+        while sent < message.len() {
+            match self.io.write(&message[sent..]).await {
+                Ok(bytes) if bytes > 0 => sent += bytes,
+                ended if sent == 0 => {
+                    let why = ended.map_or_else(|error| error.to_string(), |_| "closed".into());
+                    let message = format!("the connection to the instance had ended: {why}");
+                    return Err(Failure::refused(ErrorCode::Unreachable, message));
+                }
+                _ => return Err(Failure::unknown("the connection to the instance broke while the call was sent")),
+            }
+        }
+        let flushed = self.io.flush().await;
+        flushed.map_err(|error| Failure::unknown(format!("the connection broke while the call was sent: {error}")))
+    }
+
+    /// The answer. What it holds beside the first 64 KiB is taken from `unread` until the grant drops.
+    ///
+    /// # Errors
+    /// The call may have run, and no good answer has come.
+    pub(super) async fn receive(&mut self, unread: &Budget) -> Result<(Message, Grant), Failure> {
+        let mut grant = unread.grant();
+        loop {
+            match self.messages.next(&mut self.buffer) {
+                Ok(message) => return Ok((message, grant)),
+                Err(Error::Incomplete) => {}
+                Err(error) => return Err(unreadable(error)),
+            }
+            if !grant.resize(self.buffer.len().saturating_sub(FREE_BYTES) as u64) {
+                return Err(no_room(unread));
+            }
+            self.buffer.reserve(READ_BYTES);
+            match self.io.read_buf(&mut self.buffer).await {
+                Ok(0) => {
+                    let last = self.messages.closed(&mut self.buffer);
+                    let early = |_| Failure::unknown("the instance ended the connection before its answer was whole");
+                    return last.map(|message| (message, grant)).map_err(early);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    return Err(Failure::unknown(format!("the connection to the instance broke: {error}")));
+                }
+            }
+        }
+    }
+}
+
+impl AsRef<Age> for Connection {
+    fn as_ref(&self) -> &Age {
+        &self.age
+    }
+}
+
+/// Why a call ends whose answer is none that can be passed on.
+pub(super) fn unreadable(error: Error) -> Failure {
+    match error {
+        Error::TooLarge { max, what, .. } if what != "an HTTP head" => {
+            let message = format!("the call has run, but its answer is too large: {error} ({BYTES_MAX})");
+            Failure::over(BYTES_MAX, max as u64, message)
+        }
+        _ => Failure::unknown(format!("the instance's answer cannot be read: {error}")),
+    }
+}
+
+/// Why a call ends whose message would hold more than there is.
+pub(super) fn no_room(unread: &Budget) -> Failure {
+    const LIMIT: &str = "calls.unread_bytes_max";
+    let max = unread.bytes_max().unsigned_abs();
+    Failure::over(LIMIT, max, format!("all of {LIMIT} ({max}) is held by other calls"))
+}
+
+/// Bytes that are gathered until a message is whole.
+pub(super) struct Gathered {
+    parts: Vec<Bytes>,
+    bytes: usize,
+    grant: Grant,
+}
+
+impl Gathered {
+    pub(super) fn new(unread: &Budget) -> Gathered {
+        Gathered { parts: Vec::new(), bytes: 0, grant: unread.grant() }
+    }
+
+    /// Adds a part; false if there is no room for it.
+    pub(super) fn push(&mut self, part: Bytes) -> bool {
+        self.bytes += part.len();
+        self.parts.push(part);
+        self.grant.resize(self.bytes.saturating_sub(FREE_BYTES) as u64)
+    }
+
+    /// All of them as one.
+    pub(super) fn join(&mut self) -> Bytes {
+        match self.parts.len() {
+            1 => self.parts.swap_remove(0),
+            _ => self.parts.concat().into(),
+        }
+    }
+}

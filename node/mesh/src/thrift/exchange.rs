@@ -1,0 +1,149 @@
+//! One call over a connection to an instance, and what came of it.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_cluster::errors::{error, over};
+use weft_net::budget::Grant;
+use weft_net::endpoint::thrift;
+use weft_proto::v1::ErrorCode;
+use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, Transport, translate};
+
+use super::connection::{BYTES_MAX, Gathered, unreadable};
+use super::head::{Answer, Request};
+use super::pool::{Lease, Thrift};
+use crate::body::{Client, Opening, Part, Source};
+use crate::failure::Failure;
+use crate::relay::{beside, relay};
+
+/// Brings a call to the instance, and its answer to `client`.
+pub(super) async fn carry(
+    pool: &Arc<Thrift>,
+    request: &mut Opening<'_, Thrift, impl Source<Thrift>>,
+    client: &mut impl Client<Thrift>,
+    on_head: &mut impl FnMut(),
+) -> Result<(), Failure> {
+    // First of all: arguments that are not taken from their source can go elsewhere, however large they are.
+    let mut lease = beside(client, pin!(pool.lease())).await??;
+    request.left(Instant::now())?;
+    let arguments = beside(client, pin!(gather(pool, request))).await??;
+    let head = request.head();
+    let seqid = lease.connection.next_seqid();
+    let message = message(pool, head, &arguments, seqid)?;
+    drop(arguments);
+    let begin = async {
+        let probe = pool.probe();
+        lease.connection.send(&message).await?;
+        drop(message);
+        if !head.is_oneway {
+            let (answer, result) = receive(pool, lease, head, seqid).await?;
+            probe.passed();
+            return Ok((answer, result, false));
+        }
+        probe.passed();
+        match thrift::transport(&pool.speaks) {
+            Transport::Http => pool.hear_out(lease),
+            _ => lease.keep_after_oneway(),
+        }
+        Ok((Answer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
+    };
+    let up = request.read_ahead();
+    let relayed = relay(pin!(up), pin!(begin), client, on_head).await;
+    if let Err(Failure::Failed(failed)) = &relayed
+        && !failed.not_sent
+        // A limit of this node's says nothing against the instance.
+        && failed.error.limit.is_empty()
+    {
+        pool.failed(&format!("{}: {}", pool.endpoint, failed.error.message));
+    }
+    relayed
+}
+
+/// Takes in all of the arguments.
+async fn gather(pool: &Thrift, request: &mut Opening<'_, Thrift, impl Source<Thrift>>) -> Result<Bytes, Failure> {
+    let mut arguments = Gathered::new(pool.unread());
+    loop {
+        let (data, end) = match request.next().await? {
+            Part::Data(data, end) => (data, end),
+            Part::Trailers(_) | Part::End => (Bytes::new(), true),
+        };
+        let bytes = data.len();
+        if bytes > 0 && !arguments.push(data) {
+            return Err(error(ErrorCode::Overloaded, "calls hold all of calls.unread_bytes_max").into());
+        }
+        request.release(bytes);
+        if end {
+            return Ok(arguments.join());
+        }
+    }
+}
+
+/// The call as the instance reads it.
+///
+/// # Errors
+/// The instance does not speak what the client does, and it cannot be translated.
+fn message(pool: &Thrift, request: &Request, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, Failure> {
+    let (from, to) = (request.protocol, thrift::protocol(&pool.speaks));
+    let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
+        let message = format!("the arguments are not good for {}, which speaks {}: {reason}", pool.endpoint, to.name());
+        match reason {
+            Error::TooLarge { max, .. } => {
+                over(ErrorCode::TooLarge, BYTES_MAX, max as u64, format!("{message} ({BYTES_MAX})"))
+            }
+            _ => error(ErrorCode::InvalidArgument, message),
+        }
+    })?;
+    let name = thrift::method(&pool.speaks, request.service(), request.method());
+    let kind = if request.is_oneway { MessageType::Oneway } else { MessageType::Call };
+    let message = Head { protocol: to, kind, name: &name, seqid }.join(&arguments);
+    Ok(thrift::wrap(&pool.speaks, &pool.endpoint.address, message, seqid, &request.info))
+}
+
+/// Takes the answer from the connection, checks that it is one to this call, and writes it as the client reads it.
+async fn receive(pool: &Thrift, mut lease: Lease, request: &Request, seqid: i32) -> Result<(Answer, Struct), Failure> {
+    let (Message { payload, envelope }, grant) = lease.connection.receive(pool.unread()).await?;
+    let (info, keeps) = match envelope {
+        Envelope::Http(http) if http.status != 200 => {
+            return Err(Failure::unknown(format!("the instance answered with the HTTP status {}", http.status)));
+        }
+        Envelope::Http(http) => (Vec::new(), http.keep_alive),
+        Envelope::Header(header) => (header.info, true),
+        Envelope::Framed | Envelope::Unframed => (Vec::new(), true),
+    };
+    let (head, result) = Head::split(&payload).map_err(unreadable)?;
+    check(&head, request, seqid)?;
+    let result = translate(head.protocol, request.protocol, &result, pool.limits()).map_err(unreadable)?;
+    if keeps {
+        lease.keep();
+    }
+    Ok((Answer { kind: head.kind, info }, Struct(Some((result, grant)))))
+}
+
+/// Whether it is an answer to this call. Some servers cannot say to what they answer with an exception.
+fn check(head: &Head<'_>, request: &Request, seqid: i32) -> Result<(), Failure> {
+    let name = head.name.rsplit(':').next().unwrap_or_default();
+    let is_nameless = head.kind == MessageType::Exception && name.is_empty();
+    let wrong = match head.kind {
+        MessageType::Call | MessageType::Oneway => "with a call",
+        _ if is_nameless => return Ok(()),
+        _ if name != request.method() => "to another method",
+        _ if head.seqid != seqid => "to another call",
+        _ => return Ok(()),
+    };
+    Err(Failure::unknown(format!("the instance has answered {wrong}: {:?} with seqid {}", head.name, head.seqid)))
+}
+
+/// A result that is all here, with its room.
+struct Struct(Option<(Bytes, Grant)>);
+
+impl Source<Thrift> for Struct {
+    async fn next(&mut self) -> Result<Part<Thrift>, Failure> {
+        Ok(self.0.as_ref().map_or(Part::End, |(result, _)| Part::Data(result.clone(), true)))
+    }
+
+    fn release(&mut self, _bytes: usize) {
+        self.0 = None;
+    }
+}

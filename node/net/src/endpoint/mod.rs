@@ -1,0 +1,153 @@
+//! Connections to instances: name, TCP, and TLS for those that want it. Calls and health checks open theirs here, so that
+//! a check finds what a call would.
+
+mod connection;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+pub mod thrift;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::RootCertStore;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+use weft_cluster::registry::names;
+use weft_host::{Connection, Host, Io};
+use weft_proto::internal::v1::InstanceRecord;
+
+pub use connection::{Spawner, Wire};
+
+/// Where an instance is, and how it is spoken to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// host:port.
+    pub address: String,
+    /// Whether it is spoken to over TLS.
+    pub tls: bool,
+    /// Who may have signed its certificate; empty: those of `calls.tls_ca`.
+    pub tls_ca_pem: String,
+    /// The name in its certificate; empty: the host of `address`.
+    pub tls_name: String,
+}
+
+/// What is to be spoken over a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Speaks {
+    /// HTTP/2.
+    Http2,
+    /// HTTP/1.1.
+    Http1,
+    /// What has no name in TLS.
+    Other,
+}
+
+/// Opens connections. Cheap to clone.
+#[derive(Clone)]
+pub struct Dialer {
+    host: Arc<dyn Host>,
+    roots: Arc<RootCertStore>,
+}
+
+impl Endpoint {
+    /// That of an instance.
+    pub fn of(instance: &InstanceRecord) -> Endpoint {
+        Endpoint {
+            address: instance.address.clone(),
+            tls: instance.tls,
+            tls_ca_pem: instance.tls_ca_pem.clone(),
+            tls_name: instance.tls_name.clone(),
+        }
+    }
+
+    /// Whether it is that of an instance.
+    pub fn is_of(&self, instance: &InstanceRecord) -> bool {
+        self.address == instance.address
+            && self.tls == instance.tls
+            && self.tls_ca_pem == instance.tls_ca_pem
+            && self.tls_name == instance.tls_name
+    }
+
+    /// Whether its address has a name that is looked up.
+    pub fn is_named(&self) -> bool {
+        self.address.parse::<SocketAddr>().is_err()
+    }
+
+    fn server_name(&self) -> Result<ServerName<'static>, String> {
+        let host = names::host_and_port(&self.address).map_or(&*self.address, |(host, _)| host);
+        let name = if self.tls_name.is_empty() { host } else { &self.tls_name };
+        ServerName::try_from(name.to_owned()).map_err(|_| format!("`{name}` is no name that a certificate can have"))
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "instance {}{}", self.address, if self.tls { " (TLS)" } else { "" })
+    }
+}
+
+impl Dialer {
+    /// A dialer that believes the certificates in `tls_ca`, a PEM file that it reads; none if it is empty.
+    ///
+    /// # Errors
+    /// `calls.tls_ca` is not readable: one sentence that names it.
+    pub fn new(host: Arc<dyn Host>, tls_ca: &Path) -> Result<Dialer, String> {
+        let roots = match tls_ca.as_os_str().is_empty() {
+            true => RootCertStore::empty(),
+            false => weft_tls::roots(&*host.disk(), tls_ca).map_err(|error| format!("calls.tls_ca: {error}"))?,
+        };
+        Ok(Dialer::believing(host, roots))
+    }
+
+    /// A dialer that believes the certificates that `roots` have signed.
+    pub fn believing(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
+        Dialer { host, roots: Arc::new(roots) }
+    }
+
+    /// Opens a connection over which `speaks` is spoken.
+    ///
+    /// # Errors
+    /// One sentence: what did not work.
+    pub async fn open(&self, endpoint: &Endpoint, speaks: Speaks) -> Result<Connection, String> {
+        let Connection { io, remote } = self.host.connect_to(&endpoint.address).await?;
+        let io = if endpoint.tls { self.secure(io, endpoint, speaks).await? } else { io };
+        Ok(Connection { io, remote })
+    }
+
+    /// The addresses that an instance's name has now; none if it is an address itself, or cannot be looked up.
+    pub async fn look_up(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
+        match endpoint.is_named() {
+            false => Vec::new(),
+            true => self.host.resolve(&endpoint.address).await.unwrap_or_default(),
+        }
+    }
+
+    /// TLS over a connection.
+    pub async fn secure(&self, io: Box<dyn Io>, endpoint: &Endpoint, speaks: Speaks) -> Result<Box<dyn Io>, String> {
+        let alpn: &[&[u8]] = match speaks {
+            Speaks::Http2 => &[weft_tls::HTTP2],
+            Speaks::Http1 => &[weft_tls::HTTP1],
+            Speaks::Other => &[],
+        };
+        let config = weft_tls::client(&self.host, self.believed(endpoint)?, alpn)?;
+        let connecting = TlsConnector::from(Arc::new(config)).connect(endpoint.server_name()?, io);
+        Ok(Box::new(connecting.await.map_err(|error| format!("TLS: {error}"))?))
+    }
+
+    /// Who may have signed an instance's certificate: its own CA, or those of `calls.tls_ca`.
+    fn believed(&self, endpoint: &Endpoint) -> Result<Arc<RootCertStore>, String> {
+        match endpoint.tls_ca_pem.is_empty() {
+            true if self.roots.is_empty() => Err(
+                "nobody is trusted to sign its certificate: register it with tls_ca_pem, or set calls.tls_ca at its home node"
+                    .into(),
+            ),
+            true => Ok(self.roots.clone()),
+            false => {
+                let own = weft_tls::roots_in(&endpoint.tls_ca_pem).map_err(|reason| format!("tls_ca_pem {reason}"))?;
+                Ok(Arc::new(own))
+            }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The plumbing of HTTP/2 connections, to clients and to instances: what is counted on them, gathered, sent and held.
+
+mod frames;
+pub mod headers;
+pub mod hops;
+mod send_body;
+mod send_window;
+pub mod timeout;
+mod traffic;
+mod write_buffer;
+
+pub use send_body::{Broken, SendBody};
+pub use send_window::SendWindow;
+pub use timeout::grpc_timeout;
+pub use traffic::{IoStats, Traffic};
+pub use write_buffer::{GATHERED_BYTES_MAX, WriteBuffer};

@@ -1,0 +1,128 @@
+//! What the streams of an HTTP/2 connection may send together before the other end has read it.
+//!
+//! An end that does not read one stream would stop all others on its connection (RFC 9113 §5.2.2). So streams that have sent
+//! much leave a part of the window to those that have sent little.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+use super::IoStats;
+
+/// A stream may send so many bytes whatever others have sent: a usual call as a whole.
+const FREE_BYTES: u64 = 16 << 10;
+/// The part of the window that is left to them. The other end makes room anew once it has read half of the window, so it must
+/// be less than half.
+const RESERVED_PART: i64 = 4;
+
+/// The window of one connection, as those see it who send.
+#[derive(Debug)]
+pub struct SendWindow {
+    stats: Arc<IoStats>,
+    /// Bytes that were handed to the connection, and how many of them when it had last written all.
+    handed: AtomicU64,
+    written: AtomicU64,
+    /// The most that the other end has ever taken at one time.
+    largest: AtomicI64,
+    /// There is more room than what is left to small calls.
+    grown: Notify,
+    /// The room of those that wait is needed for others.
+    needed: Notify,
+}
+
+impl SendWindow {
+    /// That of a connection whose frames are counted in `stats`.
+    pub fn new(stats: Arc<IoStats>) -> Arc<SendWindow> {
+        let largest = AtomicI64::new(stats.may_go_bytes());
+        let (handed, written) = (AtomicU64::new(0), AtomicU64::new(0));
+        Arc::new(SendWindow { stats, handed, written, largest, grown: Notify::new(), needed: Notify::new() })
+    }
+
+    /// Whether there is room for small calls only: the other end has not read what was sent.
+    pub fn is_stalled(&self) -> bool {
+        self.open(self.handed.load(Ordering::Relaxed)) <= 0
+    }
+
+    /// Has those that wait for room give their streams up.
+    pub fn shed(&self) {
+        self.needed.notify_waiters();
+    }
+
+    /// A turn of the connection's task begins; its end is to be told what this returns.
+    pub fn turn_begins(&self) -> u64 {
+        self.handed.load(Ordering::Acquire)
+    }
+
+    /// A turn has ended that began with so many bytes handed over.
+    pub fn turn_ends(&self, handed: u64) {
+        // Some may have been dropped with their streams: they take no room any more.
+        if !self.stats.is_blocked() {
+            self.written.store(handed, Ordering::Release);
+        }
+        self.largest.fetch_max(self.stats.may_go_bytes(), Ordering::Relaxed);
+        if !self.is_stalled() {
+            self.grown.notify_waiters();
+        }
+    }
+
+    /// Takes room for up to `bytes` of a stream that has `sent` so many; returns for how many. 0: there is none now.
+    pub(super) fn take(&self, sent: u64, bytes: usize) -> usize {
+        let free = FREE_BYTES.saturating_sub(sent) as usize;
+        let mut handed = self.handed.load(Ordering::Acquire);
+        loop {
+            let open = usize::try_from(self.open(handed)).unwrap_or(0);
+            let taken = bytes.min(open.max(free));
+            if taken == 0 {
+                return 0;
+            }
+            let more = handed + taken as u64;
+            match self.handed.compare_exchange_weak(handed, more, Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => return taken,
+                Err(now) => handed = now,
+            }
+        }
+    }
+
+    /// Takes room for all of `bytes` of a stream that has `sent` so many, if it is a small one and the other end reads.
+    pub(super) fn take_small(&self, sent: u64, bytes: usize) -> bool {
+        sent + bytes as u64 <= FREE_BYTES && !self.is_stalled() && self.take(sent, bytes) == bytes
+    }
+
+    /// Wakes when there may be room again.
+    pub(super) fn grown(&self) -> impl Future<Output = ()> + '_ {
+        self.grown.notified()
+    }
+
+    /// Wakes when the room of those that wait is needed.
+    pub(super) fn needed(&self) -> impl Future<Output = ()> + '_ {
+        self.needed.notified()
+    }
+
+    /// Bytes beside those that are left to small calls, when so many have been handed over.
+    fn open(&self, handed: u64) -> i64 {
+        let waiting = handed.saturating_sub(self.written.load(Ordering::Acquire));
+        let left = self.stats.may_go_bytes() - i64::try_from(waiting).unwrap_or(i64::MAX);
+        left - self.largest.load(Ordering::Relaxed) / RESERVED_PART
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_has_sent_much_leaves_room_to_who_has_not() {
+        // No frame has passed: the window is what each connection begins with.
+        let window = SendWindow::new(Arc::default());
+        let (all, reserved) = (65_535, 65_535 / 4);
+        assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);
+        assert!(window.is_stalled());
+        assert_eq!(window.take(FREE_BYTES, 1), 0);
+        assert_eq!((window.take(0, 100), window.take(FREE_BYTES - 5, 100)), (100, 5));
+        // Nothing was written: all of it went with its streams.
+        window.turn_ends(window.turn_begins());
+        assert!(!window.is_stalled());
+        assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);
+    }
+}

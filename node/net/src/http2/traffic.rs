@@ -1,0 +1,332 @@
+//! A connection's bytes, counted as they pass.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use weft_host::Io;
+
+use super::frames::{self, Frames, HEAD_BYTES, STREAM_MAX};
+use super::write_buffer::WriteBuffer;
+
+/// What a connection has done so far. Written as its bytes pass, read by whoever cares for it.
+#[derive(Debug)]
+pub struct IoStats {
+    read_bytes: AtomicU64,
+    written_bytes: AtomicU64,
+    resets: AtomicU64,
+    blocked: AtomicBool,
+    /// HTTP/2's windows of the connection, by who sends the data.
+    theirs: Window,
+    ours: Window,
+    /// What the other end's HTTP/2 settings allow.
+    streams_max: AtomicU32,
+    header_bytes_max: AtomicU32,
+}
+
+impl Default for IoStats {
+    fn default() -> IoStats {
+        IoStats {
+            read_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
+            resets: AtomicU64::new(0),
+            blocked: AtomicBool::new(false),
+            theirs: Window::default(),
+            ours: Window::default(),
+            streams_max: AtomicU32::new(u32::MAX),
+            header_bytes_max: AtomicU32::new(u32::MAX),
+        }
+    }
+}
+
+/// What has passed of data in one direction, and of room for it in the other.
+#[derive(Debug, Default)]
+struct Window {
+    data_bytes: AtomicU64,
+    update_bytes: AtomicU64,
+}
+
+impl Window {
+    fn left(&self) -> i64 {
+        let (data, updates) = (&self.data_bytes, &self.update_bytes);
+        frames::window_left(data.load(Ordering::Relaxed), updates.load(Ordering::Relaxed))
+    }
+}
+
+impl IoStats {
+    /// Bytes that the other end has sent.
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that the system has taken for the other end.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Acquire)
+    }
+
+    /// HTTP/2 streams that the other end has reset.
+    pub fn resets(&self) -> u64 {
+        self.resets.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of data that the other end may send on its HTTP/2 connection before more of them are read.
+    pub fn may_come_bytes(&self) -> i64 {
+        self.theirs.left()
+    }
+
+    /// Bytes of data that the other end takes on its HTTP/2 connection before it has read more of them.
+    pub(crate) fn may_go_bytes(&self) -> i64 {
+        self.ours.left()
+    }
+
+    /// Streams that the other end allows to be open on its HTTP/2 connection at one time.
+    pub fn streams_max(&self) -> u32 {
+        self.streams_max.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of headers that the other end takes on an HTTP/2 stream.
+    pub fn header_bytes_max(&self) -> u32 {
+        self.header_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Whether bytes wait that the system does not take.
+    pub fn is_blocked(&self) -> bool {
+        self.blocked.load(Ordering::Relaxed)
+    }
+
+    fn came(&self, frames: &Frames) {
+        self.resets.store(frames.resets, Ordering::Relaxed);
+        self.theirs.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
+        self.ours.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
+        self.streams_max.store(frames.streams_max, Ordering::Relaxed);
+        self.header_bytes_max.store(frames.header_bytes_max, Ordering::Relaxed);
+    }
+
+    fn went(&self, frames: &Frames) {
+        self.ours.data_bytes.store(frames.data_bytes, Ordering::Relaxed);
+        self.theirs.update_bytes.store(frames.window_bytes, Ordering::Relaxed);
+    }
+
+    /// Counts what the system has said to a write.
+    pub(super) fn counted(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        match &written {
+            Poll::Ready(Ok(bytes)) => {
+                self.written_bytes.fetch_add(*bytes as u64, Ordering::Release);
+                self.blocked.store(false, Ordering::Relaxed);
+            }
+            Poll::Ready(Err(_)) => {}
+            Poll::Pending => self.blocked.store(true, Ordering::Relaxed),
+        }
+        written
+    }
+}
+
+/// The bytes of a connection, counted, those that were looked at first.
+pub struct Traffic {
+    out: WriteBuffer,
+    /// What is read before anything of the connection.
+    first: Bytes,
+    /// The frames that come and those that go, if it is HTTP/2.
+    frames: Option<(Frames, Frames)>,
+    /// The other end is a client: the streams are its.
+    serves: bool,
+    /// The next frame's head, as far as it has come, where each is looked at.
+    head: [u8; HEAD_BYTES],
+    head_bytes: usize,
+    /// The largest header block that may come, as it is sent, and what is said of a larger one.
+    block_bytes_max: usize,
+    block_rule: &'static str,
+    stats: Arc<IoStats>,
+    /// Tells that nobody has this any more.
+    _dropped: Option<DropGuard>,
+}
+
+impl Traffic {
+    /// Counts what passes over `io`.
+    pub fn new(io: Box<dyn Io>) -> Traffic {
+        let (block_bytes_max, block_rule) = (usize::MAX, "");
+        let stats: Arc<IoStats> = Arc::default();
+        let out = WriteBuffer::new(io, stats.clone());
+        let (head, head_bytes) = ([0; HEAD_BYTES], 0);
+        let (first, frames, serves) = (Bytes::new(), None, false);
+        Traffic { out, first, frames, serves, head, head_bytes, block_bytes_max, block_rule, stats, _dropped: None }
+    }
+
+    /// `first` was read already, and is to be read again.
+    pub fn after(self, first: &[u8]) -> Traffic {
+        Traffic { first: Bytes::copy_from_slice(first), ..self }
+    }
+
+    /// `dropped` is cancelled when nobody has this any more, whoever that was.
+    pub fn until(self, dropped: &CancellationToken) -> Traffic {
+        Traffic { _dropped: Some(dropped.clone().drop_guard()), ..self }
+    }
+
+    /// The other end is a client that speaks HTTP/2 after the bytes read first.
+    pub fn of_http2_client(self) -> Traffic {
+        Traffic { frames: Some(Default::default()), serves: true, ..self }
+    }
+
+    /// The other end is a server that speaks HTTP/2. Header blocks of more than `bytes_max` bytes, as they are sent, break
+    /// the connection with the error `rule`.
+    pub fn of_http2_server(self, bytes_max: usize, rule: &'static str) -> Traffic {
+        let frames = Some((Frames::default(), Frames::of_client()));
+        Traffic { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
+    }
+
+    /// What goes out.
+    pub fn outbox(&self) -> WriteBuffer {
+        self.out.clone()
+    }
+
+    /// What is counted.
+    pub fn stats(&self) -> Arc<IoStats> {
+        self.stats.clone()
+    }
+}
+
+impl Traffic {
+    /// The frames, and the last stream that is looked at, once a client was told that there is one.
+    fn leaving(&mut self) -> Option<(&mut Frames, u32)> {
+        let (come, went) = self.frames.as_mut()?;
+        (self.serves && went.stream_last < STREAM_MAX).then_some((come, went.stream_last))
+    }
+
+    /// Once this end has said which stream is the last, looks at the head of each frame before it is passed on.
+    ///
+    /// What comes on later streams, which a client may have opened before it knew, is to be ignored (RFC 9113 §6.8). The h2
+    /// crate does so, but for WINDOW_UPDATE: for that it breaks the connection, with all calls that were to end in order.
+    fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.first.is_empty() || self.leaving().is_none_or(|(come, _)| come.left() > 0) {
+            return Poll::Ready(Ok(()));
+        }
+        while self.head_bytes < HEAD_BYTES {
+            let mut rest = ReadBuf::new(&mut self.head[self.head_bytes..]);
+            ready!(Pin::new(&mut self.out).poll_read(cx, &mut rest))?;
+            let bytes = rest.filled().len();
+            if bytes == 0 {
+                return Poll::Ready(Ok(()));
+            }
+            self.head_bytes += bytes;
+        }
+        let mut head = self.head;
+        self.head_bytes = 0;
+        if let Some((come, stream_last)) = self.leaving() {
+            frames::mask_late_window(&mut head, stream_last);
+            come.read(&head);
+        }
+        self.stats.read_bytes.fetch_add(HEAD_BYTES as u64, Ordering::Relaxed);
+        self.first = Bytes::copy_from_slice(&head);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Traffic {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let wire = &mut *self;
+        ready!(wire.poll_head(cx))?;
+        if !wire.first.is_empty() {
+            let count = wire.first.len().min(buffer.remaining());
+            buffer.put_slice(&wire.first.split_to(count));
+            return Poll::Ready(Ok(()));
+        }
+        let before = buffer.filled().len();
+        let polled = match wire.leaving() {
+            None => Pin::new(&mut wire.out).poll_read(cx, buffer),
+            // The client has hung up before another frame.
+            Some((come, _)) if come.left() == 0 => return Poll::Ready(Ok(())),
+            // Up to the end of the frame.
+            Some((come, _)) => {
+                let mut part = ReadBuf::new(buffer.initialize_unfilled_to(come.left().min(buffer.remaining())));
+                let polled = Pin::new(&mut wire.out).poll_read(cx, &mut part);
+                let bytes = part.filled().len();
+                buffer.advance(bytes);
+                polled
+            }
+        };
+        let read = &buffer.filled()[before..];
+        if !read.is_empty() {
+            wire.stats.read_bytes.fetch_add(read.len() as u64, Ordering::Relaxed);
+            if let Some((frames, _)) = &mut wire.frames {
+                frames.read(read);
+                wire.stats.came(frames);
+                if frames.block_bytes_most > wire.block_bytes_max {
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, wire.block_rule)));
+                }
+            }
+        }
+        polled
+    }
+}
+
+impl AsyncWrite for Traffic {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let wire = &mut *self;
+        let written = Pin::new(&mut wire.out).poll_write_vectored(cx, parts);
+        if let (Poll::Ready(Ok(bytes)), Some((_, frames))) = (&written, &mut wire.frames) {
+            let mut left = *bytes;
+            for part in parts {
+                let taken = left.min(part.len());
+                frames.read(&part[..taken]);
+                left -= taken;
+            }
+            wire.stats.went(frames);
+        }
+        written
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.out.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.out).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.out).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    const GOAWAY: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    /// Of stream 1.
+    const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 1, 0, 0, 0, 9];
+
+    /// Who has said that no stream of the other end is looked at still has streams of its own.
+    #[tokio::test]
+    async fn only_streams_that_a_client_opens_can_be_too_late() {
+        for (serves, kind) in [(true, 0xff), (false, 8)] {
+            let (mut near, far) = duplex(100);
+            let wire = Traffic::new(Box::new(far));
+            let mut wire = if serves { wire.of_http2_client() } else { wire.of_http2_server(100, "") };
+            if !serves {
+                wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("there is room");
+            }
+            wire.write_all(&GOAWAY).await.expect("there is room");
+            near.write_all(&WINDOW_UPDATE).await.expect("there is room");
+            drop(near);
+            let mut read = Vec::new();
+            wire.read_to_end(&mut read).await.expect("it ends in order");
+            assert_eq!((read.len(), read[3]), (WINDOW_UPDATE.len(), kind), "serves: {serves}");
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The registry's state machine: `weft_cluster::registry::State`, kept in checkpoints and published on every run.
+
+use parking_lot::Mutex;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use prost::Message;
+use weft_cluster::ids::{LogPosition, NodeId};
+use weft_cluster::registry::State;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::{
+    RegistryCheckpoint, RegistryEntry, RegistryOutcome, RegistryState, StoredMembership, WatchEntry,
+};
+use weft_raft::{Manifest, PinnedSnapshot, RaftReplica, StateMachine};
+use weft_storage::{Checkpointed, Extents, FULL_PAUSE, Frozen, Storage, is_full};
+
+use super::Registry;
+
+fn invalid(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("registry: {error}"))
+}
+
+/// What checkpoints need of the replica.
+pub struct Kept {
+    inner: Mutex<Inner>,
+    group: OnceLock<RaftReplica>,
+}
+
+#[derive(Default)]
+struct Inner {
+    state: State,
+    membership: Bytes,
+    frozen: Option<LogPosition>,
+}
+
+impl Kept {
+    /// The group runs: checkpoints purge its log from now on.
+    pub fn started(&self, group: RaftReplica) {
+        // Set once per replica; a second call would be the same group.
+        let _ = self.group.set(group);
+    }
+
+    fn with<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> T {
+        work(&mut self.inner.lock())
+    }
+}
+
+impl Checkpointed for Kept {
+    fn freeze(&self, _anew: bool) -> Option<Frozen> {
+        let (at, state, membership) = self.with(|inner| {
+            let at = inner.state.applied().filter(|at| Some(*at) != inner.frozen)?;
+            Some((at, inner.state.clone(), inner.membership.clone()))
+        })?;
+        let membership = StoredMembership::decode(membership).expect("encoded by weft-raft");
+        let state = state.to_proto().encode_to_vec().into();
+        let state = RegistryCheckpoint { state, membership: Some(membership) }.encode_to_vec().into();
+        Some(Frozen { at, state, extents: Extents::default() })
+    }
+
+    fn checkpointed(&self, at: LogPosition) {
+        self.with(|inner| inner.frozen = inner.frozen.max(Some(at)));
+        if let Some(group) = self.group.get() {
+            group.checkpointed(at);
+        }
+    }
+}
+
+/// This node's replica of the registry.
+pub struct Replica {
+    kept: Arc<Kept>,
+    registry: Registry,
+    storage: Storage,
+    entries: Vec<WatchEntry>,
+}
+
+impl Replica {
+    /// A replica from its last checkpoint, or a new one.
+    pub fn recover(
+        registry: Registry,
+        storage: Storage,
+        checkpoint: Option<(LogPosition, Bytes)>,
+    ) -> io::Result<(Replica, Arc<Kept>)> {
+        let mut inner = Inner::default();
+        if let Some((at, bytes)) = checkpoint {
+            let checkpoint = RegistryCheckpoint::decode(bytes).map_err(invalid)?;
+            let state = RegistryState::decode(checkpoint.state).map_err(invalid)?;
+            inner.state = State::from_proto(state).map_err(invalid)?;
+            inner.membership = checkpoint.membership.unwrap_or_default().encode_to_vec().into();
+            inner.frozen = Some(at);
+            if inner.state.applied() != Some(at) {
+                return Err(invalid("the checkpoint is not of the position it is filed under"));
+            }
+            registry.publish(&inner.state, Vec::new());
+        }
+        let kept = Arc::new(Kept { inner: Mutex::new(inner), group: OnceLock::new() });
+        Ok((Replica { kept: kept.clone(), registry, storage, entries: Vec::new() }, kept))
+    }
+}
+
+/// A snapshot that has been read.
+pub struct Received {
+    state: State,
+    membership: Bytes,
+}
+
+impl StateMachine for Replica {
+    type Applied = RegistryOutcome;
+    type Staged = Received;
+
+    fn applied(&self) -> Option<LogPosition> {
+        self.kept.with(|inner| inner.state.applied())
+    }
+
+    fn membership(&self) -> Bytes {
+        self.kept.with(|inner| inner.membership.clone())
+    }
+
+    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<RegistryOutcome> {
+        let entry = RegistryEntry::decode(command).map_err(invalid)?;
+        // What comes next may be unknown here, and this copy would become another one than the others have.
+        let (level, known) = (self.kept.with(|inner| inner.state.level()), self.registry.feature_level_max());
+        if level > known {
+            return Err(io::Error::other(super::outgrown(level, known)));
+        }
+        let outcome = self.kept.with(|inner| inner.state.apply(at, &entry));
+        self.entries.push(WatchEntry { index: at.index, term: at.term, entry: Some(entry) });
+        Ok(outcome)
+    }
+
+    fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
+        self.kept.with(|inner| {
+            inner.state.note(at);
+            if let Some(membership) = membership {
+                inner.membership = membership;
+            }
+        });
+        self.entries.push(WatchEntry { index: at.index, term: at.term, entry: None });
+    }
+
+    fn publish(&mut self) {
+        let state = self.kept.with(|inner| inner.state.clone());
+        self.registry.publish(&state, std::mem::take(&mut self.entries));
+    }
+
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
+        let state = self.kept.with(|inner| inner.state.clone());
+        Box::pin(async move {
+            let at = state.applied().ok_or_else(|| invalid("nothing to take a snapshot of"))?;
+            let manifest = Manifest { bytes: state.to_proto().encode_to_vec().into() };
+            Ok((at, manifest, Box::new(()) as Box<dyn Send + Sync>))
+        })
+    }
+
+    fn stage(
+        &self,
+        _from: NodeId,
+        at: LogPosition,
+        membership: Bytes,
+        manifest: Manifest,
+    ) -> BoxFuture<'static, io::Result<Received>> {
+        Box::pin(async move {
+            let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;
+            let state = State::from_proto(state).map_err(invalid)?;
+            if state.applied() != Some(at) {
+                return Err(invalid("the snapshot is not of the position that its sender names"));
+            }
+            Ok(Received { state, membership })
+        })
+    }
+
+    fn install(&mut self, _at: LogPosition, staged: Received) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let Received { state, membership } = staged;
+            self.kept.with(|inner| {
+                inner.state = state;
+                inner.membership = membership;
+            });
+            self.entries.clear();
+            loop {
+                match self.storage.checkpoint().await {
+                    // The state is here and the log is not purged before it is durable: it can wait.
+                    Err(error) if is_full(&error) => tokio::time::sleep(FULL_PAUSE).await,
+                    taken => return taken,
+                }
+            }
+        })
+    }
+}

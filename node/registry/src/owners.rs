@@ -1,0 +1,47 @@
+//! The latest known leader of each shard, from the announcements of the leaders.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use weft_cluster::ids::{Epoch, NodeId, ShardId};
+use weft_cluster::view::Owner;
+use weft_proto::internal::v1::OwnedNotice;
+
+/// The leader of each shard.
+pub type OwnerMap = BTreeMap<ShardId, Owner>;
+
+/// The newest owner announced for each shard. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Owners {
+    map: watch::Sender<Arc<OwnerMap>>,
+}
+
+impl Owners {
+    /// The map, published on change.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<OwnerMap>> {
+        self.map.subscribe()
+    }
+
+    /// Takes in what owners say; an older epoch than the one known is ignored.
+    pub fn learn(&self, owned: impl IntoIterator<Item = (ShardId, Owner)>) {
+        self.map.send_if_modified(|map| {
+            let newer: OwnerMap = owned
+                .into_iter()
+                .filter(|(shard, owner)| map.get(shard).is_none_or(|known| known.epoch < owner.epoch))
+                .collect();
+            let changed = !newer.is_empty();
+            if changed {
+                Arc::make_mut(map).extend(newer);
+            }
+            changed
+        });
+    }
+
+    /// Takes in a peer's notice.
+    pub fn notice(&self, from: NodeId, notice: &OwnedNotice) {
+        // A node speaks for itself only.
+        let said = notice.owned.iter().filter(|owned| owned.owner == from.0);
+        self.learn(said.map(|owned| (ShardId(owned.shard), Owner { node: from, epoch: Epoch(owned.epoch) })));
+    }
+}

@@ -1,0 +1,129 @@
+//! Composes the one view that all others read: registry, members, link verdicts, owners, and which tokens have ended by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use weft_cluster::edge;
+use weft_cluster::ids::{Millis, NodeId, ShardId};
+use weft_cluster::view::{ClusterView, Member, MemberState, Owner};
+use weft_host::Host;
+use weft_link::{Verdict, Verdicts};
+
+use super::Registry;
+
+/// The clock is looked at again after this while a token is to end: it may have been set.
+const CLOCK_LOOK: Duration = Duration::from_secs(60);
+
+type Members = Arc<BTreeMap<NodeId, Member>>;
+type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
+
+/// Keeps the view up to date.
+pub async fn compose(
+    registry: Registry,
+    host: Arc<dyn Host>,
+    mut members: watch::Receiver<Members>,
+    mut owners: watch::Receiver<OwnerMap>,
+) {
+    let inner = registry.inner.clone();
+    let (enforces_access, audit_topic) = {
+        let first = inner.view.borrow();
+        (first.enforces_access, first.audit_topic.clone())
+    };
+    let mut verdicts = inner.links.verdicts();
+    let mut states = registry.states();
+    let mut group = inner.group.subscribe();
+    let mut hint = inner.leader.subscribe();
+    let mut placed = inner.placed.subscribe();
+    let mut ends = inner.ends.subscribe();
+    let mut told = inner.told.subscribe();
+    loop {
+        let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
+        hint.borrow_and_update();
+        let led = leadership.as_mut().and_then(|leadership| leadership.borrow_and_update().leader);
+        let state = states.borrow_and_update().clone();
+        let all = edge::members(&members.borrow_and_update(), &told.borrow_and_update(), &state);
+        let (judged, cut_off) = judge(all, &verdicts.borrow_and_update(), inner.me);
+        let view = ClusterView {
+            me: inner.me,
+            registry: state,
+            registry_leader: led.or(*inner.leader.borrow()),
+            members: judged,
+            owners: BTreeMap::clone(&owners.borrow_and_update()),
+            cut_off,
+            enforces_access,
+            audit_topic: audit_topic.clone(),
+            as_of: host.wall(),
+        };
+        inner.ends.send_if_modified(|ends| {
+            *ends = ends.split_off(&view.as_of);
+            false
+        });
+        let ending = enforces_access.then(|| next_end(&view, &ends.borrow_and_update())).flatten();
+        if view.settled() && *placed.borrow_and_update() {
+            inner.awaited.send_if_modified(|awaited| awaited.take().is_some());
+        }
+        inner.view.send_replace(Arc::new(view));
+        let led = async {
+            match &mut leadership {
+                Some(leadership) => drop(leadership.changed().await),
+                None => std::future::pending().await,
+            }
+        };
+        let ended = async {
+            match ending {
+                Some(left) => sleep(left).await,
+                None => std::future::pending().await,
+            }
+        };
+        let changed = tokio::select! {
+            biased;
+            changed = states.changed() => changed,
+            changed = verdicts.changed() => changed,
+            changed = members.changed() => changed,
+            changed = told.changed() => changed,
+            changed = owners.changed() => changed,
+            changed = group.changed() => changed,
+            changed = hint.changed() => changed,
+            changed = placed.changed() => changed,
+            changed = ends.changed() => changed,
+            () = led => Ok(()),
+            () = ended => Ok(()),
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+/// How long to wait for the next end of a token, or of another proof, if one is to end.
+fn next_end(view: &ClusterView, ends: &BTreeSet<Millis>) -> Option<Duration> {
+    let other = ends.iter().copied().find(|end| *end > view.as_of);
+    let Millis(next) = view.registry.next_token_end(view.as_of).into_iter().chain(other).min()?;
+    let left = u64::try_from(next.saturating_sub(view.as_of.0)).unwrap_or_default();
+    Some(Duration::from_millis(left).min(CLOCK_LOOK))
+}
+
+/// The link's verdict routes away at once; gossip confirms. Returns also those that it has not confirmed.
+fn judge(
+    mut judged: BTreeMap<NodeId, Member>,
+    verdicts: &Verdicts,
+    me: NodeId,
+) -> (BTreeMap<NodeId, Member>, BTreeSet<NodeId>) {
+    let mut cut_off = BTreeSet::new();
+    for (id, member) in &mut judged {
+        let Some((generation, verdict)) = verdicts.get(id).filter(|_| *id != me) else { continue };
+        let present = *generation >= member.generation;
+        if present && member.state == MemberState::Alive && *verdict != Verdict::Up {
+            cut_off.insert(*id);
+        }
+        member.state = match (member.state, verdict) {
+            (MemberState::Alive, Verdict::Suspect) if present => MemberState::Suspect,
+            (MemberState::Alive | MemberState::Suspect, Verdict::Dead) if present => MemberState::Down,
+            (state, _) => state,
+        };
+    }
+    (judged, cut_off)
+}

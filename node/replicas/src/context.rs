@@ -1,0 +1,132 @@
+//! What founding, failover and reconciling share.
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+use weft_cluster::errors::error;
+use weft_cluster::ids::{Generation, NodeId};
+use weft_cluster::registry::{State, start_of};
+use weft_cluster::view::{ClusterView, Member};
+use weft_host::{Host, Tasks};
+use weft_link::Links;
+use weft_proto::internal::v1::NodeRecord;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::v1;
+use weft_proto::v1::ErrorCode;
+use weft_raft::RaftGroups;
+use weft_registry::Registry;
+use weft_registry::owners::Owners;
+use weft_storage::Storage;
+use weft_telemetry::decisions::Decisions;
+
+use super::machines::NodeMachines;
+use super::{Parts, RaftConfig};
+
+/// Leaderships that this node hands over at once. Each holds up its group's proposals, and all share the journals.
+const TRANSFERS_MAX: usize = 8;
+
+/// All that there is one of on this node.
+pub(super) struct Context {
+    pub(super) host: Arc<dyn Host>,
+    pub(super) tasks: Tasks,
+    pub(super) storage: Storage,
+    pub(super) links: Links,
+    pub(super) groups: RaftGroups,
+    pub(super) machines: Arc<NodeMachines>,
+    pub(super) me: NodeId,
+    /// This node, as the registry should know it.
+    pub(super) record: NodeRecord,
+    pub(super) seeds: Vec<String>,
+    pub(super) members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
+    pub(super) config: RaftConfig,
+    pub(super) registry: Registry,
+    pub(super) owners: Owners,
+    /// What is told to whoever asks why.
+    pub(super) decisions: Decisions,
+    /// Cancels balancing: this node gives its leaderships away.
+    pub(super) draining: watch::Sender<bool>,
+    /// Turns of those that hand a leadership over.
+    pub(super) transfers: Semaphore,
+    /// Peers that have said that they stop, by the generation that stops.
+    leaving: Mutex<BTreeMap<NodeId, Generation>>,
+}
+
+impl Context {
+    /// No replica runs yet.
+    pub(super) fn new(parts: Parts) -> Context {
+        let (me, generation) = (NodeId(parts.me.id), Generation(parts.me.generation));
+        let is_new = parts.storage.identity().cluster.is_none();
+        let (enforces, audit_topic) = (parts.enforces_access, parts.audit_topic);
+        let registry = Registry::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
+        let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
+        let machines = Arc::new(machines);
+        let groups = RaftGroups::new(weft_raft::Parts {
+            host: parts.host.clone(),
+            tasks: parts.tasks.clone(),
+            storage: parts.storage.clone(),
+            links: parts.links.clone(),
+            me,
+            machines: machines.clone(),
+        });
+        Context {
+            host: parts.host,
+            tasks: parts.tasks,
+            storage: parts.storage,
+            links: parts.links,
+            groups,
+            machines,
+            me,
+            record: NodeRecord { registry_replica_id: 0, ..parts.me },
+            seeds: parts.seeds,
+            members: parts.members,
+            config: parts.config,
+            registry,
+            owners: Owners::default(),
+            decisions: parts.decisions,
+            draining: watch::Sender::default(),
+            transfers: Semaphore::new(TRANSFERS_MAX),
+            leaving: Mutex::default(),
+        }
+    }
+
+    /// Whether a node may be given a leadership: it is up, and has not said that it stops.
+    pub(super) fn may_lead(&self, view: &ClusterView, node: NodeId) -> bool {
+        let leaving = self.leaving.lock().get(&node).copied();
+        let back = |last: Generation| view.members.get(&node).is_some_and(|member| member.generation > last);
+        let stops = node == self.me && *self.draining.borrow();
+        view.usable(node) && leaving.is_none_or(back) && !stops
+    }
+
+    /// A peer stops.
+    pub(super) fn leaves(&self, node: NodeId) {
+        let generation = self.members.borrow().get(&node).map(|member| member.generation);
+        if let Some(generation) = generation {
+            self.leaving.lock().insert(node, generation);
+        }
+    }
+
+    /// Tells the links which starts of nodes the registry knows.
+    pub(super) fn tell_starts(&self, state: &State) {
+        let others = state.nodes().filter(|node| node.id != self.me.0);
+        self.links.met(others.map(|node| (NodeId(node.id), start_of(node))));
+    }
+
+    /// The name of a node, for people.
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        self.registry.view().borrow().name_of(node)
+    }
+
+    /// One control request to a peer.
+    pub(super) async fn ask(&self, to: NodeId, request: Request, timeout: Duration) -> Result<Response, v1::Error> {
+        let answer = self.links.ask(to, request, timeout).await;
+        match answer.map_err(|lost| error(ErrorCode::NotReady, lost.to_string()))? {
+            Some(Response::Error(refusal)) => Err(refusal),
+            Some(response) => Ok(response),
+            None => Err(error(ErrorCode::Internal, "the peer's answer cannot be read")),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Edge nodes in the registry: each says there whom it follows, and that one says when it is gone. `cluster::edge` decides.
+//! `links.me().edge` is not set where an edge node still holds replicas from another time: it does all that the others do.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use weft_cluster::edge::Missed;
+use weft_cluster::ids::NodeId;
+use weft_cluster::registry::{command, gossips, is_present};
+use weft_host::instants::interval;
+use weft_proto::internal::v1::registry_command::Command;
+
+use super::{Context, bootstrap};
+
+/// How often edge nodes that have gone are looked for, beside every change of the view.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How long the registry may take to note it.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two tries of an edge node to be known, or to find somebody to follow.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// An edge node that has followed nobody for so long asks the seeds.
+const ALONE_MAX: Duration = Duration::from_secs(2);
+
+/// Has links with edge nodes, and all those of an edge node, opened when they are used: at the addresses in the registry.
+pub(super) fn locate(context: &Context) {
+    let (states, is_edge) = (context.registry.states(), context.links.me().edge);
+    context.links.open_on_demand(Arc::new(move |node: NodeId| {
+        let state = states.borrow();
+        let record = state.node(node).filter(|node| is_present(node) && (is_edge || !gossips(node)))?;
+        record.peer_address.parse::<SocketAddr>().ok()
+    }));
+}
+
+/// Whom the record of this node is to say that it follows.
+pub(super) fn follows(context: &Context) -> Option<NodeId> {
+    match context.links.me().edge {
+        true => context.registry.source().borrow().0,
+        false => context.record.edge.then_some(context.me),
+    }
+}
+
+/// Tells the registry of edge nodes that are gone, for as long as this node runs.
+pub(super) async fn watch_over(context: Arc<Context>) {
+    let mut view = context.registry.view();
+    let mut missed = Missed::default();
+    let mut look = interval(LOOK_EVERY);
+    loop {
+        tokio::select! {
+            biased;
+            changed = view.changed() => if changed.is_err() { return },
+            _ = look.tick() => {}
+        }
+        let (now, followers) = (view.borrow_and_update().clone(), context.registry.followers());
+        for lost in missed.gone(Instant::now().into_std(), &now, &followers, context.registry.acting()) {
+            let names: Vec<String> = lost.nodes.iter().map(|node| now.name_of(NodeId(*node))).collect();
+            tracing::info!(names = names.join(", "), "edge nodes are gone");
+            let lost = command(Command::EdgesLost(lost));
+            if let Err(refused) = context.registry.propose(&context.registry.own(), lost, PROPOSE_TIMEOUT).await {
+                tracing::info!(reason = refused.message, "the registry does not know yet that edge nodes are gone");
+            }
+        }
+    }
+}
+
+/// Has the record of this edge node say whom it follows, for as long as it has one. While it follows nobody, others are looked for
+/// at the seeds: those that it knows may have new addresses.
+pub(super) async fn stay_known(context: &Arc<Context>) {
+    let (mut states, mut source) = (context.registry.states(), context.registry.source());
+    loop {
+        let told = states.borrow_and_update().node(context.me).map(|record| NodeId(record.follows));
+        let (_, since) = *source.borrow_and_update();
+        match (told, follows(context)) {
+            (Some(told), Some(follows)) if told != follows => {
+                if let Err(refused) = bootstrap::register_once(context).await {
+                    tracing::info!(reason = refused.message, "the registry does not know yet whom this node follows");
+                }
+            }
+            (_, None) if since.elapsed() >= ALONE_MAX => drop(bootstrap::probe(context).await),
+            _ => {}
+        }
+        tokio::select! {
+            biased;
+            changed = states.changed() => if changed.is_err() { return },
+            changed = source.changed() => if changed.is_err() { return },
+            () = sleep(AGAIN_AFTER) => {}
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Fast failover: groups without a leader elect the survivor with the longest log at once, instead of waiting for
+//! Raft's own timeout. A group is without one when the detector says that its leader is dead, when that one says that it
+//! leads no more, or when no replica has heard of a leader since its process began, as after a power loss of all.
+//! `cluster::failover` and `cluster::election` decide.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use weft_cluster::election::Survivor;
+use weft_cluster::failover::{Change, Deaths, Elections, Input};
+use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup};
+use weft_cluster::rng::SeededRng;
+use weft_link::Verdict;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
+use weft_raft::RaftReplica;
+
+use super::Context;
+
+/// How long a survivor may take to say where its logs end.
+const ENDS_TIMEOUT: Duration = Duration::from_millis(150);
+/// How long a peer may take to hear that a node is dead.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs for as long as the node does.
+pub(super) async fn run(context: Arc<Context>) {
+    let deaths = watch::Sender::new(());
+    let stands = stand(&context, deaths.subscribe());
+    tokio::join!(follow(&context, &deaths), stands);
+}
+
+/// Watches the link's verdicts: a dead leader's lease binds its voters no longer.
+async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
+    let mut verdicts = context.links.verdicts();
+    let mut known = Deaths::default();
+    loop {
+        let now = verdicts.borrow_and_update().clone();
+        let state = context.registry.state();
+        for change in known.follow(&now) {
+            match change {
+                // An edge node leads nothing.
+                Change::Lost(node, _) if state.is_apart(node) => {}
+                Change::Lost(node, generation) => {
+                    lost(context, node, generation);
+                    deaths.send_replace(());
+                }
+                Change::Back(node) => led_by(context, node).iter().for_each(RaftReplica::unwaive),
+            }
+        }
+        if verdicts.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The groups here whose leader, as far as this replica knows, is `node`.
+fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
+    context.groups.all().into_iter().filter(|group| group.leadership().borrow().leader == Some(node)).collect()
+}
+
+fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
+    let groups = led_by(context, node);
+    tracing::info!(%node, groups = groups.len(), "a node is dead; its groups elect anew");
+    groups.iter().for_each(RaftReplica::waive);
+    let name = context.name_of(node);
+    context.decisions.of_node(node, format!("has the {} groups elect anew that {name} led", groups.len()));
+    for peer in context.links.peers() {
+        if peer.id != node && !peer.edge {
+            let (context, request) =
+                (context.clone(), Request::Dead(DeadNotice { node: node.0, generation: generation.0 }));
+            context.tasks.clone().spawn("dead notice", async move {
+                // A peer that misses it has its own detector.
+                let _ = context.ask(peer.id, request, NOTICE_TIMEOUT).await;
+            });
+        }
+    }
+}
+
+/// Elects leaders for the groups that have none.
+async fn stand(context: &Arc<Context>, mut deaths: watch::Receiver<()>) {
+    let mut leaderships = context.groups.leaderships();
+    let mut elections = Elections::new(context.me);
+    let mut rng = SeededRng::new(context.host.random_id());
+    loop {
+        leaderships.borrow_and_update();
+        let mut groups = context.groups.all();
+        groups.retain(|group| group.votes() && group.is_leaderless());
+        let leaderless = groups.iter().map(|group| (group.id(), group.waived())).collect();
+        elections.handle(Instant::now().into_std(), Input::Leaderless(leaderless), &mut Vec::new());
+        let due = elections.next_deadline().map(Instant::from_std);
+        let death = if due.is_some_and(|due| due <= Instant::now()) {
+            tokio::select! {
+                biased;
+                // More groups may be concerned, and fewer peers need to be asked.
+                death = deaths.changed() => Some(death),
+                () = round(context, &groups, &mut elections, &mut rng) => None,
+            }
+        } else {
+            tokio::select! {
+                biased;
+                death = deaths.changed() => Some(death),
+                changed = leaderships.changed() => if changed.is_err() { return } else { None },
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => None,
+            }
+        };
+        match death {
+            Some(Ok(())) => elections.handle(Instant::now().into_std(), Input::Death, &mut Vec::new()),
+            Some(Err(_)) => return,
+            None => {}
+        }
+    }
+}
+
+/// One try for all of them.
+async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut Elections, rng: &mut SeededRng) {
+    // Until then it could ask nobody for a vote, and its terms would depose whom the others have elected meanwhile.
+    context.groups.taking_part().await;
+    let begun = Instant::now();
+    let ends = ask_voters(context, groups).await;
+    let took = begun.elapsed();
+    let view = context.registry.view().borrow().clone();
+    for group in groups {
+        let mine = (log_end(group), context.me);
+        let others = ends.get(&group.id()).into_iter().flatten().copied();
+        let survivors = others.chain([mine]).map(|(end, node)| Survivor {
+            may_stand: end.voter,
+            stays: context.may_lead(&view, node),
+            // The first membership is at 0 in term 0, and a voter has it.
+            last: Some(LogPosition { term: end.term, index: end.index }).filter(|last| end.voter || last.index > 0),
+            replica: end.replica_id,
+            node,
+        });
+        let survivors: Vec<Survivor> = survivors.collect();
+        let (answered, voters) = (survivors.len(), group.voters().len());
+        let asked =
+            Input::Asked { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
+        let mut stands = Vec::new();
+        elections.handle(Instant::now().into_std(), asked, &mut stands);
+        if !stands.is_empty() && group.is_leaderless() {
+            let text = format!("stands for election: it is next in line of the {answered} replicas left, of {voters}");
+            context.decisions.of_group(group.id(), text);
+            group.elect().await;
+        }
+    }
+}
+
+/// Where the logs of the voters that have no leader either end, by group: one request per node. Who votes is what this replica knows:
+/// the other may not have heard yet that it does, and grants its vote all the same.
+async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
+    let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
+    for group in groups {
+        let (id, term) = (group.id().0, group.not_leading_up_to());
+        let nodes: BTreeSet<NodeId> = group.voters().into_values().collect();
+        for node in nodes.into_iter().filter(|node| *node != context.me) {
+            let ask = wanted.entry(node).or_default();
+            ask.groups.push(id);
+            ask.terms.push(term);
+        }
+    }
+    let verdicts = context.links.verdicts().borrow().clone();
+    let dead = |node: &NodeId| verdicts.get(node).is_some_and(|(_, verdict)| *verdict == Verdict::Dead);
+    let asks = wanted
+        .into_iter()
+        .filter(|(node, _)| !dead(node))
+        .map(|(node, ask)| async move { (node, context.ask(node, Request::LogEnds(ask), ENDS_TIMEOUT).await) });
+    let mut ends: BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> = BTreeMap::new();
+    for (node, answer) in futures::future::join_all(asks).await {
+        let Ok(Response::LogEnds(answer)) = answer else { continue };
+        for end in answer.ends.into_iter().filter(|end| !end.led) {
+            ends.entry(RaftGroup(end.group)).or_default().push((end, node));
+        }
+    }
+    ends
+}
+
+/// Answers a survivor.
+pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> LogEndsAnswer {
+    for (id, term) in request.groups.iter().zip(&request.terms) {
+        // Who asks leads in none of these terms, whatever this replica has last heard. That happens to a leader
+        // that has voted for another who came no further.
+        if let Some(group) = context.groups.get(RaftGroup(*id)) {
+            group.not_led_by(from, *term);
+        }
+    }
+    if !context.groups.takes_part() {
+        // Nobody is to wait for a replica that cannot stand yet.
+        return LogEndsAnswer::default();
+    }
+    let groups = request.groups.iter().filter_map(|id| context.groups.get(RaftGroup(*id)));
+    LogEndsAnswer { ends: groups.filter(|group| !group.is_stopped()).map(|group| log_end(&group)).collect() }
+}
+
+fn log_end(group: &RaftReplica) -> LogEnd {
+    let LogPosition { term, index } = group.last().unwrap_or_default();
+    let (voter, led) = (group.votes(), !group.is_leaderless());
+    LogEnd { group: group.id().0, term, index, replica_id: group.replica().0, voter, led }
+}

@@ -1,0 +1,118 @@
+//! Finds the seeds, again and again until they are members: SWIM itself does not repeat a first announce.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+use weft_cluster::view::MemberState;
+use weft_host::Host;
+use weft_link::{LinkError, Links};
+
+use super::swim::Input;
+use super::{GossipConfig, Members};
+
+/// How long a name may take to resolve.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A seed that does not resolve, or not answer, is no news for this long: the others are starting, too, and names in DNS may come
+/// after the nodes, as those of pods do.
+const NORMAL_FOR: Duration = Duration::from_secs(10);
+/// Addresses of one name that are tried.
+pub(crate) const ADDRESSES_MAX: usize = 16;
+
+/// Looks for seeds for as long as the node runs: often while it is alone, seldom afterwards, so that two
+/// halves that were started apart find each other.
+pub(super) async fn run(
+    host: Arc<dyn Host>,
+    links: Links,
+    seeds: Vec<String>,
+    config: GossipConfig,
+    inputs: mpsc::Sender<Input>,
+    members: watch::Receiver<Members>,
+) {
+    let (mut unresolved, mut silent) = (Failing::new(), Failing::new());
+    loop {
+        let addresses = resolve(&*host, &seeds, &mut unresolved).await;
+        let up: BTreeSet<SocketAddr> = {
+            let members = members.borrow();
+            let alive = members.values().filter(|member| member.state == MemberState::Alive);
+            alive.filter_map(|member| member.peer_address.parse().ok()).collect()
+        };
+        let dials = addresses.into_iter().filter(|at| *at != links.me().peer_address && !up.contains(at)).map(|at| {
+            let links = links.clone();
+            async move { (at, links.dial(at).await) }
+        });
+        let dialled = futures::future::join_all(dials).await;
+        // Why one refuses, the links log.
+        let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
+        for seed in silent.news(unanswered.map(|(at, _)| *at)) {
+            tracing::warn!(%seed, "a seed does not answer: is its node running, with this as node.peer_listen, and does UDP pass? It is tried again, and logged once");
+        }
+        let peers = dialled.into_iter().filter_map(|(_, peer)| peer.ok());
+        let answered = peers.filter(|peer| !peer.edge).map(|peer| peer.peer_address).collect();
+        if inputs.send(Input::Seeds(answered)).await.is_err() {
+            return;
+        }
+        let alone = members.borrow().len() <= 1;
+        sleep(if alone { config.seed_retry } else { config.announce_period }).await;
+    }
+}
+
+async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<String>) -> BTreeSet<SocketAddr> {
+    let (mut found, mut reasons) = (BTreeSet::new(), BTreeMap::new());
+    for seed in seeds {
+        let resolved = timeout(RESOLVE_TIMEOUT, host.resolve(seed)).await;
+        let reason = match resolved {
+            Ok(Ok(addresses)) if !addresses.is_empty() => {
+                found.extend(addresses.into_iter().take(ADDRESSES_MAX));
+                continue;
+            }
+            Ok(Ok(_)) => "it has no address".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {RESOLVE_TIMEOUT:?}"),
+        };
+        reasons.insert(seed.clone(), reason);
+    }
+    for seed in unresolved.news(reasons.keys().cloned()) {
+        tracing::warn!(seed, reason = reasons[&seed], "a seed does not resolve; it is tried again, and logged once");
+    }
+    found
+}
+
+/// Since when each of these seeds fails, until that is said.
+struct Failing<S>(BTreeMap<S, Option<Instant>>);
+
+impl<S: Clone + Ord> Failing<S> {
+    fn new() -> Failing<S> {
+        Failing(BTreeMap::new())
+    }
+
+    /// Takes all that fail now; returns those of which it is time to say so.
+    fn news(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
+        let (before, mut news) = (std::mem::take(&mut self.0), Vec::new());
+        for seed in failing {
+            let mut since = before.get(&seed).copied().unwrap_or_else(|| Some(Instant::now()));
+            if since.take_if(|since| since.elapsed() >= NORMAL_FOR).is_some() {
+                news.push(seed.clone());
+            }
+            self.0.insert(seed, since);
+        }
+        news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_seed_that_fails_for_long_is_named_once() {
+        let mut failing = Failing::new();
+        for (seeds, named) in [(&[1, 2][..], &[][..]), (&[1], &[1]), (&[1, 2], &[]), (&[1, 2], &[2]), (&[1, 2], &[])] {
+            assert_eq!(failing.news(seeds.iter().copied()), named, "{seeds:?}");
+            sleep(NORMAL_FOR).await;
+        }
+    }
+}

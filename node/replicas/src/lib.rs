@@ -1,0 +1,303 @@
+//! What this node's Raft groups are for: the registry and the shards. Founds and joins clusters, elects anew when a node dies,
+//! makes the replicas what the shard table says, and answers what peers ask about all that.
+
+mod bootstrap;
+mod config;
+mod context;
+mod edges;
+mod failover;
+pub mod gossip;
+mod machines;
+mod owners;
+mod peers;
+mod reconcile;
+pub mod recover;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use weft_cluster::caller::Caller;
+use weft_cluster::errors::{error, not_owner};
+use weft_cluster::ids::{Epoch, NodeId, RaftGroup, ShardId};
+use weft_cluster::operate::Leader;
+use weft_cluster::view::Member;
+use weft_host::{Host, Tasks};
+use weft_link::Links;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{AskDecisions, DecisionRecord, DiskSpace, Leaving, NodeRecord, ShardRecord, Transfer};
+use weft_proto::v1;
+use weft_proto::v1::ErrorCode;
+use weft_raft::{Metrics, ProposeError, RaftReplica};
+use weft_registry::Registry;
+use weft_shard::Shards;
+use weft_storage::{RecoveredGroup, Storage};
+use weft_telemetry::decisions::{self, Decisions};
+
+pub use config::RaftConfig;
+use context::Context;
+
+/// How long a control request of ours waits where nothing else is said.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long others may take to say what is free on their disks: a person waits for it.
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A live node without a link to this one for so long is a problem: one that has just started has one sooner.
+const LINK_MISSING_AFTER: Duration = Duration::from_secs(5);
+
+/// What the replicas are built from.
+pub struct Parts {
+    /// The world.
+    pub host: Arc<dyn Host>,
+    /// Where its tasks run.
+    pub tasks: Tasks,
+    /// The storage, open.
+    pub storage: Storage,
+    /// What `Storage::open` found.
+    pub recovered: Vec<RecoveredGroup>,
+    /// The links, up.
+    pub links: Links,
+    /// The members that gossip knows.
+    pub members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
+    /// This node, as the registry should know it; `registry_replica_id` is ignored.
+    pub me: NodeRecord,
+    /// Peer addresses to ask at the start, `host:port`.
+    pub seeds: Vec<String>,
+    /// Times and limits.
+    pub config: RaftConfig,
+    /// Callers may do only what their roles allow.
+    pub enforces_access: bool,
+    /// Where nodes alone publish; empty: nowhere.
+    pub audit_topic: Arc<str>,
+    /// Where is noted what is decided here.
+    pub decisions: Decisions,
+}
+
+/// All replicas of this node, the registry's included, and the answers to what peers ask about them. Cheap to clone.
+#[derive(Clone)]
+pub struct Replicas {
+    context: Arc<Context>,
+    recovered: Arc<Mutex<Vec<RecoveredGroup>>>,
+}
+
+impl Replicas {
+    /// Why no link can come up, if this node's certificate has expired.
+    pub fn certificate_expired(&self) -> Option<String> {
+        self.context.links.certificate_expired()
+    }
+
+    /// Who leads a shard as this node's replica of it knows.
+    pub fn leader_of(&self, shard: ShardId) -> Leader {
+        match self.group(RaftGroup::of(shard)).map(|group| group.leadership().borrow().leader) {
+            None => Leader::NotHere,
+            Some(None) => Leader::Unknown,
+            Some(Some(leader)) => Leader::Known(leader),
+        }
+    }
+
+    /// Nodes that this one has had no link with for a while, and why.
+    pub fn missing_links(&self) -> Vec<(NodeId, String)> {
+        self.context.links.missing(LINK_MISSING_AFTER)
+    }
+
+    /// Bytes that are free on this node's disk.
+    pub fn free_bytes(&self) -> u64 {
+        u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)
+    }
+
+    /// The same of all nodes that hold data, as far as they answer.
+    pub async fn free_bytes_of_all(&self) -> BTreeMap<NodeId, u64> {
+        let view = self.context.registry.view().borrow().clone();
+        let me = view.me;
+        let ask = |node: NodeId| async move {
+            if node == me {
+                return Some((node, self.free_bytes()));
+            }
+            match self.context.links.ask(node, Request::DiskSpace(DiskSpace {}), DISK_SPACE_TIMEOUT).await {
+                Ok(Some(Response::DiskSpace(answer))) => Some((node, answer.free_bytes)),
+                _ => None,
+            }
+        };
+        let holds = |node: &NodeId| view.usable(*node) && !view.registry.is_apart(*node);
+        let asked: Vec<_> = view.members.keys().copied().filter(holds).map(ask).collect();
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// What this node has decided that matters to a question.
+    pub fn decisions(&self, asked: &AskDecisions) -> Vec<DecisionRecord> {
+        self.context.decisions.here(asked, self.context.me)
+    }
+
+    /// Why something is as it is, from what all nodes have decided.
+    ///
+    /// # Errors
+    /// As of `decisions::explain`.
+    pub async fn explain(&self, request: &v1::ListDecisionsRequest) -> Result<v1::ListDecisionsResponse, v1::Error> {
+        let Context { decisions, links, registry, .. } = &*self.context;
+        let view = registry.view().borrow().clone();
+        decisions::explain(decisions, links, &view, request).await
+    }
+
+    /// Why this node does not know yet that it is in the cluster that it is meant for, or knows nothing new of it.
+    pub fn displaced(&self) -> Option<String> {
+        let Context { registry, links, .. } = &*self.context;
+        let (follows, since) = *registry.source().borrow();
+        let is_alone = links.me().edge && follows.is_none() && since.elapsed() >= LINK_MISSING_AFTER;
+        let unknown = !registry.is_placed() || is_alone;
+        unknown.then(|| "this node looks for another one of its cluster at node.seeds".into())
+    }
+
+    /// Makes the handles and starts this node's replica of the registry if it has one. Does not wait for peers. If
+    /// its data cannot be read, it is fenced.
+    pub async fn open(mut parts: Parts) -> (Replicas, Registry) {
+        let recovered = std::mem::take(&mut parts.recovered);
+        let context = Arc::new(Context::new(parts));
+        let mut rest = Vec::new();
+        for found in recovered {
+            if found.group == RaftGroup::REGISTRY || found.fenced.is_some() {
+                context.groups.recover(found).await;
+            } else {
+                rest.push(found);
+            }
+        }
+        let registry = context.registry.clone();
+        context.tell_starts(&registry.state());
+        edges::locate(&context);
+        let (members, owners) = (context.members.clone(), context.owners.subscribe());
+        let composed = weft_registry::compose(registry.clone(), context.host.clone(), members, owners);
+        context.tasks.spawn("registry view", composed);
+        (Replicas { context, recovered: Arc::new(Mutex::new(rest)) }, registry)
+    }
+
+    /// Starts the replicas found on disk, then founds or joins the cluster in the background, follows the
+    /// shard table and watches for dead leaders. Call it before `links.serve`. A replica whose data cannot be read is
+    /// fenced.
+    ///
+    /// # Errors
+    /// It was called before.
+    pub async fn serve(&self, shards: Shards) -> io::Result<()> {
+        let context = &self.context;
+        context.machines.serve(shards)?;
+        let recovered = std::mem::take(&mut *self.recovered.lock());
+        for found in recovered {
+            context.groups.recover(found).await;
+        }
+        let tasks = &context.tasks;
+        tasks.spawn("owners", owners::announce(context.clone()));
+        if !context.links.me().edge {
+            // An edge node has no groups, and nobody follows it.
+            tasks.spawn("failover", failover::run(context.clone()));
+            tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
+            tasks.spawn("edge nodes", edges::watch_over(context.clone()));
+        }
+        tasks.spawn("registry follow", weft_registry::follow(context.registry.clone(), context.owners.clone()));
+        tasks.spawn("bootstrap", bootstrap::run(context.clone()));
+        tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
+        Ok(())
+    }
+
+    /// A replica that runs on this node.
+    pub fn group(&self, group: RaftGroup) -> Option<RaftReplica> {
+        self.context.groups.get(group)
+    }
+
+    /// How many groups are fenced, published on change.
+    pub fn fenced_count(&self) -> watch::Receiver<u32> {
+        self.context.groups.fenced_count()
+    }
+
+    /// What the groups of this node count.
+    pub fn metrics(&self) -> &Metrics {
+        self.context.groups.metrics()
+    }
+
+    /// A planned stop, first step: says so, that nobody hands it more, and hands every leadership to a peer that is
+    /// up (at most `timeout`).
+    pub async fn drain(&self, timeout: Duration) {
+        let context = &self.context;
+        context.draining.send_replace(true);
+        let deadline = Instant::now() + timeout;
+        let peers = context.links.peers().into_iter();
+        let left = peers.map(|peer| async move {
+            // A peer that does not hear it finds out by itself.
+            let _ = context.ask(peer.id, Request::Leaving(Leaving {}), Duration::from_millis(200)).await;
+        });
+        futures::future::join_all(left).await;
+        let hand = |group| transfer::hand_over(context, group, deadline, "this node stops");
+        let handed = context.groups.all().into_iter().map(hand);
+        futures::future::join_all(handed).await;
+    }
+
+    /// Whether this node was removed from its cluster, and all that it held had moved to others by then: nobody needs its data.
+    pub fn are_elsewhere(&self) -> bool {
+        let (state, me) = (self.context.registry.state(), self.context.me);
+        let here = |row: &ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == me.0);
+        state.is_superseded(me) && !state.shards().any(here)
+    }
+
+    /// Second step: stops all replicas. The storage may be closed afterwards.
+    pub async fn stop(&self) {
+        self.context.groups.stop().await;
+    }
+
+    /// Hands this group's leadership to a node for `caller`, wherever the leader is.
+    ///
+    /// # Errors
+    /// `NO_OWNER`: nobody is known to lead. `FAILED_PRECONDITION`: `to` has no voter or did not take over.
+    pub async fn transfer(&self, caller: &Caller, group: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
+        let owner = match group.shard() {
+            None => self.context.registry.leader(),
+            Some(shard) => self.context.owners.subscribe().borrow().get(&shard).map(|owner| owner.node),
+        };
+        let owner = owner.ok_or_else(|| error(ErrorCode::NoOwner, format!("nobody is known to lead {group}")))?;
+        if owner == self.context.me {
+            return self.transfer_here(caller, group, to).await;
+        }
+        let request = Request::Transfer(Transfer { group: group.0, to: to.0, caller: caller.to_wire() });
+        match self.context.ask(owner, request, CONTROL_TIMEOUT * 2).await? {
+            Response::Transfer(answer) => Ok(Epoch(answer.epoch)),
+            _ => Err(error(ErrorCode::Internal, "the peer's answer cannot be read")),
+        }
+    }
+
+    /// The same for a group that this node leads.
+    ///
+    /// # Errors
+    /// Besides those of [`Replicas::transfer`], `NOT_OWNER`: another node leads it.
+    pub async fn transfer_here(&self, caller: &Caller, id: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
+        tracing::info!(%caller, group = %id, %to, "a leadership is handed over as asked");
+        let group =
+            self.context.groups.get(id).ok_or_else(|| error(ErrorCode::NotFound, format!("{id} is not here")))?;
+        let name = self.context.name_of(to);
+        self.context.decisions.of_group(id, format!("hands it to {name}: {} has asked for that", caller.principal));
+        let before = group.leadership().borrow().epoch;
+        let handed = group.transfer(to).await;
+        // This replica knows its successor only once the new term is on its disk, and a slow disk may be why it hands over.
+        let announced = id.shard().and_then(|shard| self.context.owners.subscribe().borrow().get(&shard).copied());
+        let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
+        if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {
+            return Ok(owner.epoch);
+        }
+        handed.map_err(|failed| match failed {
+            ProposeError::NotLeader(leader) if leader != Some(self.context.me) => {
+                not_owner(leader, format!("this node does not lead {id}"))
+            }
+            ProposeError::NotLeader(_) => {
+                error(ErrorCode::FailedPrecondition, format!("{name} holds no replica of {id} that votes"))
+            }
+            ProposeError::Unknown => {
+                error(ErrorCode::FailedPrecondition, format!("{name} did not take over {id} in time"))
+            }
+            ProposeError::Stopped(reason) => error(ErrorCode::NotReady, reason),
+        })
+    }
+}

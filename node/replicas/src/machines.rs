@@ -1,0 +1,69 @@
+//! The state machines of this node's groups: the registry's, and those of the shards once they are served.
+
+use std::io;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use weft_cluster::ids::{LogPosition, RaftGroup};
+use weft_raft::{AnyMachine, Machines, RaftGroupConfig, Started};
+use weft_registry::{Registry, Replica};
+use weft_shard::Shards;
+use weft_storage::Storage;
+
+use super::RaftConfig;
+
+/// What `weft-raft` asks for.
+pub(super) struct NodeMachines {
+    registry: Registry,
+    storage: Storage,
+    config: RaftConfig,
+    shards: OnceLock<Shards>,
+}
+
+impl NodeMachines {
+    pub(super) fn new(registry: Registry, storage: Storage, config: RaftConfig) -> NodeMachines {
+        NodeMachines { registry, storage, config, shards: OnceLock::new() }
+    }
+
+    /// From now on there are machines for shards.
+    ///
+    /// # Errors
+    /// It was called before.
+    pub(super) fn serve(&self, shards: Shards) -> io::Result<()> {
+        self.shards.set(shards).map_err(|_| io::Error::other("the shards are served already"))
+    }
+}
+
+impl Machines for NodeMachines {
+    fn config(&self, id: RaftGroup) -> RaftGroupConfig {
+        self.config.of_group(id)
+    }
+
+    fn open(
+        &self,
+        id: RaftGroup,
+        checkpoint: Option<(LogPosition, Bytes)>,
+    ) -> io::Result<(Box<dyn AnyMachine>, Started)> {
+        let Some(shard) = id.shard() else {
+            let (registry, storage) = (self.registry.clone(), self.storage.clone());
+            let (replica, kept) = Replica::recover(registry.clone(), storage.clone(), checkpoint)?;
+            let started: Started = Box::new(move |group| {
+                kept.started(group.clone());
+                storage.register(id, kept);
+                registry.attach(Some(group.clone()));
+            });
+            return Ok((Box::new(replica), started));
+        };
+        let shards = self.shards.get().ok_or_else(|| io::Error::other("shards are not served yet"))?.clone();
+        let machine = shards.machine(shard, checkpoint)?;
+        Ok((machine, Box::new(move |group| shards.started(shard, group.clone()))))
+    }
+
+    fn stopped(&self, id: RaftGroup) {
+        match (id.shard(), self.shards.get()) {
+            (None, _) => self.registry.attach(None),
+            (Some(shard), Some(shards)) => shards.stopped(shard),
+            (Some(_), None) => {}
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Announces the shards that this node leads to its peers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_cluster::ids::NodeId;
+use weft_cluster::view::Owner;
+use weft_host::instants::interval;
+use weft_link::Verdict;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::{Owned, OwnedNotice};
+use weft_registry::owners::OwnerMap;
+
+use super::Context;
+
+/// Every owner says again what it owns this often, for peers that missed it.
+const REPEAT_AFTER: Duration = Duration::from_secs(10);
+/// How long one notice waits for its peer.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What this node acts for.
+fn mine(context: &Context) -> OwnerMap {
+    let mut mine = OwnerMap::new();
+    for group in context.groups.all() {
+        let leadership = group.leadership().borrow().clone();
+        if let Some(shard) = group.id().shard().filter(|_| leadership.acting) {
+            mine.insert(shard, Owner { node: context.me, epoch: leadership.epoch });
+        }
+    }
+    mine
+}
+
+/// Announces what this node acts for: what is new to all peers, all to a peer that is new. Edge nodes hear it from whom they follow.
+pub(super) async fn announce(context: Arc<Context>) {
+    let mut leaderships = context.groups.leaderships();
+    let mut verdicts = context.links.verdicts();
+    let mut repeat = interval(REPEAT_AFTER);
+    let mut said = OwnerMap::new();
+    let mut told: BTreeSet<NodeId> = BTreeSet::new();
+    loop {
+        let again = tokio::select! {
+            biased;
+            changed = leaderships.changed() => if changed.is_err() { return } else { false },
+            changed = verdicts.changed() => if changed.is_err() { return } else { false },
+            _ = repeat.tick() => true,
+        };
+        let now = mine(&context);
+        context.owners.learn(now.clone());
+        let fresh: OwnerMap =
+            now.iter().filter(|(shard, owner)| said.get(shard) != Some(owner)).map(|(s, o)| (*s, *o)).collect();
+        let state = context.registry.state();
+        let up: BTreeSet<NodeId> = {
+            let verdicts = verdicts.borrow_and_update();
+            let up = verdicts.iter().filter(|(_, (_, verdict))| *verdict == Verdict::Up).map(|(node, _)| *node);
+            up.filter(|node| !state.is_apart(*node)).collect()
+        };
+        for peer in &up {
+            let all = again || !told.contains(peer);
+            let owned = if all { &now } else { &fresh };
+            if !owned.is_empty() {
+                tell(&context, *peer, owned);
+            }
+        }
+        (said, told) = (now, up);
+    }
+}
+
+fn tell(context: &Arc<Context>, peer: NodeId, owned: &OwnerMap) {
+    let owned = owned.iter().map(|(shard, owner)| Owned { shard: shard.0, epoch: owner.epoch.0, owner: owner.node.0 });
+    let request = Request::Owned(OwnedNotice { owned: owned.collect() });
+    let context = context.clone();
+    context.tasks.clone().spawn("owned notice", async move {
+        if let Err(error) = context.ask(peer, request, NOTICE_TIMEOUT).await {
+            tracing::debug!(%peer, error = error.message, "an owner's notice was not taken");
+        }
+    });
+}

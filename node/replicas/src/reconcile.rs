@@ -1,0 +1,365 @@
+//! Makes this node's replicas what the shard table says, moves replicas where this node leads, and has the table planned where it
+//! leads the registry. `cluster::reconcile` decides.
+
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weft_cluster::ids::{NodeId, RaftGroup, ShardId};
+use weft_cluster::placement::{Membership, Move, next_move};
+use weft_cluster::reconcile::{
+    Absences, Founding, Repair, Repairs, Seated, Successions, is_left_over, plan_seats, plan_shards, replica_on,
+    spares, wanted,
+};
+use weft_cluster::registry::{self, State};
+use weft_cluster::view::ClusterView;
+use weft_host::instants::interval;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};
+use weft_raft::RaftReplica;
+
+use super::Context;
+use super::transfer::{balance, hand_over};
+
+/// How often all is compared, beside every change of the nodes and of the table.
+const ROUND_EVERY: Duration = Duration::from_millis(500);
+/// How long a change of the registry may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leader that is to go looks for a successor before it tries again in the next round.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Stand for plans of the shard table and of the registry's seats among the groups that are busy.
+const TABLE: RaftGroup = RaftGroup(u64::MAX);
+const SEATS: RaftGroup = RaftGroup(u64::MAX - 1);
+
+/// What the rounds remember.
+#[derive(Default)]
+struct Memory {
+    founding: Founding,
+    absences: Absences,
+    successions: Successions,
+    repairs: Repairs,
+    /// Replica ids up to this one may have been in use before the journal lost frames. Asked for once per process.
+    doubtful: Option<u64>,
+    /// Groups that are being changed by a task of their own.
+    busy: Arc<Mutex<BTreeSet<RaftGroup>>>,
+}
+
+/// Runs for as long as the node does.
+pub(super) async fn run(context: Arc<Context>) {
+    let mut memory = Memory::default();
+    let mut states = context.registry.states();
+    let mut leaderships = context.groups.leaderships();
+    let mut every = interval(ROUND_EVERY);
+    let mut seen = Arc::<State>::default();
+    loop {
+        let is_due = tokio::select! {
+            biased;
+            _ = every.tick() => true,
+            changed = leaderships.changed() => if changed.is_err() { return } else { true },
+            changed = states.changed() => if changed.is_err() { return } else { false },
+        };
+        let state = states.borrow_and_update().clone();
+        // Topics and the like come by the thousand, and move no replica.
+        if state.cluster_id() == 0 || !is_due && state.has_places_of(&seen) {
+            continue;
+        }
+        leaderships.borrow_and_update();
+        seen = state.clone();
+        if let Err(error) = round(&context, &state, &mut memory).await {
+            tracing::warn!(%error, "this node's replicas are not yet what the table says");
+        }
+    }
+}
+
+async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) -> io::Result<()> {
+    let view = context.registry.view().borrow().clone();
+    let draining = *context.draining.borrow();
+    context.tell_starts(state);
+    context.groups.fence_forgetful().await;
+    fence(context, state, &view, memory).await;
+    heal(context, state, &view, memory).await?;
+    create(context, state, memory).await?;
+    initialize(context, state, memory).await;
+    change(context, state, memory);
+    if !draining {
+        balance(context, state, &view, &mut memory.successions);
+    }
+    if context.registry.acting() {
+        replan(context, state, &view, memory);
+    } else {
+        memory.absences = Absences::default();
+    }
+    delete(context, state).await
+}
+
+/// Takes replicas out of use whose segments were found damaged, their leadership first: but only where the others can
+/// go on without this one and fill its successor. Until then what is damaged is an error for its readers.
+///
+/// The registry is asked first, and replaces one replica of a group at a time: two that each count on the other must not both go.
+async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
+    for group in context.groups.all() {
+        let (id, now) = (group.id(), Instant::now());
+        let Some(reason) = context.storage.damage(id) else { continue };
+        let Some(given) = replica_on(state, id, context.me) else { continue };
+        let is_settled = state.is_settled(id);
+        let may_go = is_settled && spares(context.me, &group.members(), |node| view.usable(node));
+        let leave = || hand_over(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is damaged");
+        match memory.repairs.next(now.into_std(), id, given, Some(group.replica().0), may_go) {
+            Repair::Ask(failed) => ask_for_successor(context, id, failed),
+            Repair::Renew(_) => {
+                leave().await;
+                context.groups.fence(id, reason).await;
+            }
+            // It cannot fill others. The next leader's data may be no better, so the group is not handed on again and again.
+            Repair::Wait if !is_settled && group.leadership().borrow().acting && memory.successions.may(id) => {
+                memory.successions.handed(now.into_std(), id);
+                leave().await;
+            }
+            Repair::Wait => {}
+        }
+    }
+}
+
+/// Asks the registry for a new replica in place of one here that has failed. The answer comes with the table.
+fn ask_for_successor(context: &Arc<Context>, id: RaftGroup, failed: u64) {
+    let context = context.clone();
+    context.tasks.clone().spawn("replica replacement", async move {
+        propose(&context, Command::ReplaceReplica(ReplaceReplica { group: id.0, replica_id: failed })).await;
+    });
+}
+
+/// Has replicas here that failed a check come back under a new id, empty, to be filled by the others.
+async fn heal(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) -> io::Result<()> {
+    for id in context.groups.all_fenced().into_keys() {
+        let Some(given) = replica_on(state, id, context.me) else { continue };
+        // 0: of a damaged journal it is not known which replica it was.
+        let had = context.storage.log(id).map(|log| log.replica()).filter(|replica| *replica != 0);
+        let leader = match id.shard() {
+            None => context.registry.leader(),
+            Some(shard) => view.owners.get(&shard).map(|owner| owner.node),
+        };
+        let is_led = leader.is_some_and(|leader| leader != context.me && view.usable(leader));
+        match memory.repairs.next(Instant::now().into_std(), id, given, had, is_led) {
+            Repair::Wait => {}
+            Repair::Ask(failed) => ask_for_successor(context, id, failed),
+            Repair::Renew(replica) => {
+                tracing::info!(group = %id, replica, "a new replica takes the place of the one that failed");
+                context.decisions.of_group(id, "fills its replica anew: the last one failed a check");
+                context.groups.delete(id).await?;
+                memory.repairs.renewed(id);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Makes the replicas that this node should have. One that is fenced must not vote: `heal` sees to it.
+async fn create(context: &Arc<Context>, state: &State, memory: &mut Memory) -> io::Result<()> {
+    let shards = state.shards().map(|row| RaftGroup::of(ShardId(row.shard)));
+    for id in std::iter::once(RaftGroup::REGISTRY).chain(shards) {
+        let Some(replica) = replica_on(state, id, context.me) else { continue };
+        if context.groups.get(id).is_some() || context.groups.fenced(id).is_some() {
+            continue;
+        }
+        if context.storage.lost() && replica <= doubtful(context, memory).await? {
+            let reason = "it may have been created, and have voted, in a part of the journal that is damaged";
+            context.groups.fence(id, reason.to_owned()).await;
+            continue;
+        }
+        context.groups.create(id, replica).await?;
+    }
+    Ok(())
+}
+
+/// The newest replica id that this node may have had before it lost a part of its journal: all that are given out up to
+/// now, as the registry's leader knows them.
+async fn doubtful(context: &Arc<Context>, memory: &mut Memory) -> io::Result<u64> {
+    if let Some(newest) = memory.doubtful {
+        return Ok(newest);
+    }
+    let state = context.registry.read(PROPOSE_TIMEOUT).await.map_err(|error| io::Error::other(error.message))?;
+    Ok(*memory.doubtful.insert(state.replica_id_max()))
+}
+
+/// Gives new groups their first membership.
+async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) {
+    for row in state.shards() {
+        let id = RaftGroup::of(ShardId(row.shard));
+        let Some(group) = context.groups.get(id) else { continue };
+        // Only the first replicas: one that comes later is given the membership by the leader.
+        if !row.replicas.iter().any(|replica| replica.replica_id == group.replica().0) {
+            continue;
+        }
+        if !group.replicas().is_empty() || group.initialized().await {
+            memory.founding.founded(id);
+            continue;
+        }
+        if !memory.founding.writes(Instant::now().into_std(), id, row.preferred == context.me.0) {
+            continue;
+        }
+        let voters: BTreeMap<u64, NodeId> =
+            row.replicas.iter().map(|replica| (replica.replica_id, NodeId(replica.node))).collect();
+        if let Err(error) = group.initialize(&voters).await {
+            tracing::warn!(group = %id, %error, "the group's first membership was not taken");
+        }
+    }
+}
+
+/// Moves the memberships of the groups that this node leads towards the table, a step at a time.
+fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
+    for group in context.groups.all() {
+        if !group.leadership().borrow().acting {
+            continue;
+        }
+        let Some(wanted) = wanted(state, group.id()) else { continue };
+        let told = state.is_settled(group.id());
+        let present: BTreeMap<u64, NodeId> = group.replicas();
+        if wanted.is_empty() || (present == wanted && group.voters() == wanted && told) {
+            continue;
+        }
+        let id = group.id();
+        if !memory.busy.lock().insert(id) {
+            continue;
+        }
+        let (context, busy) = (context.clone(), memory.busy.clone());
+        context.tasks.clone().spawn("replica move", async move {
+            if let Err(error) = step(&context, &group, &wanted, told).await {
+                tracing::warn!(group = %id, %error, "a step of a replica move failed; it is tried again");
+            }
+            busy.lock().remove(&id);
+        });
+    }
+}
+
+/// One step of the leader of a group towards what the table says.
+async fn step(
+    context: &Arc<Context>,
+    group: &RaftReplica,
+    wanted: &BTreeMap<u64, NodeId>,
+    told: bool,
+) -> io::Result<()> {
+    if !group.settled() {
+        return group.finish_change().await;
+    }
+    let voters: BTreeSet<u64> = group.voters().into_keys().collect();
+    let now = Membership { leader: (group.replica().0, context.me), replicas: group.replicas(), voters, told };
+    let view = context.registry.view().borrow().clone();
+    let node = |replica: u64| wanted.get(&replica).or(now.replicas.get(&replica)).copied();
+    let answers = |replica: u64| node(replica).is_some_and(|node| view.usable(node));
+    match next_move(&now, wanted, |replica| answers(replica) && group.caught_up(replica)) {
+        None => Ok(()),
+        Some(Move::HandOver) => {
+            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the replica here is to go").await;
+            Ok(())
+        }
+        Some(Move::AddLearner(replica, node)) => {
+            tracing::info!(group = %group.id(), replica, %node, "adds a replica");
+            context.decisions.of_group(group.id(), format!("fills a new replica on {}", view.name_of(node)));
+            group.add_learner(replica, node).await
+        }
+        Some(Move::ChangeVoters(voters)) => {
+            tracing::info!(group = %group.id(), from = ?now.voters, to = ?voters, "changes the voters");
+            let names: Vec<String> = voters.iter().filter_map(|id| node(*id)).map(|node| view.name_of(node)).collect();
+            context.decisions.of_group(group.id(), format!("has the replicas on {} vote", names.join(", ")));
+            group.change_voters(voters).await
+        }
+        Some(Move::DropLearners(idle)) => group.drop_learners(idle).await,
+        Some(Move::Tell) => {
+            let replica_ids = wanted.keys().copied().collect();
+            let over = match group.id().shard() {
+                None => Command::SeatsTaken(SeatsTaken { replica_ids }),
+                Some(shard) => Command::ShardMoved(ShardMoved { shard: shard.0, replica_ids }),
+            };
+            propose(context, over).await;
+            Ok(())
+        }
+    }
+}
+
+async fn propose(context: &Context, command: Command) {
+    let caller = context.registry.own();
+    if let Err(refused) = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await {
+        tracing::info!(reason = refused.message, "the registry did not take a change of the shard table");
+    }
+}
+
+/// At the registry's leader: changes the registry's voters and the shard table, one plan of each at a time.
+fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory: &mut Memory) {
+    let now = Instant::now().into_std();
+    memory.absences.look(now, state, view);
+    let gone = memory.absences.gone(now, context.config.forget_after);
+    if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(RaftReplica::settled) {
+        let group = Seated { replicas: group.replicas(), voters: group.voters() };
+        let voters_max = context.config.registry_voters_max as usize;
+        if let Some(plan) = plan_seats(state, &group, &memory.absences, &gone, voters_max) {
+            plan_alone(context, memory, SEATS, "the registry's voters", Command::PlanSeats(plan));
+        }
+    }
+    if let Some(plan) = plan_shards(state, &memory.absences, &gone) {
+        plan_alone(context, memory, TABLE, "the shard table", Command::PlanShards(plan));
+    }
+}
+
+/// Proposes a plan, unless one of its kind is on its way.
+fn plan_alone(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'static str, plan: Command) {
+    if !memory.busy.lock().insert(mark) {
+        return;
+    }
+    match &plan {
+        Command::PlanSeats(plan) => tracing::info!(from = ?plan.present, to = ?plan.nodes, "plans {of}"),
+        Command::PlanShards(plan) => {
+            tracing::info!(rows = plan.shards.len(), "plans {of}");
+            plan.shards.iter().for_each(|planned| note_plan(context, planned));
+        }
+        _ => {}
+    }
+    let (context, busy) = (context.clone(), memory.busy.clone());
+    context.tasks.clone().spawn("plan", async move {
+        propose(&context, plan).await;
+        busy.lock().remove(&mark);
+    });
+}
+
+/// Notes where a shard is to be, and which nodes it has to do without.
+fn note_plan(context: &Context, planned: &PlannedShard) {
+    let view = context.registry.view().borrow().clone();
+    let name = |node: &u64| view.name_of(NodeId(*node));
+    let names: Vec<String> = planned.nodes.iter().map(name).collect();
+    let mut text = format!("places it on {}, led by {}", names.join(", "), name(&planned.preferred));
+    let replicas = view.replicas_of(ShardId(planned.shard)).filter(|node| !planned.nodes.contains(&node.0));
+    for left in replicas {
+        let why = if view.registry.drains(left) {
+            "is drained"
+        } else if view.usable(left) {
+            "has its share"
+        } else {
+            "is gone"
+        };
+        text.push_str(&format!("; {} {why}", view.name_of(left)));
+    }
+    context.decisions.of_group(RaftGroup::of(ShardId(planned.shard)), text);
+}
+
+/// Removes replicas that the table no longer has here. A copy of the table may be old, so it is read anew.
+async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
+    let stale = |state: &State, group: &RaftReplica| is_left_over(state, group.id(), context.me, group.replica().0);
+    let doubtful: Vec<RaftReplica> = context.groups.all().into_iter().filter(|group| stale(state, group)).collect();
+    if doubtful.is_empty() {
+        return Ok(());
+    }
+    let Ok(state) = context.registry.read(PROPOSE_TIMEOUT).await else { return Ok(()) };
+    for group in doubtful.into_iter().filter(|group| stale(&state, group)) {
+        // As long as its own group counts it in, it stays: the move is not over.
+        let counted = group.voters().get(&group.replica().0) == Some(&context.me) && group.leadership().borrow().acting;
+        if counted {
+            continue;
+        }
+        tracing::info!(group = %group.id(), replica = %group.replica(), "removes a replica that has moved away");
+        context.decisions.of_group(group.id(), "removes its replica: others have taken its place");
+        context.groups.delete(group.id()).await?;
+    }
+    Ok(())
+}

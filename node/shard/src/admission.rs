@@ -1,0 +1,192 @@
+//! Admission: a batch is checked once, in the task that brought it, and takes its place in the queue.
+
+use std::sync::Arc;
+
+use prost::Message;
+use tokio::sync::oneshot;
+use weft_batch::{Batch, Compression};
+use weft_cluster::errors::error;
+use weft_cluster::errors::over;
+use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster::rejections::{bad_batch, disk_full, invalid, keyless, outcome_unknown, overloaded};
+use weft_cluster::shard::{DELAY_MS_MAX, is_shard};
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::{Awaited, ForwardAppend, TopicRecord};
+use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
+
+use super::queue::{Append, Work};
+use super::replica::ShardReplica;
+
+/// The feature level that knows what HANDLED leaves in a shard.
+const HANDLED_SINCE: u32 = 2;
+
+/// Checks a batch and queues it; resolves to its receipt. Whatever can be said at once is an error at once.
+pub(super) fn append(
+    replica: &Arc<ShardReplica>,
+    append: ForwardAppend,
+) -> Result<BoxFuture<'static, Result<Receipt, Error>>, Error> {
+    let leadership = replica.acting()?;
+    let metrics = &replica.shared.metrics;
+    let view = replica.shared.view();
+    if replica.shared.storage.full() || !view.majority_has_room(replica.shard) {
+        metrics.disk_full.inc();
+        return Err(disk_full(&view, replica.shard));
+    }
+    let (partition, batch) = check(&view, replica, &append)?;
+    let bytes = append.packed.len();
+    let accepted = append.ack() == Ack::Accepted;
+    let awaited = (append.ack() == Ack::Handled).then_some(Awaited { groups: append.groups });
+    let receipt = Receipt {
+        partition: partition.index,
+        count: batch.count(),
+        epoch: leadership.epoch.0,
+        ack: Ack::Accepted.into(),
+        ..Receipt::default()
+    };
+    let (reply, outcome) = oneshot::channel();
+    let reply = (!accepted).then_some(reply);
+    let plain_bytes = batch.plain_len() as u64;
+    let work = Work::Append(Append { partition, packed: append.packed, plain_bytes, awaited, reply, permit: None });
+    // Its place is that of this call, whoever is polled first; the room is waited for there.
+    let place = replica.queue.enter(work);
+    let stored = async move {
+        if accepted {
+            return Ok(receipt);
+        }
+        outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the owner is stopping")))
+    };
+    let Some(mut place) = place else { return Ok(Box::pin(stored)) };
+    let replica = replica.clone();
+    Ok(Box::pin(async move {
+        let config = &replica.shared.config;
+        let waited = tokio::time::timeout(config.queue_timeout, place.admitted()).await;
+        let full = replica.queue.is_full(bytes);
+        if waited.is_ok() || !place.give_up() {
+            return stored.await;
+        }
+        replica.shared.metrics.overloaded.inc();
+        let (limit, max) = match full {
+            true => ("shards.shard_queue_bytes_max", config.shard_queue_bytes_max),
+            false => ("shards.queue_bytes_max", config.queue_bytes_max),
+        };
+        Err(overloaded(limit, max.as_u64()))
+    }))
+}
+
+/// The partition of a batch that may be proposed, and the batch.
+fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> Result<(PartitionId, Batch), Error> {
+    let id = TopicId(append.topic);
+    let Some(topic) = view.registry.topic_by_id(id) else { return Err(unknown_topic(view, id)) };
+    if append.partition >= topic.partitions {
+        let message =
+            format!("topic {} has {} partitions, there is no {}", topic.name, topic.partitions, append.partition);
+        return Err(error(ErrorCode::UnknownPartition, message));
+    }
+    if append.ack() == Ack::Handled {
+        view.registry.knows(HANDLED_SINCE)?;
+        append.groups.iter().try_for_each(|group| known_group(view, GroupId(*group)))?;
+    }
+    let partition = PartitionId { topic: id, index: append.partition };
+    if view.shard_of(partition) != Some(replica.shard) {
+        return Err(invalid(format!("partition {partition} is not of shard {}", replica.shard)));
+    }
+    let batch = Batch::parse(append.packed.clone()).map_err(bad_batch)?;
+    batch.check_body().map_err(bad_batch)?;
+    if !batch.fits(topic.event_bytes_max) {
+        let (bytes, max) = (batch.record_bytes_max(), topic.event_bytes_max);
+        let message = format!("an event of {bytes} bytes, topic {} allows {max} (event_bytes_max)", topic.name);
+        return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
+    }
+    let header = batch.header();
+    if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
+        return Err(invalid(format!("the batch was packed for partition t{}/{}", header.topic, header.partition)));
+    }
+    check_times(view, replica, &batch)?;
+    check_ids(topic, &batch)?;
+    check_keys(topic, &batch)?;
+    check_later(topic, append, &batch)?;
+    Ok((partition, batch))
+}
+
+/// Delays and times to live are of feature level 2: older nodes would store such a batch at once, and for ever.
+fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
+    let due = batch.header().log_time_ms;
+    if view.registry.level() < 2 && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0)) {
+        view.registry.knows(2)?;
+    }
+    if due != 0 && due > replica.log_time(Millis(0)).0.saturating_add(DELAY_MS_MAX) {
+        let days = DELAY_MS_MAX / (24 * 3_600_000);
+        return Err(invalid(format!("deliver_at_ms is {due}: use milliseconds since 1970, at most {days} days ahead")));
+    }
+    Ok(())
+}
+
+/// What waits for its time has no place yet that its id, or a publisher that waits for groups, could be answered with.
+fn check_later(topic: &TopicRecord, append: &ForwardAppend, batch: &Batch) -> Result<(), Error> {
+    if batch.header().log_time_ms == 0 {
+        return Ok(());
+    }
+    if append.ack() == Ack::Handled {
+        return Err(invalid("a publish with HANDLED cannot have deliver_at_ms: publish it with COMMITTED"));
+    }
+    if topic.dedup_window_ms > 0 && first_named(batch)?.is_some() {
+        let name = &topic.name;
+        return Err(invalid(format!(
+            "an event with an id cannot have deliver_at_ms in topic {name}, which has a window for ids: leave one of them out"
+        )));
+    }
+    Ok(())
+}
+
+/// Where ids count, a batch is new or it is not: one that is both has no receipt. And each replica reads the id.
+fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+    let is_plain = batch.header().compression == Compression::None;
+    if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain {
+        return Ok(());
+    }
+    match first_named(batch)? {
+        None => Ok(()),
+        Some(index) => Err(invalid(format!(
+            "event {index} of {} in the batch has an id, and topic {} has a window for ids: pack each such event alone, \
+             without compression",
+            batch.count(),
+            topic.name
+        ))),
+    }
+}
+
+/// The place of the first event that has an id.
+fn first_named(batch: &Batch) -> Result<Option<u32>, Error> {
+    let mut records = batch.records().map_err(bad_batch)?;
+    let named = records.find(|(_, record)| Event::decode(record.clone()).is_ok_and(|event| !event.id.is_empty()));
+    Ok(named.map(|(index, _)| index))
+}
+
+/// Where each key's newest event stays, one without a key would stay for ever. Parked events are stored as they were.
+fn check_keys(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+    let is_compacted = topic.retention.is_some_and(|retention| retention.compacted());
+    let has_no_key = || batch.envelopes().any(|envelope| envelope.key_hash == 0);
+    if is_compacted && !batch.header().producer.is_some_and(is_shard) && has_no_key() {
+        return Err(keyless(&topic.name));
+    }
+    Ok(())
+}
+
+fn known_group(view: &ClusterView, id: GroupId) -> Result<(), Error> {
+    if view.registry.group_by_id(id).is_some() {
+        return Ok(());
+    }
+    if view.registry.group_gone(id) {
+        return Err(error(ErrorCode::UnknownGroup, "a group that is to be waited for was deleted"));
+    }
+    Err(error(ErrorCode::NotReady, format!("this node does not know group {id} yet")))
+}
+
+fn unknown_topic(view: &ClusterView, id: TopicId) -> Error {
+    if view.registry.topic_gone(id) {
+        return error(ErrorCode::UnknownTopic, format!("topic {id} was deleted"));
+    }
+    // The sender's copy of the registry is ahead of this one.
+    error(ErrorCode::NotReady, format!("this node does not know topic {id} yet"))
+}

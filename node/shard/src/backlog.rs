@@ -1,0 +1,101 @@
+//! What the groups of this node's shards have before them, looked at when metrics are asked for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use weft_batch::Header;
+use weft_cluster::flow;
+use weft_cluster::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
+use weft_proto::internal::v1::FlowCounts;
+
+use super::Shards;
+use super::replica::ShardReplica;
+use super::topic_metrics::Waiting;
+
+/// Batches that are read at a time for the age of their events. More are read the next time.
+const READS_MAX: usize = 256;
+
+/// When the oldest event was stored that a group has not handled: by partition, with its offset.
+pub(super) type Stamps = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
+
+/// A group on a partition.
+struct Place {
+    at: (PartitionId, GroupId),
+    /// The first offset that it has not handled.
+    next: u64,
+    lag: u64,
+}
+
+/// What is measured of a group.
+#[derive(Default)]
+struct Measured {
+    shards: BTreeMap<ShardId, Vec<FlowCounts>>,
+    consumers: usize,
+}
+
+impl Measured {
+    fn waiting(self) -> Waiting {
+        let (shards, consumers) = (Vec::from_iter(self.shards.into_values()), self.consumers.try_into());
+        Waiting::of_flow(&flow::report("", &shards, 0, consumers.unwrap_or(u32::MAX), 0))
+    }
+}
+
+impl Shards {
+    /// Looks at all groups on the partitions that this node owns.
+    pub async fn look_at_groups(&self) {
+        let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
+        let known = std::mem::take(&mut *self.inner.stamps.lock());
+        let now = self.inner.shared.host.wall();
+        let (mut stamps, mut reads) = (Stamps::new(), 0);
+        let mut groups = BTreeMap::<(TopicId, GroupId), Waiting>::new();
+        let mut measured = BTreeMap::<(TopicId, GroupId), Measured>::new();
+        for replica in replicas {
+            for Place { at, next, lag } in places(&replica) {
+                let mut waiting = Waiting { lag, ..Waiting::default() };
+                if let Some(counts) = replica.dispatchers.flow(at.0, at.1) {
+                    waiting.in_flight = counts.in_flight;
+                    let of_group = measured.entry((at.0.topic, at.1)).or_default();
+                    of_group.shards.entry(replica.shard).or_default().push(counts);
+                    of_group.consumers = of_group.consumers.max(replica.dispatchers.members(at.0.topic, at.1).len());
+                }
+                if lag > 0 {
+                    let mut stamp = known.get(&at).copied().filter(|(offset, _)| *offset == next);
+                    if stamp.is_none() && reads < READS_MAX {
+                        reads += 1;
+                        stamp = stored(&replica, at.0, next).await.map(|stored| (next, stored));
+                    }
+                    if let Some((_, stored)) = stamp {
+                        waiting.oldest_seconds = (now.0 - stored.0).max(0) as f64 / 1e3;
+                    }
+                    stamps.extend(stamp.map(|stamp| (at, stamp)));
+                }
+                groups.entry((at.0.topic, at.1)).or_default().add(waiting);
+            }
+        }
+        for (group, measured) in measured {
+            groups.entry(group).or_default().add(measured.waiting());
+        }
+        *self.inner.stamps.lock() = stamps;
+        self.inner.shared.metrics.named.look(&self.inner.shared.view().registry, groups);
+    }
+}
+
+fn places(replica: &ShardReplica) -> Vec<Place> {
+    let state = replica.state();
+    let of_partition = |(id, partition): (PartitionId, &weft_cluster::shard::Partition)| {
+        let (start, end) = (partition.start().0, partition.end().0);
+        let place = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
+            let next = state.cursor.acked_below().max(start);
+            let lag = end.saturating_sub(next).saturating_sub(state.cursor.acked_above());
+            Place { at: (id, group), next, lag }
+        };
+        partition.groups().map(place).collect::<Vec<_>>()
+    };
+    state.shard.partitions().flat_map(of_partition).collect()
+}
+
+/// When the event at an offset was stored.
+async fn stored(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
+    let batch = replica.read(partition, offset, 1).await.ok()?.into_iter().next()?;
+    Header::read(&batch).ok().map(|header| Millis(header.log_time_ms))
+}

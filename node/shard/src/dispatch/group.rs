@@ -1,0 +1,532 @@
+//! The task of one group on one shard for one epoch: feeds the dispatcher and does what it says.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, OptionFuture};
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
+use weft_cluster::delivery::{
+    self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, RefusedBecause,
+    RefusedRange,
+};
+use weft_cluster::errors::error;
+use weft_cluster::filter::Filter;
+use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_cluster::shard::{Failed, RESULT_BYTES_MAX};
+use weft_proto::internal::v1::{ParkedEvent, WorkResult};
+use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
+use weft_telemetry::Counted;
+
+use super::super::replica::{Reader, ShardReplica};
+use super::events::Events;
+use super::flow::{Flow, Given};
+use super::round::{Ended, Round};
+use super::{Message, room_of};
+
+/// Bytes of events in one delivery frame; one event may exceed it.
+const FRAME_BYTES_MAX: usize = 256 << 10;
+/// Inputs handled before what they caused is sent out.
+const INPUTS_PER_TURN: usize = 256;
+
+/// Runs until the epoch is over, or the last consumer has left and its acks are committed.
+pub(super) async fn run(
+    replica: Arc<ShardReplica>,
+    topic: TopicId,
+    group: GroupId,
+    epoch: Epoch,
+    flow: Flow,
+    mut inputs: mpsc::Receiver<Message>,
+) {
+    let Some(mut leadership) = replica.leaderships() else { return };
+    let mut groups_changed = replica.groups_changed.subscribe();
+    let mut task = Task::new(replica.clone(), topic, group, epoch, flow);
+    task.open();
+    let mut joined = false;
+    let mut acks: OptionFuture<BoxFuture<'static, Ended>> = None.into();
+    let mut acks_run = false;
+    let mut messages = Vec::new();
+    let mut stalled = Vec::new();
+    loop {
+        if let Err(error) = task.work().await {
+            tracing::error!(shard = %replica.shard, %topic, %group, %error, "read events for a group");
+            return;
+        }
+        task.park();
+        task.flow.look(&replica, topic, &task.core);
+        stalled.resize_with(task.core.stalled(), || Counted::new(replica.shared.metrics.stalled.clone()));
+        if !acks_run && !task.round.is_empty() {
+            let round = std::mem::take(&mut task.round);
+            task.redelivering = round.redelivering();
+            acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, Ended>).into();
+            acks_run = true;
+        }
+        if joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() {
+            // Whoever comes now finds the channel closed and starts a new task.
+            inputs.close();
+            if inputs.is_empty() {
+                return;
+            }
+        }
+        let deadline = task.core.next_deadline().map(Instant::from_std);
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => {
+                let now = leadership.borrow_and_update().clone();
+                if changed.is_err() || !now.acting || now.epoch != epoch {
+                    return;
+                }
+            }
+            Some(ended) = &mut acks, if acks_run => {
+                (acks, acks_run) = (None.into(), false);
+                if !task.committed(ended) {
+                    return;
+                }
+            }
+            Ok(()) = groups_changed.changed() => {
+                if !task.configure() {
+                    return;
+                }
+                task.trim();
+            }
+            count = inputs.recv_many(&mut messages, INPUTS_PER_TURN) => {
+                if count == 0 {
+                    return;
+                }
+                joined = true;
+                messages.drain(..).for_each(|message| task.take(message));
+            }
+            () = task.notify.notified() => task.more = true,
+            () = sleep_until(deadline) => task.input(Input::Tick),
+        }
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(at) => tokio::time::sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}
+
+struct Task {
+    replica: Arc<ShardReplica>,
+    topic: TopicId,
+    group: GroupId,
+    epoch: Epoch,
+    /// Of what is given out now.
+    number: u32,
+    core: Dispatcher,
+    effects: Vec<Effect>,
+    consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<DeliveryFrame>>,
+    events: Events,
+    /// Partitions on which a seek has sent the group elsewhere.
+    sought: Vec<u32>,
+    /// Per partition, from where the core wants more.
+    wants: BTreeMap<u32, u64>,
+    /// More may be there for them.
+    more: bool,
+    round: Round,
+    config: Config,
+    /// Which events the group wants; `None`: all.
+    filter: Option<Filter>,
+    /// Given up, and not proposed yet: the shard's outbox is full.
+    parked: VecDeque<(u32, ParkedEvent)>,
+    /// Handled events that the core is to give out once more: it does not know yet how large they are.
+    redelivered: VecDeque<(u32, u64, Failures)>,
+    /// Of those, how many the round that is under way asks for.
+    redelivering: BTreeMap<u32, u64>,
+    /// By token, whose ack it is, what was said with it, and who waits for the answer.
+    replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
+    tokens: u64,
+    notify: Arc<Notify>,
+    readers: Vec<Reader>,
+    flow: Flow,
+    /// Of this group, among the metrics.
+    parked_metric: Counter,
+}
+
+impl Task {
+    fn new(replica: Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch, flow: Flow) -> Self {
+        let (config, filter) = config_of(&replica, topic, group);
+        let parked_metric = replica.shared.metrics.named.parked(&replica.shared.view().registry, topic, group);
+        Task {
+            topic,
+            group,
+            epoch,
+            number: replica.dispatchers.number(),
+            core: Dispatcher::new(epoch, config, replica.shared.host.random_id()),
+            effects: Vec::new(),
+            consumers: BTreeMap::new(),
+            events: Events::new(replica.clone(), topic),
+            sought: Vec::new(),
+            wants: BTreeMap::new(),
+            more: false,
+            round: Round::default(),
+            config,
+            filter,
+            parked: VecDeque::new(),
+            redelivered: VecDeque::new(),
+            redelivering: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            tokens: 0,
+            notify: Arc::new(Notify::new()),
+            readers: Vec::new(),
+            flow,
+            parked_metric,
+            replica,
+        }
+    }
+
+    /// Opens all partitions of the topic that have the group.
+    fn open(&mut self) {
+        let partitions: Vec<PartitionId> = {
+            let state = self.replica.state();
+            let of_topic = state.shard.partitions_of(self.topic);
+            of_topic.filter(|(_, partition)| partition.group(self.group).is_some()).map(|(id, _)| id).collect()
+        };
+        for id in partitions {
+            self.readers.push(self.replica.listen(id, &self.notify));
+            self.open_at_cursor(id);
+        }
+    }
+
+    /// Opens a partition, or opens it anew, at the group's committed cursor.
+    fn open_at_cursor(&mut self, id: PartitionId) {
+        let (group, log_time) = {
+            let state = self.replica.state();
+            let group = state.shard.partition(id).and_then(|partition| partition.group(self.group));
+            let Some(group) = group.cloned() else { return };
+            (group, state.shard.log_time())
+        };
+        let log_time = self.replica.log_time(log_time);
+        let (again, failed): (Vec<_>, Vec<_>) =
+            group.failed.iter().partition(|(offset, _)| group.cursor.contains(**offset));
+        let failed = failed.into_iter().map(|(offset, failed)| (*offset, failures(*failed, log_time))).collect();
+        let again = again.into_iter().map(|(offset, failed)| (id.index, *offset, failures(*failed, log_time)));
+        self.redelivered.extend(again);
+        let (partition, dispatch, cursor) = (id.index, self.number, group.cursor);
+        self.input(Input::Open { partition, dispatch, cursor, failed });
+    }
+
+    /// Goes on where a seek has sent the group on a partition. What was given out of it before, and said of that since, is void:
+    /// none of the core's effects may wait.
+    fn begin_anew(&mut self, partition: u32) {
+        // Of two deliveries of an event, that with the greater number is the later one.
+        self.number = self.replica.dispatchers.number();
+        self.round.forget(partition);
+        self.flow.settled(partition, &[(0, u64::MAX)]);
+        self.parked.retain(|(of, _)| *of != partition);
+        self.redelivered.retain(|(of, ..)| *of != partition);
+        self.wants.remove(&partition);
+        self.open_at_cursor(PartitionId { topic: self.topic, index: partition });
+    }
+
+    /// Takes over the group's settings, if they have changed. A filter is for what is not looked at yet. False if all is to be
+    /// dispatched anew: what was looked at while no event waited for another is in no lane.
+    fn configure(&mut self) -> bool {
+        let (config, filter) = config_of(&self.replica, self.topic, self.group);
+        self.filter = filter;
+        let goes_on = self.config.keyed || !config.keyed;
+        if config != self.config && goes_on {
+            self.config = config;
+            self.input(Input::Configure(config));
+        }
+        goes_on
+    }
+
+    /// Goes on where the partitions begin now: what was before is gone.
+    fn trim(&mut self) {
+        let starts: Vec<_> = {
+            let state = self.replica.state();
+            let of_topic = state.shard.partitions_of(self.topic);
+            of_topic.map(|(id, partition)| (id.index, partition.start().0)).collect()
+        };
+        for (partition, start) in starts {
+            self.input(Input::Trim { partition, start });
+        }
+    }
+
+    /// Proposes with the next round what is given up, while the shard's outbox has room.
+    fn park(&mut self) {
+        if !self.parked.is_empty() && self.replica.state().shard.outbox().has_room() {
+            for (partition, parked) in self.parked.drain(..) {
+                self.round.park(partition, parked);
+            }
+        }
+    }
+
+    fn input(&mut self, input: Input) {
+        self.core.handle(Instant::now().into_std(), input, &mut self.effects);
+    }
+
+    fn take(&mut self, message: Message) {
+        let input = match message {
+            Message::Join { consumer, credit, room, frames } => {
+                self.consumers.insert(consumer, frames);
+                Input::Join { consumer, credit, room }
+            }
+            Message::Leave { consumer, lost } => {
+                if self.consumers.remove(&consumer).is_none() {
+                    return;
+                }
+                self.flow.left(consumer);
+                Input::Leave { consumer, lost }
+            }
+            Message::Credit { consumer, events } => Input::Credit { consumer, events },
+            Message::Room { consumer, bytes } => Input::Room { consumer, bytes },
+            Message::Ack { consumer, ranges, result, reply } => {
+                self.tokens += 1;
+                self.replies.insert(self.tokens, (consumer, result, reply));
+                Input::Ack { consumer, token: self.tokens, ranges }
+            }
+            Message::Nack { consumer, ranges, verdict } => Input::Nack { consumer, ranges, verdict },
+            Message::Extend { consumer, ranges } => Input::Extend { consumer, ranges },
+            Message::Skip { partition, ranges, reply } => {
+                let range = |(first, last)| ProposedRange { partition, first, last };
+                return self.round.add(ranges.into_iter().map(range).collect(), Vec::new(), reply);
+            }
+            Message::Redeliver { partition, ranges, reply } => {
+                let waiting = self.waiting_again(partition, &ranges);
+                return self.round.redeliver(partition, ranges, waiting, reply);
+            }
+            Message::Seek { partition, offset, reply } => return self.round.seek(partition, offset, reply),
+        };
+        self.input(input);
+    }
+
+    /// Takes in what is committed, and answers. False if some of the round was refused for good: what the core holds for
+    /// handled or parked is not, so all is dispatched anew from what is committed.
+    fn committed(&mut self, mut ended: Ended) -> bool {
+        self.redelivering.clear();
+        for (partition, part) in std::mem::take(&mut ended.committed) {
+            if part.seek.is_some() {
+                self.sought.push(partition);
+                continue;
+            }
+            self.flow.settled(partition, &part.ranges);
+            self.input(Input::Committed { partition, ranges: part.ranges });
+            self.redeliver(partition, &part.redeliver);
+        }
+        let refused = ended.refused();
+        if let Some(reason) = &refused {
+            let (topic, group) = (self.topic, self.group);
+            tracing::warn!(%topic, %group, reason, "acks are refused: the group's events are dispatched anew");
+        }
+        ended.answer();
+        refused.is_none()
+    }
+
+    /// How many events beside these wait to be given out once more, or are about to.
+    fn waiting_again(&self, partition: u32, ranges: &[(u64, u64)]) -> u64 {
+        let under_way = self.redelivering.get(&partition).copied().unwrap_or(0);
+        let state = self.replica.state();
+        let id = PartitionId { topic: self.topic, index: partition };
+        let Some(group) = state.shard.partition(id).and_then(|partition| partition.group(self.group)) else { return 0 };
+        let those: u64 = ranges.iter().map(|(first, last)| group.again_within(*first, *last)).sum();
+        under_way + group.again_within(0, u64::MAX).saturating_sub(those)
+    }
+
+    /// Notes those of some events that the shard has come to give out once more.
+    fn redeliver(&mut self, partition: u32, ranges: &[(u64, u64)]) {
+        let state = self.replica.state();
+        let id = PartitionId { topic: self.topic, index: partition };
+        let Some(group) = state.shard.partition(id).and_then(|partition| partition.group(self.group)) else { return };
+        let due = Instant::now().into_std();
+        for (first, last) in ranges {
+            let again = group.failed.range(*first..=*last).filter(|(offset, _)| group.cursor.contains(**offset));
+            let again = again.map(|(offset, failed)| (partition, *offset, Failures { count: failed.failures, due }));
+            self.redelivered.extend(again);
+        }
+    }
+
+    /// Does what the core says until it wants nothing that is there.
+    async fn work(&mut self) -> io::Result<()> {
+        loop {
+            while let Some((partition, offset, failures)) = self.redelivered.pop_front() {
+                let Some(event) = self.events.event(partition, offset).await? else {
+                    self.pass(vec![ProposedRange { partition, first: offset, last: offset }]);
+                    continue;
+                };
+                let bytes = u32::try_from(event.bytes.len()).unwrap_or(u32::MAX);
+                self.input(Input::Redeliver { partition, offset, bytes: room_of(bytes), failures });
+            }
+            if self.effects.is_empty() {
+                if let Some(partition) = self.sought.pop() {
+                    self.begin_anew(partition);
+                    continue;
+                }
+                if !std::mem::take(&mut self.more) {
+                    return Ok(());
+                }
+                self.feed().await?;
+                continue;
+            }
+            let now = Instant::now().into_std();
+            for effect in std::mem::take(&mut self.effects) {
+                self.flow.note(now, &effect);
+                match effect {
+                    Effect::Deliver { consumer, deliveries } => self.deliver(consumer, deliveries).await?,
+                    Effect::Ack { token, propose, refused } => {
+                        let refused = refused.into_iter().map(refusal_of).collect();
+                        let (consumer, result, reply) =
+                            self.replies.remove(&token).expect("the core answers each ack once");
+                        let timed = self.flow.acked(consumer, &propose);
+                        timed.iter().for_each(|timed| self.replica.shared.metrics.timed(timed));
+                        self.note_result(&propose, &result);
+                        self.round.add(propose, refused, reply);
+                    }
+                    Effect::Skip { propose } => {
+                        let events = propose.iter().map(|range| range.last - range.first + 1).sum();
+                        self.replica.shared.metrics.skipped.inc_by(events);
+                        self.pass(propose);
+                    }
+                    Effect::Pass { propose } => self.pass(propose),
+                    Effect::Failed { partition, offset, failures } => {
+                        self.round.failed(partition, offset, failures, now);
+                    }
+                    Effect::Park { partition, offset, failures, reason } => {
+                        self.replica.shared.metrics.parked.inc();
+                        self.parked_metric.inc();
+                        self.parked.push_back((partition, ParkedEvent { offset, failures, reason }));
+                    }
+                    Effect::Expire { partition, offset } => {
+                        self.replica.shared.metrics.expired.inc();
+                        self.round.expire(partition, offset);
+                    }
+                    Effect::WantMore { partition, from } => {
+                        self.wants.insert(partition, from);
+                        self.more = true;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Proposes acks that nobody waits for.
+    fn pass(&mut self, propose: Vec<ProposedRange>) {
+        self.round.add(propose, Vec::new(), oneshot::channel().0);
+    }
+
+    /// Keeps what was said with an ack for those events whose publishers wait. A handler's result may be over the limit, since it
+    /// is a reply, too: then they are told how long it was.
+    fn note_result(&mut self, acked: &[ProposedRange], result: &Bytes) {
+        if result.is_empty() {
+            return;
+        }
+        let state = self.replica.state();
+        for range in acked {
+            let id = PartitionId { topic: self.topic, index: range.partition };
+            for offset in state.shard.awaited().within(id, range.first, range.last) {
+                let mut said = WorkResult { offset, ..WorkResult::default() };
+                if result.len() <= RESULT_BYTES_MAX {
+                    said.result = result.clone();
+                } else {
+                    said.left_out_bytes = result.len() as u64;
+                    self.replica.shared.metrics.results_left_out.inc();
+                }
+                self.round.result(range.partition, said);
+            }
+        }
+    }
+
+    /// Gives the core the events that it wants, as far as they are committed.
+    async fn feed(&mut self) -> io::Result<()> {
+        let wants: Vec<_> = self.wants.iter().map(|(partition, from)| (*partition, *from)).collect();
+        for (partition, from) in wants {
+            if from >= self.replica.end(PartitionId { topic: self.topic, index: partition }) {
+                continue;
+            }
+            let (base, events) = self.events.outlines(partition, from, self.filter.as_ref()).await?;
+            // The core says itself from where it wants more.
+            if !events.is_empty() {
+                self.wants.remove(&partition);
+                self.input(Input::Events { partition, base, events });
+            }
+        }
+        Ok(())
+    }
+
+    async fn deliver(&mut self, consumer: ConsumerId, deliveries: Vec<delivery::Delivery>) -> io::Result<()> {
+        let mut frame = DeliveryFrame::default();
+        let mut bytes = 0;
+        self.replica.shared.metrics.deliveries.inc_by(deliveries.len() as u64);
+        let log_time = self.replica.state().shard.log_time();
+        let log_time = self.replica.log_time(log_time);
+        let mut given = Vec::with_capacity(deliveries.len());
+        for delivery in deliveries {
+            let Some(event) = self.events.event(delivery.partition, delivery.offset).await? else {
+                self.input(Input::Missing { partition: delivery.partition, offset: delivery.offset });
+                continue;
+            };
+            given.push(Given::of(&delivery, &event, log_time));
+            let event = event.bytes;
+            if bytes + event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
+                self.send(consumer, std::mem::take(&mut frame));
+                bytes = 0;
+            }
+            bytes += event.len();
+            // A copy: an event that waits holds its own bytes and not those of its batch.
+            let event = Bytes::copy_from_slice(&event);
+            frame.deliveries.push(Delivery {
+                partition: delivery.partition,
+                offset: delivery.offset,
+                epoch: self.epoch.0,
+                attempt: delivery.attempt,
+                event,
+                dispatch: self.number,
+            });
+        }
+        self.flow.given(&given);
+        if !frame.deliveries.is_empty() {
+            self.send(consumer, frame);
+        }
+        Ok(())
+    }
+
+    /// Hands a frame to the consumer's stream.
+    fn send(&mut self, consumer: ConsumerId, frame: DeliveryFrame) {
+        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(frame).is_err()) {
+            self.consumers.remove(&consumer);
+            self.input(Input::Leave { consumer, lost: true });
+        }
+    }
+}
+
+fn config_of(replica: &ShardReplica, topic: TopicId, group: GroupId) -> (Config, Option<Filter>) {
+    let state = replica.state();
+    let mut of_topic = state.shard.partitions_of(topic);
+    let Some(group) = of_topic.find_map(|(_, partition)| partition.group(group)) else { return Default::default() };
+    // The registry takes no filter that cannot be read.
+    (Config::of(&group.settings), Filter::of(&group.settings).unwrap_or_default())
+}
+
+/// What had failed before this epoch, in this process's time.
+fn failures(failed: Failed, log_time: Millis) -> Failures {
+    let wait = Duration::from_millis(u64::try_from(failed.due.0.saturating_sub(log_time.0)).unwrap_or(0));
+    Failures { count: failed.failures, due: Instant::now().into_std() + wait.min(NACK_DELAY_MAX) }
+}
+
+fn refusal_of(refused: RefusedRange) -> AckRefusal {
+    let range = v1::OffsetRange {
+        partition: refused.range.partition,
+        epoch: refused.range.epoch.0,
+        first: refused.range.first,
+        last: refused.range.last,
+        dispatch: refused.range.dispatch,
+    };
+    let error = match refused.reason {
+        RefusedBecause::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered under an epoch that is over"),
+        RefusedBecause::NotInFlight => error(
+            ErrorCode::FailedPrecondition,
+            "not in flight for this consumer: its ack deadline passed, a seek came, or it was never delivered to it",
+        ),
+        RefusedBecause::UnknownPartition => rejections::elsewhere(None),
+    };
+    AckRefusal { range: Some(range), error: Some(error) }
+}

@@ -1,0 +1,422 @@
+//! Consumers of groups: one task per group of a topic on this shard runs the dispatcher for one epoch; each
+//! consumer's deliver stream joins it.
+
+mod events;
+mod flow;
+mod group;
+mod round;
+mod seek;
+
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::{mpsc, oneshot};
+use weft_cluster::caller::Caller;
+use weft_cluster::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
+use weft_cluster::errors::{error, over};
+use weft_cluster::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_proto::internal::v1::{
+    DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, Settle, deliver_request, deliver_response,
+};
+use weft_proto::v1::{self, AckAnswer, AckRefusal, DeliveryFrame, EpochFrame, Error, ErrorCode, Settlement};
+
+use self::flow::Flow;
+use super::replica::ShardReplica;
+
+/// What a delivery takes of its consumer's room beside the bytes of its event.
+const DELIVERY_BYTES: u32 = 64;
+/// Acks of one consumer that wait for their commit; more are read when those are answered.
+const ACKS_WAITING_MAX: usize = 1024;
+/// Inputs of all consumers that wait for the group's task.
+const INPUTS_WAITING_MAX: usize = 1024;
+/// How long a join waits for a group that the registry has and the shard does not have yet.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_PAUSE: Duration = Duration::from_millis(5);
+
+/// The group tasks of a shard.
+#[derive(Default)]
+pub(super) struct Dispatchers {
+    running: Mutex<BTreeMap<(TopicId, GroupId), Handle>>,
+    members: Mutex<BTreeMap<(TopicId, GroupId, ConsumerId), GroupMember>>,
+    consumers: AtomicU64,
+    /// How often a group was dispatched anew so far: a term has one leader in one life of its process, so that tells apart what an
+    /// epoch gives out.
+    begun: AtomicU32,
+}
+
+impl Dispatchers {
+    /// What was measured of a group on a partition, while it has consumers here.
+    pub(super) fn flow(&self, partition: PartitionId, group: GroupId) -> Option<FlowCounts> {
+        let running = self.running.lock();
+        let handle = running.get(&(partition.topic, group)).filter(|handle| !handle.inputs.is_closed())?;
+        Some(handle.flow.read(partition.index))
+    }
+
+    /// The consumers that are connected to a group.
+    pub(super) fn members(&self, topic: TopicId, group: GroupId) -> Vec<GroupMember> {
+        let all = (topic, group, ConsumerId(0))..=(topic, group, ConsumerId(u64::MAX));
+        self.lock_members().range(all).map(|(_, member)| member.clone()).collect()
+    }
+
+    fn lock_members(&self) -> MutexGuard<'_, BTreeMap<(TopicId, GroupId, ConsumerId), GroupMember>> {
+        self.members.lock()
+    }
+
+    /// The number of a dispatch that begins now.
+    fn number(&self) -> u32 {
+        self.begun.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}
+
+#[derive(Clone)]
+struct Handle {
+    epoch: Epoch,
+    inputs: mpsc::Sender<Message>,
+    flow: Flow,
+}
+
+/// From a consumer's stream to its group's task.
+enum Message {
+    Join {
+        consumer: ConsumerId,
+        credit: u64,
+        room: i64,
+        frames: mpsc::UnboundedSender<DeliveryFrame>,
+    },
+    Leave {
+        consumer: ConsumerId,
+        lost: bool,
+    },
+    Credit {
+        consumer: ConsumerId,
+        events: u64,
+    },
+    Room {
+        consumer: ConsumerId,
+        bytes: u64,
+    },
+    Ack {
+        consumer: ConsumerId,
+        ranges: Vec<OffsetRange>,
+        /// What is said of them, for publishers that wait.
+        result: Bytes,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+    Nack {
+        consumer: ConsumerId,
+        ranges: Vec<OffsetRange>,
+        verdict: Verdict,
+    },
+    Extend {
+        consumer: ConsumerId,
+        ranges: Vec<OffsetRange>,
+    },
+    /// Of no consumer: these events count as handled.
+    Skip {
+        partition: u32,
+        ranges: Vec<(u64, u64)>,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+    /// And these are given out once more.
+    Redeliver {
+        partition: u32,
+        ranges: Vec<(u64, u64)>,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+    /// The group goes on there.
+    Seek {
+        partition: u32,
+        offset: u64,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+}
+
+/// A consumer's place in its group. Dropped, in whatever way its stream ends, it gives back what is in flight there.
+struct Membership {
+    replica: Arc<ShardReplica>,
+    /// Under which it is listed.
+    listed: (TopicId, GroupId, ConsumerId),
+    inputs: mpsc::Sender<Message>,
+    left: bool,
+}
+
+impl Membership {
+    /// Passes a request on; the acks before a leave come before it. False if the group's task has let go.
+    async fn send(&mut self, message: Message) -> bool {
+        self.left |= matches!(message, Message::Leave { .. });
+        self.inputs.send(message).await.is_ok()
+    }
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.replica.dispatchers.lock_members().remove(&self.listed);
+        if self.left {
+            return;
+        }
+        let leave = Message::Leave { consumer: self.listed.2, lost: true };
+        // A task that has ended has forgotten the consumer already.
+        if let Err(mpsc::error::TrySendError::Full(leave)) = self.inputs.try_send(leave) {
+            let inputs = self.inputs.clone();
+            self.replica.shared.tasks.spawn("leave a group", async move { drop(inputs.send(leave).await) });
+        }
+    }
+}
+
+/// What a delivery takes of its consumer's room, for an event of so many bytes.
+pub fn room_of(event_bytes: u32) -> u32 {
+    event_bytes.saturating_add(DELIVERY_BYTES)
+}
+
+/// Serves a consumer of a group. `Ok` when the consumer is gone; `Err` is why this side ends it.
+pub(super) async fn serve(
+    replica: Arc<ShardReplica>,
+    from: NodeId,
+    caller: &Caller,
+    open: DeliverOpen,
+    mut requests: Receiver<DeliverRequest>,
+    responses: &Sender<DeliverResponse>,
+) -> Result<(), Error> {
+    let (topic, group) = (TopicId(open.topic), GroupId(open.group));
+    let epoch = await_group(&replica, &open, topic, group).await?;
+    let consumer = ConsumerId(replica.dispatchers.consumers.fetch_add(1, Ordering::Relaxed));
+    // The consumer's room bounds what waits here.
+    let (frames_in, mut frames) = mpsc::unbounded_channel();
+    let (credit, room) = (open.credit, open.room.unwrap_or(i64::MAX));
+    let join = Message::Join { consumer, credit, room, frames: frames_in };
+    let inputs = join_group(&replica, topic, group, epoch, join).await?;
+    let listed = (topic, group, consumer);
+    let mut membership = Membership { replica: replica.clone(), listed, inputs, left: false };
+    let (principal, address) = (caller.principal.to_string(), open.address);
+    let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
+    replica.dispatchers.lock_members().insert(listed, member);
+    for partition in &open.partitions {
+        let frame = EpochFrame { partition: *partition, epoch: epoch.0 };
+        if !send(responses, deliver_response::Frame::Epoch(frame)).await {
+            return Ok(());
+        }
+    }
+    let mut acks: FuturesUnordered<BoxFuture<'static, AckAnswer>> = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(answer) = acks.next(), if !acks.is_empty() => {
+                if !send(responses, deliver_response::Frame::Ack(answer)).await {
+                    return Ok(());
+                }
+            }
+            frame = frames.recv(), if !membership.left => match frame {
+                Some(frame) => {
+                    if !send(responses, deliver_response::Frame::Deliveries(frame)).await {
+                        return Ok(());
+                    }
+                }
+                None => return Err(cut_off(&replica)),
+            },
+            request = requests.recv(), if acks.len() < ACKS_WAITING_MAX => {
+                let Some(request) = request else { return Ok(()) };
+                let Some(message) = message(consumer, request, &acks) else { continue };
+                if !membership.send(message).await {
+                    return Err(cut_off(&replica));
+                }
+            }
+        }
+        if membership.left && acks.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+async fn send(responses: &Sender<DeliverResponse>, frame: deliver_response::Frame) -> bool {
+    responses.send(DeliverResponse { frame: Some(frame) }).await.is_ok()
+}
+
+/// Waits until the shard has the group on all of these partitions, and returns the epoch.
+async fn await_group(
+    replica: &ShardReplica,
+    open: &DeliverOpen,
+    topic: TopicId,
+    group: GroupId,
+) -> Result<Epoch, Error> {
+    let has = || {
+        let state = replica.state();
+        open.partitions.iter().all(|index| {
+            let partition = state.shard.partition(PartitionId { topic, index: *index });
+            partition.is_some_and(|partition| partition.group(group).is_some())
+        })
+    };
+    let until = tokio::time::Instant::now() + JOIN_TIMEOUT;
+    loop {
+        let epoch = replica.acting()?.epoch;
+        if has() {
+            return Ok(epoch);
+        }
+        if tokio::time::Instant::now() > until {
+            return Err(error(ErrorCode::NotReady, "the shard does not know the group yet"));
+        }
+        tokio::time::sleep(JOIN_PAUSE).await;
+    }
+}
+
+/// Joins the group's task of this epoch, which is started if it does not run.
+async fn join_group(
+    replica: &Arc<ShardReplica>,
+    topic: TopicId,
+    group: GroupId,
+    epoch: Epoch,
+    join: Message,
+) -> Result<mpsc::Sender<Message>, Error> {
+    let mut join = join;
+    // A task that ends at this moment is replaced by the second try.
+    for _ in 0..3 {
+        let handle = handle(replica, topic, group, epoch);
+        match handle.inputs.send(join).await {
+            Ok(()) => return Ok(handle.inputs),
+            Err(mpsc::error::SendError(returned)) => join = returned,
+        }
+        replica.acting()?;
+    }
+    Err(rejections::elsewhere(None))
+}
+
+fn handle(replica: &Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch) -> Handle {
+    let mut running = replica.dispatchers.running.lock();
+    if let Some(handle) = running.get(&(topic, group))
+        && handle.epoch == epoch
+        && !handle.inputs.is_closed()
+    {
+        return handle.clone();
+    }
+    let (inputs, inputs_out) = mpsc::channel(INPUTS_WAITING_MAX);
+    let flow = Flow::new();
+    let handle = Handle { epoch, inputs, flow: flow.clone() };
+    running.insert((topic, group), handle.clone());
+    let gone = replica.gone.clone();
+    let task = group::run(replica.clone(), topic, group, epoch, flow, inputs_out);
+    replica.shared.tasks.spawn("group dispatch", async move {
+        gone.run_until_cancelled(task).await;
+    });
+    handle
+}
+
+/// Settles events of a group without a consumer; returns how many that has changed.
+pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle: Settle) -> Result<u64, Error> {
+    let group = GroupId(settle.group);
+    let open = DeliverOpen { partitions: vec![id.index], ..DeliverOpen::default() };
+    let epoch = await_group(replica, &open, id.topic, group).await?;
+    if settle.seek.is_some() || settle.seek_ms.is_some() {
+        return seek::seek(replica, id, epoch, &settle).await;
+    }
+    let (mut ranges, mut count, mut asked) = (Vec::new(), 0, 0u64);
+    let skips = settle.settlement() == Settlement::Skip;
+    {
+        let state = replica.state();
+        let partition = state.shard.partition(id);
+        let known = partition.and_then(|partition| Some((partition.group(group)?, partition)));
+        let (known, partition) = known.ok_or_else(|| rejections::elsewhere(None))?;
+        let (start, end) = (partition.start().0, partition.end().0);
+        if let Some(gone) = settle.ranges.iter().find(|range| !skips && range.first < start) {
+            let message =
+                format!("offset {} of partition {} is trimmed; the first held is {start}", gone.first, id.index);
+            return Err(error(ErrorCode::OffsetTrimmed, message));
+        }
+        for range in settle.ranges.iter().filter(|range| range.first < end && range.first <= range.last) {
+            let (first, last) = (range.first, range.last.min(end - 1));
+            let open = known.open_within(first, last);
+            asked = asked.saturating_add(last - first + 1);
+            count += if skips { open } else { last - first + 1 - open };
+            ranges.push((first, last));
+        }
+    }
+    if !skips && asked > REDELIVERED_MAX as u64 {
+        let message =
+            format!("{asked} events are to be given out once more; at most {REDELIVERED_MAX} may wait for it");
+        return Err(over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
+    }
+    if count == 0 {
+        return Ok(0);
+    }
+    let (reply, outcome) = oneshot::channel();
+    let message = match skips {
+        true => Message::Skip { partition: id.index, ranges, reply },
+        false => Message::Redeliver { partition: id.index, ranges, reply },
+    };
+    join_group(replica, id.topic, group, epoch, message).await?;
+    let refused = outcome.await.unwrap_or_else(|_| vec![lost()]);
+    refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(count), Err)
+}
+
+/// Why the task of the group has let go of a consumer.
+fn cut_off(replica: &ShardReplica) -> Error {
+    replica.acting().err().unwrap_or_else(|| rejections::elsewhere(None))
+}
+
+/// The longest reason for a parked event, in bytes.
+const REASON_BYTES_MAX: usize = 1_024;
+
+fn cut(mut reason: String) -> String {
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+    reason
+}
+
+/// What a request is to the group's task. An ack's answer is added to `acks`.
+fn message(
+    consumer: ConsumerId,
+    request: DeliverRequest,
+    acks: &FuturesUnordered<BoxFuture<'static, AckAnswer>>,
+) -> Option<Message> {
+    Some(match request.frame? {
+        deliver_request::Frame::Credit(events) => Message::Credit { consumer, events },
+        deliver_request::Frame::Room(bytes) => Message::Room { consumer, bytes },
+        deliver_request::Frame::Ack(frame) => {
+            let (reply, outcome) = oneshot::channel();
+            if frame.request_id != 0 {
+                let request_id = frame.request_id;
+                acks.push(Box::pin(async move {
+                    AckAnswer { request_id, refused: outcome.await.unwrap_or_else(|_| vec![lost()]) }
+                }));
+            }
+            Message::Ack { consumer, ranges: ranges(frame.ranges), result: frame.result, reply }
+        }
+        deliver_request::Frame::Nack(frame) => {
+            let reason = cut(frame.reason);
+            let verdict = match (frame.release, frame.park) {
+                (true, _) => Verdict::Release,
+                (_, true) => Verdict::Park(reason),
+                _ => Verdict::Again(Duration::from_millis(u64::from(frame.delay_ms)), reason),
+            };
+            Message::Nack { consumer, ranges: ranges(frame.ranges), verdict }
+        }
+        deliver_request::Frame::Extend(frame) => Message::Extend { consumer, ranges: ranges(frame.ranges) },
+        deliver_request::Frame::Leave(_) => Message::Leave { consumer, lost: false },
+        deliver_request::Frame::Open(_) => return None,
+    })
+}
+
+/// The ack was not committed before its owner went, or had the group's events dispatched anew.
+fn lost() -> AckRefusal {
+    let message = "the partition has another owner, or the group's events were dispatched anew, before the ack was \
+                   known to be committed: its events may come again";
+    let error = error(ErrorCode::OutcomeUnknown, message);
+    AckRefusal { range: None, error: Some(error) }
+}
+
+fn ranges(ranges: Vec<v1::OffsetRange>) -> Vec<OffsetRange> {
+    let range = |range: v1::OffsetRange| OffsetRange {
+        partition: range.partition,
+        epoch: Epoch(range.epoch),
+        dispatch: range.dispatch,
+        first: range.first,
+        last: range.last,
+    };
+    ranges.into_iter().map(range).collect()
+}

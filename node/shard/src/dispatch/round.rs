@@ -1,0 +1,290 @@
+//! Rounds of acks: what a group's deliveries have come to since the last round goes into one command per partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use weft_cluster::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
+use weft_cluster::ids::{Epoch, GroupId, TopicId};
+use weft_cluster::rejections;
+use weft_proto::internal::v1::{AckCommand, FailedEvent, ParkedEvent, Range, WorkResult};
+use weft_proto::v1::{AckRefusal, Error, ErrorCode};
+
+use super::super::queue::{Ack, Work};
+use super::super::replica::ShardReplica;
+
+/// Between two tries of an ack that has no outcome while the epoch goes on.
+const AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// What is proposed together.
+#[derive(Default)]
+pub(super) struct Round {
+    parts: BTreeMap<u32, Part>,
+    replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
+}
+
+/// What a round has for one partition.
+#[derive(Default)]
+pub(super) struct Part {
+    /// Handled.
+    pub(super) ranges: Vec<(u64, u64)>,
+    /// Handled before, and to be given out once more.
+    pub(super) redeliver: Vec<(u64, u64)>,
+    /// Once per event: the last failure says it all.
+    failed: BTreeMap<u64, FailedEvent>,
+    parked: Vec<ParkedEvent>,
+    expired: Vec<(u64, u64)>,
+    results: Vec<WorkResult>,
+    /// Where the group goes on, whatever it has handled.
+    pub(super) seek: Option<u64>,
+}
+
+/// What became of a round.
+pub(super) struct Ended {
+    /// Per partition, what is committed.
+    pub(super) committed: BTreeMap<u32, Part>,
+    replies: Vec<(oneshot::Sender<Vec<AckRefusal>>, Vec<AckRefusal>)>,
+    failed: Option<Error>,
+}
+
+impl Round {
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.replies.is_empty()
+    }
+
+    /// Adds an accepted ack. With nothing to propose it is answered at once.
+    pub(super) fn add(
+        &mut self,
+        propose: Vec<ProposedRange>,
+        refused: Vec<AckRefusal>,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    ) {
+        if propose.is_empty() {
+            // A consumer that has gone does not want to know.
+            let _ = reply.send(refused);
+            return;
+        }
+        for ProposedRange { partition, first, last } in propose {
+            let part = self.part(partition);
+            // How often they had failed is of no interest any more.
+            while let Some((offset, _)) = part.failed.range(first..=last).next() {
+                let offset = *offset;
+                part.failed.remove(&offset);
+            }
+            add(&mut part.ranges, first, last);
+        }
+        self.replies.push((reply, refused));
+    }
+
+    /// Events that are to be given out once more, by partition.
+    pub(super) fn redelivering(&self) -> BTreeMap<u32, u64> {
+        self.parts.iter().map(|(partition, part)| (*partition, events(&part.redeliver))).collect()
+    }
+
+    /// Adds events that are to be given out once more; `waiting` more wait for that. Too many together are refused here: the
+    /// dispatcher takes no more, and a command that has too many is refused as a whole, with the acks of the round.
+    pub(super) fn redeliver(
+        &mut self,
+        partition: u32,
+        ranges: Vec<(u64, u64)>,
+        waiting: u64,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    ) {
+        let waiting = waiting + self.parts.get(&partition).map_or(0, |part| events(&part.redeliver));
+        if waiting + events(&ranges) > REDELIVERED_MAX as u64 {
+            let error = rejections::overloaded("redelivered_max", REDELIVERED_MAX as u64);
+            let _ = reply.send(vec![AckRefusal { range: None, error: Some(error) }]);
+            return;
+        }
+        self.part(partition).redeliver.extend(ranges);
+        self.replies.push((reply, Vec::new()));
+    }
+
+    /// Has the group go on at an offset. The last one counts.
+    pub(super) fn seek(&mut self, partition: u32, offset: u64, reply: oneshot::Sender<Vec<AckRefusal>>) {
+        self.part(partition).seek = Some(offset);
+        self.replies.push((reply, Vec::new()));
+    }
+
+    /// The group has gone on elsewhere: what is to be said of its events here is void, but not where it is to go next.
+    pub(super) fn forget(&mut self, partition: u32) {
+        if let Some(part) = self.parts.get_mut(&partition) {
+            *part = Part { seek: part.seek, ..Part::default() };
+        }
+    }
+
+    /// Adds a delivery that has failed.
+    pub(super) fn failed(&mut self, partition: u32, offset: u64, failures: Failures, now: Instant) {
+        let wait_ms = u32::try_from(failures.due.saturating_duration_since(now).as_millis()).unwrap_or(u32::MAX);
+        self.part(partition).failed.insert(offset, FailedEvent { offset, failures: failures.count, wait_ms });
+    }
+
+    /// Adds what was said with the ack of an event.
+    pub(super) fn result(&mut self, partition: u32, said: WorkResult) {
+        self.part(partition).results.push(said);
+    }
+
+    /// Adds an event that is given up.
+    pub(super) fn park(&mut self, partition: u32, parked: ParkedEvent) {
+        let part = self.part(partition);
+        part.failed.remove(&parked.offset);
+        part.parked.push(parked);
+    }
+
+    /// Adds an event that is skipped.
+    pub(super) fn expire(&mut self, partition: u32, offset: u64) {
+        add(&mut self.part(partition).expired, offset, offset);
+    }
+
+    fn part(&mut self, partition: u32) -> &mut Part {
+        self.parts.entry(partition).or_default()
+    }
+
+    /// Proposes the round until it is committed or the epoch is over.
+    pub(super) async fn run(self, replica: Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch) -> Ended {
+        let commands = self.parts.into_iter().map(|(partition, mut part)| {
+            let replica = &replica;
+            async move {
+                let parked = std::mem::take(&mut part.parked);
+                let command = AckCommand {
+                    topic: topic.0,
+                    partition,
+                    group: group.0,
+                    epoch: epoch.0,
+                    ranges: proto(&part.ranges),
+                    failed: std::mem::take(&mut part.failed).into_values().collect(),
+                    redeliver: proto(&part.redeliver),
+                    parked,
+                    expired: proto(&part.expired),
+                    results: std::mem::take(&mut part.results),
+                    seek: part.seek,
+                };
+                // Parked and expired events count as handled from the commit on.
+                let expired = std::mem::take(&mut part.expired);
+                expired.into_iter().for_each(|(first, last)| add(&mut part.ranges, first, last));
+                command.parked.iter().for_each(|parked| add(&mut part.ranges, parked.offset, parked.offset));
+                (partition, part, propose(replica, command, epoch).await)
+            }
+        });
+        let mut ended = Ended { committed: BTreeMap::new(), replies: self.replies, failed: None };
+        for (partition, part, outcome) in futures::future::join_all(commands).await {
+            match outcome {
+                Ok(()) => drop(ended.committed.insert(partition, part)),
+                Err(error) => ended.failed = Some(error),
+            }
+        }
+        ended
+    }
+}
+
+fn events(ranges: &[(u64, u64)]) -> u64 {
+    ranges.iter().map(|(first, last)| last - first + 1).sum()
+}
+
+fn proto(ranges: &[(u64, u64)]) -> Vec<Range> {
+    ranges.iter().map(|(first, last)| Range { first: *first, last: *last }).collect()
+}
+
+/// Joins a range with the last one where they touch: consumers ack in order more often than not.
+fn add(ranges: &mut Vec<(u64, u64)>, first: u64, last: u64) {
+    match ranges.last_mut() {
+        Some(before) if before.1.checked_add(1) == Some(first) => before.1 = last,
+        _ => ranges.push((first, last)),
+    }
+}
+
+async fn propose(replica: &ShardReplica, command: AckCommand, epoch: Epoch) -> Result<(), Error> {
+    loop {
+        let (reply, outcome) = oneshot::channel();
+        // Held while it waits for room: dropped, it would give its place up.
+        let _place = replica.queue.enter(Work::Ack(Ack { command: command.clone(), reply, permit: None }));
+        let error = match outcome.await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error,
+            Err(_) => rejections::outcome_unknown("the owner is stopping"),
+        };
+        let repeats = matches!(error.code(), ErrorCode::NotOwner | ErrorCode::OutcomeUnknown);
+        if !repeats || replica.acting().map(|leadership| leadership.epoch) != Ok(epoch) {
+            return Err(error);
+        }
+        tokio::time::sleep(AGAIN_AFTER).await;
+    }
+}
+
+impl Ended {
+    /// Why some of it is not committed, and never will be.
+    pub(super) fn refused(&self) -> Option<String> {
+        self.failed.as_ref().map(|error| error.message.clone())
+    }
+
+    /// Answers the consumers.
+    pub(super) fn answer(self) {
+        for (reply, mut refused) in self.replies {
+            if let Some(error) = &self.failed {
+                refused.push(AckRefusal { range: None, error: Some(error.clone()) });
+            }
+            let _ = reply.send(refused);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_that_touch_become_one() {
+        let mut round = Round::default();
+        assert!(round.is_empty());
+        let range = |partition, first, last| ProposedRange { partition, first, last };
+        let (reply, mut answer) = oneshot::channel();
+        round.add(vec![range(0, 0, 1), range(0, 2, 2), range(1, 2, 2)], Vec::new(), reply);
+        assert!(answer.try_recv().is_err(), "answered when it is committed");
+        round.add(vec![range(0, 5, 5)], Vec::new(), oneshot::channel().0);
+        assert_eq!(round.parts[&0].ranges, vec![(0, 2), (5, 5)]);
+        assert_eq!(round.parts[&1].ranges, vec![(2, 2)]);
+        let (reply, mut answer) = oneshot::channel();
+        round.add(Vec::new(), Vec::new(), reply);
+        assert_eq!(answer.try_recv(), Ok(Vec::new()), "nothing to commit");
+    }
+
+    #[test]
+    fn a_seek_voids_what_is_said_of_its_partition_alone() {
+        let (mut round, reply) = (Round::default(), || oneshot::channel().0);
+        round.add([0, 1].map(|partition| ProposedRange { partition, first: 3, last: 5 }).into(), Vec::new(), reply());
+        round.seek(0, 7, reply());
+        round.forget(0);
+        let left = round.parts.iter().map(|(partition, part)| (*partition, part.ranges.clone(), part.seek));
+        assert_eq!(left.collect::<Vec<_>>(), [(0, vec![], Some(7)), (1, vec![(3, 5)], None)]);
+        assert_eq!(round.replies.len(), 2, "all are answered");
+    }
+
+    #[test]
+    fn a_failure_is_not_proposed_with_what_the_event_has_come_to_since() {
+        let (mut round, now) = (Round::default(), tokio::time::Instant::now().into_std());
+        (0..5).for_each(|offset| round.failed(0, offset, Failures { count: 1, due: now }, now));
+        round.add(vec![ProposedRange { partition: 0, first: 1, last: 2 }], Vec::new(), oneshot::channel().0);
+        round.park(0, ParkedEvent { offset: 4, failures: 2, reason: String::new() });
+        assert_eq!(round.parts[&0].failed.keys().copied().collect::<Vec<u64>>(), [0, 3]);
+    }
+
+    #[test]
+    fn redeliveries_that_are_too_many_together_leave_the_round_whole() {
+        let mut round = Round::default();
+        let (reply, mut first) = oneshot::channel();
+        round.redeliver(0, vec![(0, 5_999)], 0, reply);
+        let (reply, mut second) = oneshot::channel();
+        round.redeliver(0, vec![(6_000, 11_999)], 0, reply);
+        assert!(first.try_recv().is_err(), "answered when it is committed");
+        let refused = second.try_recv().unwrap();
+        assert_eq!(refused[0].error.as_ref().unwrap().code(), ErrorCode::Overloaded);
+        assert_eq!(round.parts[&0].redeliver, vec![(0, 5_999)]);
+        let (reply, mut third) = oneshot::channel();
+        round.redeliver(0, vec![(6_000, 6_999)], 3_001, reply);
+        assert!(third.try_recv().is_ok(), "3,001 of earlier rounds wait still");
+        let (reply, mut fourth) = oneshot::channel();
+        round.redeliver(0, vec![(6_000, 6_999)], 3_000, reply);
+        assert!(fourth.try_recv().is_err());
+    }
+}

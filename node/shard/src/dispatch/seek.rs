@@ -1,0 +1,35 @@
+//! A group goes on somewhere else on a partition.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId};
+use weft_cluster::rejections;
+use weft_proto::internal::v1::Settle;
+use weft_proto::v1::Error;
+
+use super::super::replica::ShardReplica;
+use super::{Message, join_group, lost};
+
+/// Has a group go on where `settle` says, or at what is held next to it; returns the offset.
+pub(super) async fn seek(
+    replica: &Arc<ShardReplica>,
+    id: PartitionId,
+    epoch: Epoch,
+    settle: &Settle,
+) -> Result<u64, Error> {
+    let (start, end) = (replica.start(id), replica.end(id));
+    let offset = match settle.seek_ms {
+        Some(since) => {
+            let found = replica.seek(id, start, Millis(since)).await;
+            found.map_err(|error| rejections::corrupt(format!("partition {id} cannot be read here: {error}")))?
+        }
+        None => settle.seek.unwrap_or_default(),
+    };
+    let offset = offset.clamp(start, end.max(start));
+    let (reply, outcome) = oneshot::channel();
+    let message = Message::Seek { partition: id.index, offset, reply };
+    join_group(replica, id.topic, GroupId(settle.group), epoch, message).await?;
+    let refused = outcome.await.unwrap_or_else(|_| vec![lost()]);
+    refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(offset), Err)
+}

@@ -1,0 +1,239 @@
+//! Observer feeds: stored batches of some partitions, verbatim, from the offsets asked for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{Receiver, Sender};
+use weft_batch::{Batch, BatchError, Header};
+use weft_cluster::caller::Caller;
+use weft_cluster::errors::error;
+use weft_cluster::filter::Filter;
+use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_proto::internal::v1::{
+    DeliverOpen, DeliverRequest, DeliverResponse, GroupMember, ObserverStat, deliver_request, deliver_response,
+};
+use weft_proto::v1::{Error, ErrorCode, PackedFrame};
+
+use super::replica::{Reader, ShardReplica};
+
+/// Bytes read of one partition before the next has its turn.
+const READ_BYTES_MAX: usize = 1 << 20;
+
+struct Cursor {
+    partition: PartitionId,
+    next: u64,
+    /// It begins later than was asked for, and who reads to the end has to know.
+    later: bool,
+    _reader: Reader,
+    listed: Listed,
+}
+
+/// The observers that a shard serves, by partition.
+#[derive(Default)]
+pub(super) struct Observers {
+    all: Mutex<BTreeMap<(PartitionId, u64), Observer>>,
+    opened: AtomicU64,
+}
+
+struct Observer {
+    member: GroupMember,
+    shared: bool,
+    since_ms: i64,
+    next: Arc<AtomicU64>,
+}
+
+impl Observers {
+    /// Who observes a partition.
+    pub(super) fn of(&self, partition: PartitionId) -> Vec<ObserverStat> {
+        let all = self.all.lock();
+        let of_partition = all.range((partition, 0)..=(partition, u64::MAX));
+        let stat = |(_, observer): (_, &Observer)| ObserverStat {
+            member: Some(observer.member.clone()),
+            next: observer.next.load(Ordering::Relaxed),
+            since_ms: observer.since_ms,
+            shared: observer.shared,
+        };
+        of_partition.map(stat).collect()
+    }
+}
+
+/// An observer's place in the list, for as long as it is served.
+struct Listed {
+    replica: Arc<ShardReplica>,
+    key: (PartitionId, u64),
+    next: Arc<AtomicU64>,
+}
+
+impl Listed {
+    fn new(
+        replica: &Arc<ShardReplica>,
+        partition: PartitionId,
+        next: u64,
+        member: GroupMember,
+        shared: bool,
+    ) -> Listed {
+        let observers = &replica.observers;
+        let key = (partition, observers.opened.fetch_add(1, Ordering::Relaxed));
+        let next = Arc::new(AtomicU64::new(next));
+        let since_ms = replica.shared.host.wall().0;
+        observers.all.lock().insert(key, Observer { member, shared, since_ms, next: next.clone() });
+        replica.shared.metrics.observers.inc();
+        Listed { replica: replica.clone(), key, next }
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.replica.observers.all.lock().remove(&self.key);
+        self.replica.shared.metrics.observers.dec();
+    }
+}
+
+/// Serves an observer feed. `Ok` when the reader is gone; `Err` is why this side ends it.
+pub(super) async fn serve(
+    replica: Arc<ShardReplica>,
+    from: NodeId,
+    caller: &Caller,
+    open: DeliverOpen,
+    mut requests: Receiver<DeliverRequest>,
+    responses: &Sender<DeliverResponse>,
+) -> Result<(), Error> {
+    let notify = Arc::new(Notify::new());
+    let (principal, address) = (caller.principal.to_string(), open.address.clone());
+    let name = open.name.clone();
+    let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, name };
+    let mut cursors = cursors(&replica, &open, &notify, &member)?;
+    let epoch = replica.acting()?.epoch;
+    let Some(mut leadership) = replica.leaderships() else { return Err(rejections::elsewhere(None)) };
+    let filter = Filter::parse_any(&open.filter).map_err(|wrong| rejections::invalid(wrong.to_string()))?;
+    let mut credit = i64::try_from(open.credit).unwrap_or(i64::MAX);
+    loop {
+        // Before the reading: credit that comes after it wakes what follows.
+        while let Ok(request) = requests.try_recv() {
+            add_credit(&mut credit, &request);
+        }
+        if replica.acting()?.epoch != epoch {
+            return Err(rejections::elsewhere(None));
+        }
+        let mut read = false;
+        for cursor in &mut cursors {
+            let Some(bytes_max) = usize::try_from(credit).ok().filter(|credit| *credit > 0) else { break };
+            let bytes_max = bytes_max.min(READ_BYTES_MAX);
+            let batches = replica.read(cursor.partition, cursor.next, bytes_max).await;
+            let batches = batches.map_err(|error| unreadable(cursor.partition, &error))?;
+            let mut skipped = pass_over(&replica, cursor, &batches, open.shared)? || std::mem::take(&mut cursor.later);
+            for packed in batches {
+                let (header, places) = look(&packed, filter.as_ref())?;
+                let from_offset = std::mem::replace(&mut cursor.next, header.end_offset());
+                cursor.listed.next.store(cursor.next, Ordering::Relaxed);
+                read = true;
+                skipped = filter.is_some() && places.is_empty();
+                if skipped {
+                    continue;
+                }
+                credit -= i64::try_from(packed.len()).unwrap_or(i64::MAX);
+                let frame = PackedFrame { partition: cursor.partition.index, from_offset, packed, places };
+                if !send(responses, frame).await {
+                    return Ok(());
+                }
+            }
+            // So that another owner goes on from here, and whoever reads to the end comes to it.
+            let passed =
+                PackedFrame { partition: cursor.partition.index, from_offset: cursor.next, ..PackedFrame::default() };
+            if skipped && !send(responses, passed).await {
+                return Ok(());
+            }
+        }
+        if read && credit > 0 {
+            continue;
+        }
+        tokio::select! {
+            biased;
+            // The change is looked at when the loop comes round.
+            changed = leadership.changed() => changed.map_err(|_| rejections::elsewhere(None))?,
+            request = requests.recv() => match request {
+                Some(request) => add_credit(&mut credit, &request),
+                None => return Ok(()),
+            },
+            () = notify.notified(), if credit > 0 => {}
+            () = replica.gone.cancelled() => return Err(rejections::elsewhere(None)),
+        }
+    }
+}
+
+async fn send(responses: &Sender<DeliverResponse>, frame: PackedFrame) -> bool {
+    let frame = Some(deliver_response::Frame::Packed(frame));
+    responses.send(DeliverResponse { frame }).await.is_ok()
+}
+
+/// A batch's header and, with a filter, the places of its events that match.
+fn look(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
+    let corrupt = |error: BatchError| rejections::corrupt(error.to_string());
+    let Some(filter) = filter else { return Ok((Header::read(packed).map_err(corrupt)?, Vec::new())) };
+    let batch = Batch::parse(packed.clone()).map_err(corrupt)?;
+    Ok((*batch.header(), filter.pick(&batch).map_err(corrupt)?))
+}
+
+/// Goes on behind what was let go before it was read. Returns whether there was any.
+///
+/// # Errors
+/// `OFFSET_TRIMMED`: the observer has had events before that, and is to know that some are missing.
+fn pass_over(replica: &ShardReplica, cursor: &mut Cursor, batches: &[Bytes], shared: bool) -> Result<bool, Error> {
+    let begins = match batches.first().and_then(|first| Header::read(first).ok()) {
+        Some(first) => first.base_offset,
+        None if cursor.next < replica.end(cursor.partition) => replica.start(cursor.partition),
+        None => return Ok(false),
+    };
+    if begins <= cursor.next {
+        return Ok(false);
+    }
+    // What compaction has taken nobody misses: newer events have the same keys.
+    let trimmed = cursor.next < replica.start(cursor.partition);
+    cursor.next = begin(cursor.partition, cursor.next, begins, shared || !trimmed)?;
+    cursor.listed.next.store(cursor.next, Ordering::Relaxed);
+    Ok(true)
+}
+
+/// Where an observer that wants `next` begins in a partition that is held from `start` on.
+fn begin(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<u64, Error> {
+    // 0 is the first that is held. Those who share a feed see themselves whether they have missed something.
+    if next >= start || next == 0 || shared {
+        return Ok(next.max(start));
+    }
+    let message = format!("offset {next} of partition {} is trimmed; the first held is {start}", partition.index);
+    Err(error(ErrorCode::OffsetTrimmed, message))
+}
+
+fn cursors(
+    replica: &Arc<ShardReplica>,
+    open: &DeliverOpen,
+    notify: &Arc<Notify>,
+    member: &GroupMember,
+) -> Result<Vec<Cursor>, Error> {
+    if open.offsets.len() != open.partitions.len() {
+        return Err(rejections::invalid("an observer feed names an offset for each partition"));
+    }
+    let cursor = |(index, asked): (&u32, &u64)| {
+        let partition = PartitionId { topic: TopicId(open.topic), index: *index };
+        let next = begin(partition, *asked, replica.start(partition), open.shared)?;
+        let listed = Listed::new(replica, partition, next, member.clone(), open.shared);
+        Ok(Cursor { partition, next, later: next > *asked, _reader: replica.listen(partition, notify), listed })
+    };
+    open.partitions.iter().zip(&open.offsets).map(cursor).collect()
+}
+
+fn add_credit(credit: &mut i64, request: &DeliverRequest) {
+    if let Some(deliver_request::Frame::Credit(more)) = request.frame {
+        *credit = credit.saturating_add(i64::try_from(more).unwrap_or(i64::MAX));
+    }
+}
+
+fn unreadable(partition: PartitionId, error: &std::io::Error) -> Error {
+    tracing::error!(%partition, %error, "read a segment");
+    rejections::corrupt(format!("partition {partition} cannot be read here: {error}"))
+}

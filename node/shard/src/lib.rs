@@ -1,0 +1,345 @@
+//! Shards: the owner's side of partitions. Gathers what is waiting into one proposal per shard, applies what
+//! is committed to the segments and the shard's state, and hands events to observers and groups.
+
+mod config;
+mod metrics;
+
+mod admission;
+mod queue;
+
+mod cache;
+mod readpoint;
+mod replica;
+
+mod machine;
+
+mod compaction;
+mod owner;
+mod retention;
+mod settings;
+mod state_gauges;
+mod tickets;
+mod timer;
+mod topic_metrics;
+
+mod backlog;
+mod dispatch;
+mod feed;
+pub mod fetch;
+mod handled;
+mod outbox;
+
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::watch;
+use weft_cluster::caller::Caller;
+use weft_cluster::errors::reason;
+use weft_cluster::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster::view::ClusterView;
+use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
+use weft_link::Links;
+use weft_proto::internal::v1::{
+    DeliverOpen, DeliverRequest, DeliverResponse, ForwardAppend, PartitionStat, Settle, deliver_response,
+};
+use weft_proto::v1;
+use weft_raft::{AnyMachine, RaftReplica};
+use weft_storage::Storage;
+use weft_telemetry::{Counted, Kind, Telemetry, Tracer};
+
+pub use config::ShardConfig;
+pub use dispatch::room_of;
+pub use metrics::Metrics;
+
+use cache::TailCache;
+use queue::NodeRoom;
+use replica::ShardReplica;
+
+/// What all shards of the node share.
+struct Shared {
+    host: Arc<dyn Host>,
+    storage: Storage,
+    links: Links,
+    view: watch::Receiver<Arc<ClusterView>>,
+    config: ShardConfig,
+    metrics: Metrics,
+    tracer: Tracer,
+    tasks: Tasks,
+    cache: TailCache,
+    /// Bytes that may still wait over all shards.
+    room: Arc<NodeRoom>,
+    /// Some outbox has something to send.
+    outboxes: watch::Sender<()>,
+    /// Held by the replica that compacts a partition.
+    compacting: tokio::sync::Mutex<()>,
+}
+
+impl Shared {
+    fn me(&self) -> NodeId {
+        self.view.borrow().me
+    }
+
+    fn view(&self) -> Arc<ClusterView> {
+        self.view.borrow().clone()
+    }
+
+    fn room_bytes(config: &ShardConfig) -> usize {
+        bytes_of(config.queue_bytes_max).max(weft_batch::BATCH_BYTES_MAX)
+    }
+
+    /// Bytes that wait or are being committed, over all shards.
+    fn queued_bytes(&self) -> i64 {
+        i64::try_from(self.room.taken()).unwrap_or(i64::MAX)
+    }
+
+    // One batch of the largest size always fits, whatever the configuration says.
+    fn shard_queue_bytes(&self) -> usize {
+        bytes_of(self.config.shard_queue_bytes_max).max(weft_batch::BATCH_BYTES_MAX)
+    }
+}
+
+fn bytes_of(size: bytesize::ByteSize) -> usize {
+    usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
+}
+
+/// The shards that have a replica on this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Shards {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    shared: Arc<Shared>,
+    replicas: Mutex<BTreeMap<ShardId, Arc<ShardReplica>>>,
+    stamps: Mutex<backlog::Stamps>,
+}
+
+impl Shards {
+    /// The shards of this node, none yet: weft-raft brings them with `machine` and `started`.
+    ///
+    /// `view`: what this node knows of the cluster; topics and groups enter the shards as it shows them. `telemetry`:
+    /// how they are seen from outside.
+    pub fn start(
+        host: Arc<dyn Host>,
+        storage: Storage,
+        links: Links,
+        view: watch::Receiver<Arc<ClusterView>>,
+        config: ShardConfig,
+        telemetry: Telemetry,
+        tasks: Tasks,
+    ) -> Shards {
+        let metrics = Metrics::new(telemetry.label_sets_max);
+        let cache = TailCache::new(bytes_of(config.tail_bytes_max), metrics.tail_bytes.clone());
+        let room = NodeRoom::new(Shared::room_bytes(&config));
+        let outboxes = watch::Sender::new(());
+        let tracer = telemetry.tracer;
+        let compacting = tokio::sync::Mutex::default();
+        let shared =
+            Shared { host, storage, links, view, config, metrics, tracer, tasks, cache, room, outboxes, compacting };
+        Shards {
+            inner: Arc::new(Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() }),
+        }
+    }
+
+    /// What they count.
+    pub fn metrics(&self) -> &Metrics {
+        &self.inner.shared.metrics
+    }
+
+    /// Where spans of what is done for events go.
+    pub fn tracer(&self) -> &Tracer {
+        &self.inner.shared.tracer
+    }
+
+    /// The state machine of a replica, from its last checkpoint if it has one. Called by weft-raft
+    /// before the group starts, once the group is in the storage.
+    ///
+    /// # Errors
+    /// `InvalidData` if the checkpoint is not readable.
+    pub fn machine(&self, shard: ShardId, checkpoint: Option<(LogPosition, Bytes)>) -> io::Result<Box<dyn AnyMachine>> {
+        let shared = self.inner.shared.clone();
+        let segments = shared.storage.segments(RaftGroup::of(shard));
+        let state = machine::recover(shard, checkpoint)?;
+        let replica = Arc::new(ShardReplica::new(shard, shared, segments, state));
+        if let Some(former) = self.replicas().insert(shard, replica.clone()) {
+            former.gone.cancel();
+        }
+        replica.shared.storage.register(RaftGroup::of(shard), Arc::new(machine::Checkpoints(replica.clone())));
+        Ok(Box::new(machine::Machine::new(replica)))
+    }
+
+    /// The group runs: spawn its owner task. Called by weft-raft once per started replica.
+    pub fn started(&self, shard: ShardId, group: RaftReplica) {
+        let Some(replica) = self.replica(shard) else { return };
+        replica.started(group);
+        let tasks = self.inner.shared.tasks.on(Workers::Lane(RaftGroup::of(shard).0));
+        let until_gone = |name, work: BoxFuture<'static, ()>| {
+            let gone = replica.gone.clone();
+            tasks.spawn(name, async move { gone.run_until_cancelled(work).await.unwrap_or(()) });
+        };
+        until_gone("shard timer", Box::pin(timer::run(replica.clone())));
+        until_gone("shard retention", Box::pin(retention::run(replica.clone())));
+        until_gone("shard compaction", Box::pin(compaction::run(replica.clone())));
+        tasks.spawn("shard owner", async move {
+            replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;
+            owner::leave(&replica);
+        });
+    }
+
+    /// The replica is gone from this node.
+    pub fn stopped(&self, shard: ShardId) {
+        let replica = self.replicas().remove(&shard);
+        if let Some(replica) = replica {
+            replica.gone.cancel();
+        }
+    }
+
+    /// Appends a packed batch as the owner. `NOT_OWNER` with the owner's id if another node acts.
+    ///
+    /// The batch takes its place in the shard's queue before this returns: call it in the order in which
+    /// the batches of a producer came. The future resolves when the batch is committed (or, with ACCEPTED,
+    /// when it is queued).
+    pub fn append(&self, caller: &Caller, append: ForwardAppend) -> BoxFuture<'static, Result<v1::Receipt, v1::Error>> {
+        let shard = append.shard;
+        let replica = self.replica(ShardId(shard));
+        let admit = |replica| Stage::Owner.run(|| admission::append(&replica, append));
+        match replica.ok_or_else(|| weft_cluster::rejections::elsewhere(None)).and_then(admit) {
+            Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, Kind::Internal, || "append".into()) {
+                Some(span) => Box::pin(async move {
+                    let mut span = span.with("weft.shard", shard.to_string());
+                    outcome.await.inspect_err(|error| span.failed(reason(error.code())))
+                }),
+                None => outcome,
+            },
+            Err(error) => {
+                tracing::debug!(%caller, reason = error.message, "a batch is refused");
+                Box::pin(std::future::ready(Err(error)))
+            }
+        }
+    }
+
+    /// Serves one deliver stream (observer feed or consumer of a group) of node `from` until either side ends.
+    ///
+    /// `requests`: the frames after `open`. Back-pressure: `responses` is bounded. All partitions are of one
+    /// shard. The last frame is `gone` if it is this side that ends it.
+    pub async fn deliver(
+        &self,
+        from: NodeId,
+        caller: &Caller,
+        open: DeliverOpen,
+        requests: Receiver<DeliverRequest>,
+        responses: Sender<DeliverResponse>,
+    ) {
+        let _counted = Counted::new(&self.inner.shared.metrics.deliver_streams);
+        let ended = match self.seat_of(&open) {
+            Ok(replica) if open.group == 0 => feed::serve(replica, from, caller, open, requests, &responses).await,
+            Ok(replica) => dispatch::serve(replica, from, caller, open, requests, &responses).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%caller, reason = error.message, "a deliver stream ends");
+            let frame = Some(deliver_response::Frame::Gone(error));
+            // If the reader is gone, nobody needs to know.
+            let _ = responses.send(DeliverResponse { frame }).await;
+        }
+    }
+
+    /// Settles events of a group, of one partition, as its owner; returns how many that has changed.
+    ///
+    /// # Errors
+    /// `NOT_OWNER`; `UNKNOWN_GROUP`; `OVERLOADED` if too many are to be given out once more; `OUTCOME_UNKNOWN`.
+    pub async fn settle(&self, caller: &Caller, settle: Settle) -> Result<u64, v1::Error> {
+        let id = PartitionId { topic: TopicId(settle.topic), index: settle.partition };
+        let shard = self.inner.shared.view().shard_of(id);
+        let replica =
+            shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        let (group, settlement) = (settle.group, settle.settlement());
+        tracing::info!(%caller, partition = %id, group, ?settlement, "events of a group are settled");
+        dispatch::settle(&replica, id, settle).await
+    }
+
+    /// Resolves when a node is held for dead. Its link may not know it yet: nothing closes a connection into a black hole.
+    pub async fn lost(&self, node: NodeId) {
+        let mut view = self.inner.shared.view.clone();
+        if view.wait_for(|view| view.down(node)).await.is_err() {
+            // This node is stopping, and its tasks with it.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Offsets, sizes and cursors of partitions that this node owns, for `caller`; others are left out.
+    ///
+    /// They show all that was committed before the call: a majority of each shard confirms that this node still
+    /// owns it (at most 500 ms), and those that none confirms are left out.
+    /// With `since`, they also say where the events begin that were stored then or later.
+    pub async fn stats(
+        &self,
+        caller: &Caller,
+        partitions: &[PartitionId],
+        since: Option<Millis>,
+    ) -> Vec<PartitionStat> {
+        tracing::trace!(%caller, partitions = partitions.len(), "partitions are asked for");
+        let view = self.inner.shared.view();
+        let mut by_shard = BTreeMap::<ShardId, Vec<PartitionId>>::new();
+        for partition in partitions {
+            if let Some(shard) = view.shard_of(*partition) {
+                by_shard.entry(shard).or_default().push(*partition);
+            }
+        }
+        let confirmed = by_shard.into_iter().map(|(shard, partitions)| async move {
+            let replica = self.replica(shard)?;
+            let epoch = replica.confirm().await.ok()?;
+            let stat = |id: &PartitionId| Some(PartitionStat { epoch: epoch.0, ..machine::stat(&replica, *id)? });
+            let mut stats: Vec<_> = partitions.iter().filter_map(stat).collect();
+            if let Some(since) = since {
+                for stat in &mut stats {
+                    let id = PartitionId { topic: TopicId(stat.topic), index: stat.partition };
+                    stat.since_offset = replica.seek(id, stat.start_offset, since).await.ok()?;
+                }
+            }
+            Some(stats)
+        });
+        futures::future::join_all(confirmed).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// How many bytes partitions hold that this node owns, and nothing else of them; others are left out. It is for many at a time, so
+    /// nobody confirms that this node still owns them.
+    pub fn sizes(&self, partitions: &[PartitionId]) -> Vec<PartitionStat> {
+        let view = self.inner.shared.view();
+        let size = |id: &PartitionId| {
+            let replica = self.replica(view.shard_of(*id)?)?;
+            replica.acting().ok()?;
+            let bytes = replica.segments.bytes(*id);
+            Some(PartitionStat { topic: id.topic.0, partition: id.index, bytes, ..PartitionStat::default() })
+        };
+        partitions.iter().filter_map(size).collect()
+    }
+
+    /// The replica that serves a deliver stream, if all its partitions are there and this node acts.
+    fn seat_of(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
+        let view = self.inner.shared.view();
+        let topic = TopicId(open.topic);
+        let mut shards = open.partitions.iter().map(|index| view.shard_of(PartitionId { topic, index: *index }));
+        let first =
+            shards.next().ok_or_else(|| weft_cluster::rejections::invalid("a deliver stream names no partition"))?;
+        let shard = first.ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        if shards.any(|other| other != Some(shard)) {
+            return Err(weft_cluster::rejections::invalid("a deliver stream names partitions of several shards"));
+        }
+        let replica = self.replica(shard).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        replica.acting()?;
+        Ok(replica)
+    }
+
+    fn replica(&self, shard: ShardId) -> Option<Arc<ShardReplica>> {
+        self.replicas().get(&shard).cloned()
+    }
+
+    fn replicas(&self) -> MutexGuard<'_, BTreeMap<ShardId, Arc<ShardReplica>>> {
+        self.inner.replicas.lock()
+    }
+}

@@ -1,0 +1,325 @@
+//! A replica's state machine: applies committed entries to the shard's state and its segments.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use weft_cluster::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster::shard::{AppendResult, Outcome, State};
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::{
+    GroupStat, PartitionStat, SegmentFile, ShardEntry, ShardState, SnapshotManifest, StoredMembership,
+};
+use weft_proto::v1::AckedRange;
+use weft_raft::{Manifest, PinnedSnapshot, StateMachine};
+use weft_storage::{Checkpointed, Frozen, SegmentInfo, Segments, Staging};
+
+use super::fetch::fetch_file;
+use super::replica::{ReplicaState, ShardReplica};
+
+/// A replica as its last checkpoint has it, or an empty one.
+pub(super) fn recover(shard: ShardId, checkpoint: Option<(LogPosition, Bytes)>) -> io::Result<ReplicaState> {
+    let Some((at, bytes)) = checkpoint else {
+        return Ok(ReplicaState { shard: State::default(), frozen: None, installing: false });
+    };
+    let state = decode(shard, bytes)?;
+    if state.applied() != Some(at) {
+        return Err(invalid(format!("the checkpoint of shard {shard} is not of position {at}")));
+    }
+    Ok(ReplicaState { shard: state, frozen: Some(at), installing: false })
+}
+
+fn decode(shard: ShardId, bytes: Bytes) -> io::Result<State> {
+    let unreadable = |reason: String| invalid(format!("the state of shard {shard} is not readable: {reason}"));
+    let state = ShardState::decode(bytes).map_err(|error| unreadable(error.to_string()))?;
+    State::from_proto(state).map_err(|error| unreadable(error.to_string()))
+}
+
+fn invalid(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// The state machine of one replica.
+pub(super) struct Machine {
+    replica: Arc<ShardReplica>,
+    /// New ends that readers do not know of yet.
+    ends: BTreeMap<PartitionId, Offset>,
+}
+
+impl Machine {
+    pub(super) fn new(replica: Arc<ShardReplica>) -> Self {
+        Machine { replica, ends: BTreeMap::new() }
+    }
+
+    /// Keeps what an entry did. The replica's lock is held, so that no checkpoint sees half of it.
+    fn store(&mut self, outcome: &Outcome) -> io::Result<()> {
+        for append in &outcome.appends {
+            // Nobody reads a bucket live.
+            if let AppendResult::Delayed { stored, .. } = append {
+                let (header, body) = (stored.header.clone(), stored.body.clone());
+                self.replica.segments.append(stored.partition, stored.base_offset, header, body)?;
+            }
+        }
+        let stored = outcome.appends.iter().filter_map(|append| match append {
+            AppendResult::Stored(stored) => Some(stored),
+            _ => None,
+        });
+        for stored in stored.chain(&outcome.timed) {
+            let (partition, base) = (stored.partition, stored.base_offset);
+            let end = base.0 + u64::from(stored.count);
+            let append = if stored.begins_segment { Segments::begin } else { Segments::append };
+            append(&self.replica.segments, partition, base, stored.header.clone(), stored.body.clone())?;
+            if self.replica.has_readers(partition) {
+                let (header, body) = (stored.header.clone(), stored.body.clone());
+                self.replica.shared.cache.push(partition, base.0, end, header, body);
+            }
+            let before = self.ends.insert(partition, Offset(end));
+            assert!(before.is_none_or(|end| end == base), "batches follow each other");
+        }
+        for trimmed in &outcome.trimmed {
+            self.replica.segments.trim(trimmed.partition, trimmed.start)?;
+        }
+        for partition in &outcome.dropped {
+            self.ends.remove(partition);
+            self.replica.drop_partition(*partition)?;
+        }
+        Ok(())
+    }
+}
+
+/// A snapshot whose files are all here.
+pub(super) struct Received {
+    staging: Staging,
+    state: State,
+    bytes: Bytes,
+}
+
+impl Received {
+    async fn fetch(
+        replica: Arc<ShardReplica>,
+        from: NodeId,
+        at: LogPosition,
+        manifest: Manifest,
+    ) -> io::Result<Received> {
+        let (shard, group) = (replica.shard, RaftGroup::of(replica.shard));
+        let manifest = SnapshotManifest::decode(manifest.bytes)
+            .map_err(|error| invalid(format!("the manifest of shard {shard} from {from} is not readable: {error}")))?;
+        let state = decode(shard, manifest.state.clone())?;
+        if state.applied() != Some(at) {
+            return Err(invalid(format!("the snapshot of shard {shard} from {from} is not of position {at}")));
+        }
+        let wanted: Vec<SegmentInfo> = manifest.segments.iter().map(info).collect();
+        let mut staging = replica.segments.stage(wanted).await?;
+        for file in staging.missing.clone() {
+            fetch_file(&replica.shared.links, from, group, &file, &mut staging).await?;
+        }
+        let staging = staging.check().await?;
+        Ok(Received { staging, state, bytes: manifest.state })
+    }
+}
+
+impl StateMachine for Machine {
+    type Applied = Outcome;
+    type Staged = Received;
+
+    fn applied(&self) -> Option<LogPosition> {
+        self.replica.state().shard.applied()
+    }
+
+    fn membership(&self) -> Bytes {
+        let state = self.replica.state();
+        state.shard.membership().map(|membership| membership.encode_to_vec().into()).unwrap_or_default()
+    }
+
+    fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Outcome> {
+        let unreadable = |reason: String| invalid(format!("entry {at} of a shard cannot be applied: {reason}"));
+        let entry = ShardEntry::decode(command).map_err(|error| unreadable(error.to_string()))?;
+        let parks = entry.acks.iter().any(|ack| !ack.parked.is_empty());
+        let timed = entry.timed.is_some();
+        let trims = !entry.trims.is_empty();
+        let settles = trims || !entry.acks.is_empty() || !entry.drop_groups.is_empty() || !entry.drop_topics.is_empty();
+        let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
+        let mut outcome = Outcome::default();
+        let replica = self.replica.clone();
+        let mut state = replica.state();
+        state.shard.apply(at, entry, &mut outcome).map_err(|error| unreadable(error.to_string()))?;
+        assert_eq!(state.shard.applied(), Some(at), "events are stored with the state that has them");
+        self.store(&outcome)?;
+        drop(state);
+        if timed || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. })) {
+            replica.timers.send_replace(());
+        }
+        if parks {
+            replica.shared.outboxes.send_replace(());
+        }
+        if settles && replica.settled.receiver_count() > 0 {
+            replica.settled.send_replace(());
+        }
+        if concerns_groups {
+            replica.groups_changed.send_replace(());
+        }
+        Ok(outcome)
+    }
+
+    fn note(&mut self, at: LogPosition, membership: Option<Bytes>) {
+        // weft-raft encoded it; one that cannot be read leaves the former in place.
+        let membership = membership.and_then(|bytes| StoredMembership::decode(bytes).ok());
+        self.replica.state().shard.note(at, membership);
+    }
+
+    fn publish(&mut self) {
+        self.replica.publish(std::mem::take(&mut self.ends));
+    }
+
+    fn write(&self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        let segments = &self.replica.segments;
+        segments.is_due().then(|| {
+            let segments = segments.clone();
+            Box::pin(async move { segments.flush().await }) as BoxFuture<'static, io::Result<()>>
+        })
+    }
+
+    fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
+        let (applied, state, extents) = {
+            let state = self.replica.state();
+            (state.shard.applied(), state.shard.to_proto(), self.replica.segments.extents())
+        };
+        let segments = self.replica.segments.clone();
+        Box::pin(async move {
+            let at = applied.ok_or_else(|| invalid("an empty state has no snapshot".to_owned()))?;
+            let (files, pin) = segments.manifest(extents).await?;
+            let segments = files.iter().map(file).collect();
+            let bytes = SnapshotManifest { state: state.encode_to_vec().into(), segments }.encode_to_vec().into();
+            Ok((at, Manifest { bytes }, pin))
+        })
+    }
+
+    fn stage(
+        &self,
+        from: NodeId,
+        at: LogPosition,
+        membership: Bytes,
+        manifest: Manifest,
+    ) -> BoxFuture<'static, io::Result<Received>> {
+        let replica = self.replica.clone();
+        Box::pin(async move {
+            let shard = replica.shard;
+            tracing::debug!(%shard, %from, %at, "fetches a snapshot");
+            let received = Received::fetch(replica, from, at, manifest).await?;
+            let expected = received.state.membership().map(Message::encode_to_vec).unwrap_or_default();
+            if expected != membership {
+                tracing::debug!(%shard, "the snapshot's membership is newer than its state");
+            }
+            Ok(received)
+        })
+    }
+
+    fn install(&mut self, at: LogPosition, staged: Received) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            tracing::info!(shard = %self.replica.shard, %at, "installs a snapshot");
+            let Received { staging, state: received, bytes } = staged;
+            // A checkpoint now would pair the old state with the new files.
+            self.replica.state().installing = true;
+            let committed = staging.commit(at, bytes).await;
+            {
+                let mut state = self.replica.state();
+                state.installing = false;
+                committed?;
+                state.shard = received;
+                state.frozen = Some(at);
+            }
+            self.ends.clear();
+            self.replica.reload();
+            Ok(())
+        })
+    }
+}
+
+fn info(file: &SegmentFile) -> SegmentInfo {
+    SegmentInfo {
+        partition: PartitionId { topic: TopicId(file.topic), index: file.partition },
+        base: Offset(file.base_offset),
+        bytes: file.bytes,
+        crc: file.crc,
+    }
+}
+
+fn file(info: &SegmentInfo) -> SegmentFile {
+    SegmentFile {
+        topic: info.partition.topic.0,
+        partition: info.partition.index,
+        base_offset: info.base.0,
+        bytes: info.bytes,
+        crc: info.crc,
+    }
+}
+
+/// The replica as the storage's checkpoints see it.
+pub(super) struct Checkpoints(pub(super) Arc<ShardReplica>);
+
+impl Checkpointed for Checkpoints {
+    fn freeze(&self, anew: bool) -> Option<Frozen> {
+        let (at, state, extents) = {
+            let state = self.0.state();
+            let applied = state.shard.applied()?;
+            if state.installing || state.frozen == Some(applied) && !anew {
+                return None;
+            }
+            (applied, state.shard.to_proto(), self.0.segments.extents())
+        };
+        Some(Frozen { at, state: state.encode_to_vec().into(), extents })
+    }
+
+    fn checkpointed(&self, at: LogPosition) {
+        // Only now: a checkpoint that met a full disk is taken again, even if nothing is applied meanwhile.
+        {
+            let mut state = self.0.state();
+            assert!(state.shard.applied() >= Some(at), "a checkpoint has nothing that is not applied");
+            state.frozen = state.frozen.max(Some(at));
+        }
+        self.0.checkpointed(at);
+    }
+
+    fn is_read(&self) -> bool {
+        self.0.leadership().acting
+    }
+}
+
+/// Ranges above a cursor that are told to who asks.
+const ACKED_RANGES_TOLD: usize = 1_000;
+
+/// Offsets, size and cursors of a partition; `None` if it is not here. The epoch is left 0.
+pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionStat> {
+    let bytes = replica.segments.bytes(id);
+    let state = replica.state();
+    let partition = state.shard.partition(id)?;
+    let group = |(group, state): (weft_cluster::ids::GroupId, &weft_cluster::shard::Group)| GroupStat {
+        group: group.0,
+        acked_below: state.cursor.acked_below(),
+        acked_above: state.cursor.acked_above(),
+        acked: state.cursor.ranges().take(ACKED_RANGES_TOLD).map(|(first, last)| AckedRange { first, last }).collect(),
+        retrying: state.failed.len() as u64,
+        expired: state.expired,
+        missed: state.missed,
+        members: replica.dispatchers.members(id.topic, group),
+        flow: replica.dispatchers.flow(id, group),
+    };
+    let schedules = state.shard.schedules().iter().filter(|(_, progress)| progress.partition == id);
+    Some(PartitionStat {
+        topic: id.topic.0,
+        partition: id.index,
+        start_offset: partition.start().0,
+        end_offset: partition.end().0,
+        bytes,
+        epoch: 0,
+        groups: partition.groups().map(group).collect(),
+        since_offset: 0,
+        observers: replica.observers.of(id),
+        schedules: schedules.map(|(id, progress)| progress.to_proto(id)).collect(),
+        delayed: state.shard.delayed().count_of(id),
+        acting_ms: replica.acting_ms(),
+        event_bytes_max: partition.event_bytes_max(),
+    })
+}

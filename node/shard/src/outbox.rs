@@ -1,0 +1,68 @@
+//! The outboxes of the shards that this node owns, for who publishes what is in them.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+use weft_batch::{Batch, BatchError};
+use weft_cluster::ids::{PartitionId, ShardId};
+use weft_cluster::rejections;
+use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
+use weft_proto::v1::Error;
+
+use super::Shards;
+use super::queue::{OutboxProgress, Work};
+use super::replica::ShardReplica;
+
+impl Shards {
+    /// Changes when an outbox of this node may have something to send.
+    pub fn outboxes(&self) -> watch::Receiver<()> {
+        self.inner.shared.outboxes.subscribe()
+    }
+
+    /// The shards that this node owns and whose outbox is not empty.
+    pub fn with_outbox(&self) -> Vec<ShardId> {
+        let waits = |replica: &&Arc<ShardReplica>| {
+            replica.acting().is_ok() && replica.state().shard.outbox().records().len() > 0
+        };
+        self.replicas().values().filter(waits).map(|replica| replica.shard).collect()
+    }
+
+    /// The oldest records of a shard's outbox, at most `count`; none if this node does not own it.
+    pub fn outbox(&self, shard: ShardId, count: usize) -> Vec<OutboxRecord> {
+        let replica = self.replica(shard).filter(|replica| replica.acting().is_ok());
+        replica.map_or_else(Vec::new, |replica| replica.state().shard.outbox().records().take(count).cloned().collect())
+    }
+
+    /// Commits what an outbox has come to.
+    ///
+    /// # Errors
+    /// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
+    pub async fn commit_outbox(&self, shard: ShardId, routes: Vec<OutboxRoute>, sent: Vec<u64>) -> Result<(), Error> {
+        let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
+        replica.acting()?;
+        let (reply, outcome) = oneshot::channel();
+        let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
+        // Held while it waits for room: dropped, it would give its place up.
+        let _place = replica.queue.enter(Work::Outbox(work));
+        outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the owner is stopping")))
+    }
+
+    /// An event of a partition that this node owns, encoded, and the epoch that stored it. `None`: its topic has let it go.
+    ///
+    /// # Errors
+    /// `NotFound` if the partition is not here, or ends before it; those of the disk.
+    pub async fn event(&self, shard: ShardId, partition: PartitionId, offset: u64) -> io::Result<Option<(u64, Bytes)>> {
+        let not_there =
+            || io::Error::new(io::ErrorKind::NotFound, format!("no event at offset {offset} of {partition}"));
+        let replica = self.replica(shard).ok_or_else(not_there)?;
+        let batch = replica.read(partition, offset, 1).await?.into_iter().next().ok_or_else(not_there)?;
+        let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
+        let batch = Batch::parse(batch).map_err(damaged)?;
+        let Some(place) = offset.checked_sub(batch.header().base_offset) else { return Ok(None) };
+        let mut records = batch.records().map_err(damaged)?;
+        let record = usize::try_from(place).ok().and_then(|place| records.nth(place)).ok_or_else(not_there)?;
+        Ok(Some((batch.header().term, record.1)))
+    }
+}

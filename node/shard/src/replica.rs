@@ -1,0 +1,327 @@
+//! A replica: everything of one shard's replica on this node that its machine, its owner task and its readers share.
+
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use weft_batch::Header;
+use weft_cluster::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
+use weft_cluster::rejections;
+use weft_cluster::shard::State;
+use weft_proto::internal::v1::HandledTold;
+use weft_raft::{Leadership, RaftReplica};
+use weft_storage::Segments;
+
+use super::Shared;
+use super::dispatch::Dispatchers;
+use super::feed::Observers;
+use super::queue::Queue;
+use super::readpoint::ReadPoints;
+
+/// The replica's state and what goes with it. Locked for as long as one entry takes to apply.
+pub(super) struct ReplicaState {
+    pub(super) shard: State,
+    /// The position that the last durable checkpoint has.
+    pub(super) frozen: Option<LogPosition>,
+    /// A snapshot is being installed: no checkpoint now.
+    pub(super) installing: bool,
+}
+
+/// What readers of a partition watch.
+#[derive(Default)]
+pub(super) struct Tail {
+    /// The offset after the last event that may be read.
+    end: AtomicU64,
+    readers: AtomicUsize,
+    notifies: Mutex<Vec<Weak<Notify>>>,
+}
+
+/// One shard's replica on this node.
+pub(super) struct ShardReplica {
+    pub(super) shard: ShardId,
+    pub(super) shared: Arc<Shared>,
+    pub(super) segments: Segments,
+    pub(super) queue: Arc<Queue>,
+    pub(super) dispatchers: Dispatchers,
+    pub(super) observers: Observers,
+    pub(super) read_points: ReadPoints,
+    /// Settings of groups have changed, or the outbox has got room.
+    pub(super) groups_changed: watch::Sender<()>,
+    /// Events wait for their time, or schedules have come or gone on.
+    pub(super) timers: watch::Sender<()>,
+    /// Groups may be through with events that publishers wait for.
+    pub(super) settled: watch::Sender<()>,
+    /// Publishers were told of these outcomes.
+    pub(super) told: Mutex<Vec<HandledTold>>,
+    /// Cancelled when the replica leaves this node.
+    pub(super) gone: CancellationToken,
+    state: Mutex<ReplicaState>,
+    tails: Mutex<BTreeMap<PartitionId, Arc<Tail>>>,
+    /// The epoch under which this node acted last, and since when.
+    acts_since: Mutex<Option<(Epoch, Instant)>>,
+    group: OnceLock<(RaftReplica, watch::Receiver<Leadership>)>,
+    /// The newest position that a durable checkpoint covers, until the group is known.
+    checkpointed: Mutex<Option<LogPosition>>,
+}
+
+impl ShardReplica {
+    pub(super) fn new(shard: ShardId, shared: Arc<Shared>, segments: Segments, state: ReplicaState) -> Self {
+        let replica = ShardReplica {
+            shard,
+            queue: Queue::new(shared.room.clone(), shared.shard_queue_bytes()),
+            shared,
+            segments,
+            dispatchers: Dispatchers::default(),
+            observers: Observers::default(),
+            read_points: ReadPoints::default(),
+            groups_changed: watch::Sender::new(()),
+            timers: watch::Sender::new(()),
+            settled: watch::Sender::new(()),
+            told: Mutex::default(),
+            gone: CancellationToken::new(),
+            state: Mutex::new(state),
+            tails: Mutex::default(),
+            acts_since: Mutex::default(),
+            group: OnceLock::new(),
+            checkpointed: Mutex::default(),
+        };
+        replica.reload();
+        replica
+    }
+
+    /// The replica, locked.
+    pub(super) fn state(&self) -> MutexGuard<'_, ReplicaState> {
+        self.state.lock()
+    }
+
+    /// The group runs.
+    pub(super) fn started(&self, group: RaftReplica) {
+        let leadership = group.leadership();
+        if let Some(at) = self.lock_checkpointed().take() {
+            group.checkpointed(at);
+        }
+        // A second call would be a fault of weft-raft; the first group stays.
+        let _ = self.group.set((group, leadership));
+    }
+
+    /// A durable checkpoint covers `at`.
+    pub(super) fn checkpointed(&self, at: LogPosition) {
+        match self.group.get() {
+            Some((group, _)) => group.checkpointed(at),
+            None => *self.lock_checkpointed() = Some(at),
+        }
+    }
+
+    /// The group, once it runs.
+    pub(super) fn group(&self) -> Option<&RaftReplica> {
+        self.group.get().map(|(group, _)| group)
+    }
+
+    /// Who leads, as this replica knows it. Not acting while the group does not run.
+    pub(super) fn leadership(&self) -> Leadership {
+        match self.group.get() {
+            Some((_, leadership)) if !self.gone.is_cancelled() => leadership.borrow().clone(),
+            _ => Leadership::default(),
+        }
+    }
+
+    /// The shard's time now, as its next entry would have it.
+    pub(super) fn log_time(&self, previous: Millis) -> Millis {
+        let voters = || self.group().map(|group| group.voters().into_values().collect()).unwrap_or_default();
+        self.shared.links.log_time(previous, voters)
+    }
+
+    /// This node acts under an epoch.
+    pub(super) fn acts(&self, epoch: Epoch) {
+        let mut since = self.acts_since.lock();
+        if since.is_none_or(|(known, _)| known != epoch) {
+            *since = Some((epoch, Instant::now()));
+        }
+    }
+
+    /// For how long it has acted under its present one.
+    pub(super) fn acting_ms(&self) -> u64 {
+        let since = self.acts_since.lock().map(|(_, since)| since);
+        since.map_or(0, |since| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Who leads, on change. `None` while the group does not run.
+    pub(super) fn leaderships(&self) -> Option<watch::Receiver<Leadership>> {
+        self.group.get().map(|(_, leadership)| leadership.clone())
+    }
+
+    /// The leadership under which this node acts, or the refusal to answer with.
+    pub(super) fn acting(&self) -> Result<Leadership, weft_proto::v1::Error> {
+        let leadership = self.leadership();
+        if leadership.acting {
+            return Ok(leadership);
+        }
+        // A leader that does not act yet is no better hint than none.
+        let hint = leadership.leader.filter(|leader| *leader != self.shared.me());
+        Err(rejections::elsewhere(hint))
+    }
+
+    /// Makes the ends of these partitions visible to readers and wakes them.
+    pub(super) fn publish(&self, ends: impl IntoIterator<Item = (PartitionId, Offset)>) {
+        for (partition, end) in ends {
+            let tail = self.tail(partition);
+            let before = tail.end.swap(end.0, Ordering::Release);
+            if before > end.0 {
+                // Only others can bring that about: a peer that forgot what it had acknowledged, and led all the same.
+                tracing::error!(shard = %self.shard, %partition, before, %end, "events that could be read are gone");
+            }
+            tail.notifies().retain(|notify| notify.upgrade().map(|notify| notify.notify_one()).is_some());
+        }
+    }
+
+    /// Publishes what the whole state holds: after a start or a snapshot.
+    pub(super) fn reload(&self) {
+        let ends: Vec<_> = {
+            let (state, tails) = (self.state(), self.tails());
+            let ends = state.shard.partitions().map(|(id, partition)| (id, partition.end()));
+            // What never held anything, and was never read, has no tail: there may be hundreds of thousands of them.
+            ends.filter(|(id, end)| *end > Offset(0) || tails.contains_key(id)).collect()
+        };
+        for (partition, _) in &ends {
+            self.shared.cache.forget(*partition);
+        }
+        self.publish(ends);
+    }
+
+    /// Forgets a partition that was dropped.
+    pub(super) fn drop_partition(&self, partition: PartitionId) -> io::Result<()> {
+        self.shared.cache.forget(partition);
+        let tail = self.tails().remove(&partition);
+        if let Some(tail) = tail {
+            tail.end.store(0, Ordering::Release);
+        }
+        self.segments.drop_partition(partition)
+    }
+
+    /// The offset after the last event that may be read.
+    pub(super) fn end(&self, partition: PartitionId) -> u64 {
+        self.tails().get(&partition).map_or(0, |tail| tail.end.load(Ordering::Acquire))
+    }
+
+    /// The first offset held: what is before was let go.
+    pub(super) fn start(&self, partition: PartitionId) -> u64 {
+        self.state().shard.partition(partition).map_or(0, |partition| partition.start().0)
+    }
+
+    /// Whether somebody reads the partition live.
+    pub(super) fn has_readers(&self, partition: PartitionId) -> bool {
+        self.tails().get(&partition).is_some_and(|tail| tail.readers.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Rings `notify` whenever more of the partition may be read, until the guard drops.
+    pub(super) fn listen(&self, partition: PartitionId, notify: &Arc<Notify>) -> Reader {
+        let tail = self.tail(partition);
+        tail.readers.fetch_add(1, Ordering::Relaxed);
+        tail.notifies().push(Arc::downgrade(notify));
+        Reader { tail }
+    }
+
+    /// Stored batches from the one that contains `from` on, whole and committed, while they fit `bytes_max`
+    /// (at least one); empty at the end. What the topic has let go is passed over.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        from: u64,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Bytes>> {
+        let end = self.end(partition);
+        if from >= end {
+            return Ok(Vec::new());
+        }
+        if let Some(batches) = self.shared.cache.read(partition, from, end, bytes_max) {
+            self.shared.metrics.tail_hits.inc();
+            return Ok(batches);
+        }
+        self.shared.metrics.tail_misses.inc();
+        let mut batches = self.segments.read(partition, Offset(from), bytes_max).await?;
+        // The segments may already hold what is appended but not published.
+        while batches.last().is_some_and(|batch| !ends_by(batch, end)) {
+            batches.pop();
+        }
+        self.check_gaps(partition, from, &batches)?;
+        Ok(batches)
+    }
+
+    /// A group counts what has gone as handled, so nothing else may be missing between what was read.
+    fn check_gaps(&self, partition: PartitionId, from: u64, batches: &[Bytes]) -> io::Result<()> {
+        let (mut next, mut gap) = (from, None);
+        for batch in batches {
+            let header = Header::read(batch).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            if next < header.base_offset {
+                gap = Some((next, header.base_offset));
+            }
+            next = header.end_offset();
+        }
+        let Some((first, end)) = gap else { return Ok(()) };
+        // Now, and not before it was read: more may have gone since.
+        let state = self.state();
+        let is_whole = state.shard.partition(partition).is_some_and(|partition| partition.whole_from().0 < end);
+        if !is_whole || state.installing {
+            return Ok(());
+        }
+        let message = format!("events {first} to {} of partition {partition} are missing", end - 1);
+        Err(io::Error::new(io::ErrorKind::InvalidData, message))
+    }
+
+    /// The offset of the first batch from `start` on that was stored at log time `since` or later; the end if there is none.
+    /// Log time never runs backwards within a shard, so halves are looked at.
+    pub(super) async fn seek(self: &Arc<Self>, partition: PartitionId, start: u64, since: Millis) -> io::Result<u64> {
+        let (mut low, mut high) = (start, self.end(partition));
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else { break };
+            let header = Header::read(&batch).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            if header.log_time_ms < since.0 {
+                low = header.end_offset();
+            } else {
+                // What is before the middle of a batch is the batch before it; and before the middle of nothing, what is before that.
+                high = header.base_offset.min(middle).max(low);
+            }
+        }
+        Ok(low)
+    }
+
+    fn tail(&self, partition: PartitionId) -> Arc<Tail> {
+        self.tails().entry(partition).or_default().clone()
+    }
+
+    fn tails(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Arc<Tail>>> {
+        self.tails.lock()
+    }
+
+    fn lock_checkpointed(&self) -> MutexGuard<'_, Option<LogPosition>> {
+        self.checkpointed.lock()
+    }
+}
+
+impl Tail {
+    fn notifies(&self) -> MutexGuard<'_, Vec<Weak<Notify>>> {
+        self.notifies.lock()
+    }
+}
+
+/// Keeps a partition's newest batches in memory while it lives.
+pub(super) struct Reader {
+    tail: Arc<Tail>,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.tail.readers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn ends_by(batch: &[u8], end: u64) -> bool {
+    weft_batch::Header::read(batch).is_ok_and(|header| header.end_offset() <= end)
+}

@@ -1,0 +1,47 @@
+//! The tickets of delayed events, for who asks.
+
+use weft_cluster::caller::Caller;
+use weft_cluster::errors::error;
+use weft_cluster::ids::{PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_cluster::shard::{Ended, Ticket};
+use weft_proto::internal::v1::{AskTicket, TimedCommands};
+use weft_proto::v1::{self, Error, ErrorCode, TicketState};
+
+use super::{Shards, timer};
+
+impl Shards {
+    /// What has become of a delayed event, as the owner of its partition. If that is asked for, it is cancelled unless it has been
+    /// delivered.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`; `NOT_OWNER`; `OUTCOME_UNKNOWN`, and asking again tells.
+    pub async fn ticket(&self, caller: &Caller, ask: AskTicket) -> Result<v1::Ticket, Error> {
+        let id = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
+        let shard = self.inner.shared.view().shard_of(id);
+        let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
+        replica.confirm().await?;
+        let look = || {
+            let found = replica.state().shard.delayed().ticket(id, ask.ticket);
+            found.ok_or_else(|| {
+                error(ErrorCode::NotFound, format!("partition {} has no ticket {}", id.index, ask.ticket))
+            })
+        };
+        let found = look()?;
+        if !ask.cancel || matches!(found, Ticket::Ended(_)) {
+            return Ok(told(found));
+        }
+        tracing::info!(%caller, partition = %id, ticket = ask.ticket, "a delayed event is cancelled");
+        timer::commit(&replica, TimedCommands { cancel_tickets: vec![ask.ticket], ..TimedCommands::default() }).await?;
+        look().map(told)
+    }
+}
+
+fn told(ticket: Ticket) -> v1::Ticket {
+    let (state, deliver_at_ms, offset) = match ticket {
+        Ticket::Waiting(due) => (TicketState::Waiting, due.0, None),
+        Ticket::Ended(Ended::Delivered(offset)) => (TicketState::Delivered, 0, Some(offset.0)),
+        Ticket::Ended(Ended::Cancelled) => (TicketState::Cancelled, 0, None),
+    };
+    v1::Ticket { state: state.into(), deliver_at_ms, offset }
+}

@@ -1,0 +1,144 @@
+//! What happens when its time comes: one task per shard publishes delayed events and the ticks of schedules, while this node acts.
+//!
+//! It reads and packs; the owner commits, and the shard's state takes each event and each tick once. So whoever comes too late, or
+//! twice, changes nothing.
+
+mod events;
+mod plans;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use weft_cluster::registry;
+use weft_cluster::rejections;
+use weft_cluster::shard::{Due, Ticket};
+use weft_proto::internal::v1::TimedCommands;
+use weft_proto::v1::Error;
+
+use events::Ahead;
+use plans::Plans;
+
+use super::queue::{Timed, Work};
+use super::replica::ShardReplica;
+
+/// Delayed events that are taken up at a time.
+const EVENTS_PER_TURN: usize = 1_000;
+/// The same in bytes; the last one may exceed it. Likewise for ticks.
+const TURN_BYTES_MAX: usize = 1 << 20;
+/// After a turn that failed.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// After a bucket that could not be read. It is filled again from another replica, or another node leads.
+const UNREADABLE_AFTER: Duration = Duration::from_secs(1);
+/// The clock may be set meanwhile: it is looked at again after this.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+
+/// Publishes what is due of a shard whenever this node acts for it, until the replica is gone.
+pub(super) async fn run(replica: Arc<ShardReplica>) {
+    let Some(mut leadership) = replica.leaderships() else { return };
+    let (mut view, mut changed) = (replica.shared.view.clone(), replica.timers.subscribe());
+    let (mut plans, mut ahead) = (Plans::default(), Ahead::default());
+    loop {
+        changed.mark_unchanged();
+        let acts = leadership.borrow_and_update().acting;
+        let registry = view.borrow_and_update().registry.clone();
+        let wait = match acts {
+            true => turn(&replica, &registry, &mut plans, &mut ahead).await,
+            false => {
+                ahead = Ahead::default();
+                None
+            }
+        };
+        if wait == Some(Duration::ZERO) {
+            continue;
+        }
+        let sleep = async {
+            match wait {
+                Some(wait) => tokio::time::sleep(wait.min(SLEEP_MAX)).await,
+                None => std::future::pending().await,
+            }
+        };
+        let open = tokio::select! {
+            biased;
+            changed = leadership.changed() => changed.is_ok(),
+            changed = changed.changed() => changed.is_ok(),
+            changed = view.changed(), if acts => changed.is_ok(),
+            () = sleep => true,
+            never = ahead.keep_up(&replica), if acts => match never {},
+        };
+        if !open {
+            return;
+        }
+    }
+}
+
+/// Publishes what is due; returns how long there is nothing more to do. `None`: until something changes.
+async fn turn(
+    replica: &Arc<ShardReplica>,
+    registry: &registry::State,
+    plans: &mut Plans,
+    ahead: &mut Ahead,
+) -> Option<Duration> {
+    let (now, due, next_event, schedules) = {
+        let state = replica.state();
+        let (now, delayed) = (replica.log_time(state.shard.log_time()), state.shard.delayed());
+        let due: Vec<Due> = delayed.by_due().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
+        let next_event = delayed.by_due().nth(due.len()).map(|next| next.at);
+        let schedules: Vec<_> = state.shard.schedules().iter().map(|(id, progress)| (id, *progress)).collect();
+        (now, due, next_event, schedules)
+    };
+    let (ticks, next_tick) = plans.ticks(registry, &schedules, now);
+    if due.is_empty() && ticks.is_empty() {
+        let next = [next_event, next_tick].into_iter().flatten().min()?;
+        return Some(Duration::from_millis(u64::try_from(next.0 - now.0).unwrap_or(0).max(1)));
+    }
+    let fires = match ahead.fires(replica, &due).await {
+        Ok(fires) => fires,
+        // Cancelled meanwhile, and the bucket dropped with it.
+        Err(_) if due.iter().any(|due| !waits(replica, due)) => return Some(Duration::ZERO),
+        Err(error) => {
+            tracing::error!(shard = %replica.shard, %error, "read events that are due");
+            // Schedules go on.
+            if ticks.is_empty() {
+                return Some(UNREADABLE_AFTER);
+            }
+            Vec::new()
+        }
+    };
+    let events: usize = fires.iter().map(|fire| fire.tickets.len()).sum();
+    let (count, metrics) = (ticks.len() as u64, &replica.shared.metrics);
+    // What is due next is read meanwhile.
+    let committed = tokio::select! {
+        biased;
+        committed = commit(replica, TimedCommands { fires, ticks, ..TimedCommands::default() }) => committed,
+        never = ahead.keep_up(replica) => match never {},
+    };
+    match committed {
+        Ok(()) => {
+            metrics.delayed_delivered.inc_by(events as u64);
+            metrics.schedule_ticks.inc_by(count);
+            Some(Duration::ZERO)
+        }
+        Err(error) => {
+            tracing::debug!(shard = %replica.shard, reason = error.message, "what is due waits");
+            Some(RETRY_AFTER)
+        }
+    }
+}
+
+fn waits(replica: &ShardReplica, due: &Due) -> bool {
+    let ticket = replica.state().shard.delayed().ticket(due.partition, due.ticket);
+    matches!(ticket, Some(Ticket::Waiting(_)))
+}
+
+/// Has commands committed; what came of them, the shard's state says.
+///
+/// # Errors
+/// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
+pub(super) async fn commit(replica: &ShardReplica, commands: TimedCommands) -> Result<(), Error> {
+    replica.acting()?;
+    let (reply, outcome) = oneshot::channel();
+    // Held while it waits for room: dropped, it would give its place up.
+    let _place = replica.queue.enter(Work::Timed(Timed { commands, reply, permit: None }));
+    outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the owner is stopping")))
+}

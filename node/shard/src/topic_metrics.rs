@@ -1,0 +1,267 @@
+//! What is counted by topic and group. The names are looked up once by whoever counts, never for an event.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use weft_cluster::ids::{GroupId, TopicId};
+use weft_cluster::registry::State;
+use weft_proto::v1::GroupFlow;
+use weft_telemetry::{Labels, OTHER};
+
+/// A topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+pub(crate) struct TopicLabels {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub topic: String,
+}
+
+/// A group of a topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+pub(crate) struct GroupLabels {
+    /// Its topic's namespace.
+    pub namespace: String,
+    /// Its topic.
+    pub topic: String,
+    /// Its name.
+    pub group: String,
+}
+
+impl Default for TopicLabels {
+    fn default() -> Self {
+        TopicLabels { namespace: String::new(), topic: OTHER.into() }
+    }
+}
+
+impl Default for GroupLabels {
+    fn default() -> Self {
+        GroupLabels { namespace: String::new(), topic: OTHER.into(), group: OTHER.into() }
+    }
+}
+
+/// What a group has before it, over the partitions that this node owns.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Waiting {
+    /// Events that it has not handled.
+    pub(super) lag: u64,
+    /// Of these, those that are with consumers.
+    pub(super) in_flight: u64,
+    /// For how long the oldest of them has been stored.
+    pub(super) oldest_seconds: f64,
+    /// The share of their time that its consumers work on these partitions.
+    pub(super) utilisation: f64,
+    /// From when an event was stored until its ack, on average and lately.
+    pub(super) response_seconds: f64,
+    /// The same of an M/M/c queue; infinite if it would grow for ever.
+    pub(super) predicted_seconds: f64,
+}
+
+impl Waiting {
+    /// Takes in those of another partition, or of another group.
+    pub(super) fn add(&mut self, other: Waiting) {
+        self.lag += other.lag;
+        self.in_flight += other.in_flight;
+        self.oldest_seconds = self.oldest_seconds.max(other.oldest_seconds);
+        self.utilisation = self.utilisation.max(other.utilisation);
+        self.response_seconds = self.response_seconds.max(other.response_seconds);
+        self.predicted_seconds = self.predicted_seconds.max(other.predicted_seconds);
+    }
+
+    /// No events, and what was measured of their flow.
+    pub(super) fn of_flow(flow: &GroupFlow) -> Waiting {
+        let unsteady = if flow.utilisation >= 1.0 { f64::INFINITY } else { 0.0 };
+        Waiting {
+            utilisation: flow.utilisation,
+            response_seconds: flow.response_ms / 1e3,
+            predicted_seconds: flow.predicted.map_or(unsteady, |predicted| predicted.response_ms / 1e3),
+            ..Waiting::default()
+        }
+    }
+}
+
+/// Metrics by topic and group. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Named {
+    topics: Labels<TopicLabels>,
+    groups: Labels<GroupLabels>,
+    events: Family<TopicLabels, Counter>,
+    bytes: Family<TopicLabels, Counter>,
+    parked: Family<GroupLabels, Counter>,
+    waiting: Arc<Mutex<BTreeMap<GroupLabels, Waiting>>>,
+}
+
+impl Named {
+    /// Room for so many topics, and as many groups.
+    pub(super) fn new(label_sets_max: usize) -> Named {
+        Named {
+            topics: Labels::new(label_sets_max),
+            groups: Labels::new(label_sets_max),
+            events: Family::default(),
+            bytes: Family::default(),
+            parked: Family::default(),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// The counters of a topic.
+    fn topic(&self, registry: &State, id: TopicId) -> Stored {
+        let labels = registry.topic_by_id(id).map(|topic| {
+            let (namespace, topic) = (topic.namespace.clone(), topic.name.clone());
+            self.topics.place(TopicLabels { namespace, topic })
+        });
+        // One that is not known any more is not worth a place.
+        let labels = labels.unwrap_or_default();
+        Stored { events: self.events.get_or_create_owned(&labels), bytes: self.bytes.get_or_create_owned(&labels) }
+    }
+
+    /// The labels of a group.
+    fn group(&self, registry: &State, topic: TopicId, group: GroupId) -> GroupLabels {
+        let names = registry.topic_by_id(topic).zip(registry.group_by_id(group));
+        let labels = names.map(|(topic, group)| {
+            let (namespace, topic, group) = (topic.namespace.clone(), topic.name.clone(), group.name.clone());
+            self.groups.place(GroupLabels { namespace, topic, group })
+        });
+        labels.unwrap_or_default()
+    }
+
+    /// The counter of a group's parked events.
+    pub(super) fn parked(&self, registry: &State, topic: TopicId, group: GroupId) -> Counter {
+        self.parked.get_or_create_owned(&self.group(registry, topic, group))
+    }
+
+    /// Takes what all groups have before them now, and forgets what the registry has forgotten.
+    pub(super) fn look(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), Waiting>) {
+        for gone in self.topics.sweep(|labels| registry.topic(&labels.namespace, &labels.topic).is_some()) {
+            self.events.remove(&gone);
+            self.bytes.remove(&gone);
+        }
+        let is_there = |labels: &GroupLabels| {
+            let topic = registry.topic(&labels.namespace, &labels.topic);
+            topic.is_some_and(|topic| registry.group(TopicId(topic.id), &labels.group).is_some())
+        };
+        for gone in self.groups.sweep(is_there) {
+            self.parked.remove(&gone);
+        }
+        let mut waiting = BTreeMap::<GroupLabels, Waiting>::new();
+        for ((topic, group), more) in groups {
+            waiting.entry(self.group(registry, topic, group)).or_default().add(more);
+        }
+        *self.waiting.lock() = waiting;
+    }
+
+    pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register("weft_shard_topic_events", "Events committed, by topic", self.events.clone());
+        registry.register("weft_shard_topic_bytes", "Bytes committed, by topic", self.bytes.clone());
+        registry.register("weft_shard_group_parked", "Events given up, by group", self.parked.clone());
+        let (topics, groups) = (self.topics.left_out(), self.groups.left_out());
+        registry.register("weft_shard_topics_left_out", "Topics counted as `other`: telemetry.label_sets_max", topics);
+        registry.register("weft_shard_groups_left_out", "Groups counted as `other`: telemetry.label_sets_max", groups);
+        registry.register_collector(Box::new(self.clone()));
+    }
+}
+
+impl fmt::Debug for Named {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Named").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Named {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let waiting = self.waiting.lock().clone();
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        let mut gauge = |name: &str, help: &str, value: fn(&Waiting) -> f64| -> fmt::Result {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (labels, of_group) in &waiting {
+                ConstGauge::new(value(of_group)).encode(family.encode_family(labels)?)?;
+            }
+            Ok(())
+        };
+        gauge("weft_shard_group_lag", "Events that a group has not handled", |it| it.lag as f64)?;
+        gauge("weft_shard_group_in_flight", "Events that are with a group's consumers", |it| it.in_flight as f64)?;
+        gauge("weft_shard_group_utilisation", "The share of their time that consumers work", |it| it.utilisation)?;
+        gauge("weft_shard_group_response_seconds", "Mean time until an event's ack", |it| it.response_seconds)?;
+        gauge("weft_shard_group_predicted_seconds", "The same of an M/M/c queue", |it| it.predicted_seconds)?;
+        gauge(
+            "weft_shard_group_oldest_seconds",
+            "Since the oldest event that a group has not handled was stored",
+            |it| it.oldest_seconds,
+        )
+    }
+}
+
+/// The counters of one topic.
+#[derive(Clone)]
+struct Stored {
+    events: Counter,
+    bytes: Counter,
+}
+
+/// The counters of the topics that a shard's owner appends to. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Topics(Arc<BTreeMap<TopicId, Stored>>);
+
+impl Topics {
+    /// Looks a topic up, unless it is known.
+    pub(super) fn meet(&mut self, id: TopicId, named: &Named, registry: &State) {
+        if !self.0.contains_key(&id) {
+            Arc::make_mut(&mut self.0).insert(id, named.topic(registry, id));
+        }
+    }
+
+    /// Counts a batch of a topic that was met.
+    pub(super) fn stored(&self, id: TopicId, events: u32, bytes: usize) {
+        if let Some(stored) = self.0.get(&id) {
+            stored.events.inc_by(events.into());
+            stored.bytes.inc_by(bytes as u64);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_cluster::flow;
+    use weft_proto::internal::v1::FlowCounts;
+
+    use super::*;
+
+    #[test]
+    fn the_flow_of_a_group_is_on_the_page() {
+        let page = |stored| {
+            let (worked_us, response_us) = (5_000_000, 7_500_000);
+            let counts = FlowCounts {
+                over_ms: 10_000,
+                stored,
+                consumed: 10,
+                timed: 10,
+                worked_us,
+                response_us,
+                ..Default::default()
+            };
+            let waiting = Waiting::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
+            let (named, mut registry, mut page) = (Named::new(1), Registry::default(), String::new());
+            named.waiting.lock().insert(GroupLabels::default(), waiting);
+            named.register(&mut registry);
+            prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");
+            page
+        };
+        let value =
+            |stored, name: &str| weft_console::measures::value(&page(stored), &format!("weft_shard_group_{name}"));
+        // One event a second, and half a second of work on each.
+        assert_eq!(value(10, "utilisation"), Some(0.5));
+        assert_eq!((value(10, "response_seconds"), value(10, "predicted_seconds")), (Some(0.75), Some(1.0)));
+        assert_eq!(value(30, "predicted_seconds"), Some(f64::INFINITY));
+    }
+}

@@ -1,0 +1,205 @@
+//! Control requests: each kind goes to the room that it is for, here and nowhere else.
+
+use bytes::Bytes;
+use prost::Message;
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
+use weft_link::Parts;
+use weft_proto::internal::v1::control_request::Request;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{
+    ControlRequest, ControlResponse, DecisionsAnswer, DiskSpaceAnswer, Done, FeedMembersAnswer, HandlerStatsAnswer,
+    PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, SettleAnswer, TransferAnswer,
+};
+use weft_proto::v1::{self, ErrorCode};
+
+use super::{Peer, unreadable};
+
+/// Lane::Control: one encoded `ControlRequest`, answered by an encoded `ControlResponse`.
+///
+/// # Errors
+/// The frame is none of ours.
+pub(super) async fn serve(rooms: Peer, from: NodeId, body: Bytes) -> Result<Parts, String> {
+    let request = ControlRequest::decode(body).map_err(|error| unreadable("control request", &error))?;
+    let response = match request.request {
+        Some(request) => answer(&rooms, from, request).await.unwrap_or_else(Response::Error),
+        // A newer node may ask what this one does not know.
+        None => Response::Error(error(ErrorCode::InvalidArgument, "an empty or unknown control request")),
+    };
+    Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
+}
+
+async fn answer(rooms: &Peer, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+    let Peer { replicas, shards, instances, links, handlers, forward, .. } = rooms;
+    let done = Response::Done(Done {});
+    Ok(match request {
+        Request::Probe(_) => Response::Probe(replicas.probe()),
+        Request::Found(found) => replicas.found(from, &found).await.map(|()| done)?,
+        Request::RegistryPropose(propose) => {
+            let command = propose.command.ok_or_else(|| error(ErrorCode::InvalidArgument, "no command"))?;
+            Response::Registry(replicas.propose(&Caller::from_wire(propose.caller), command).await?)
+        }
+        Request::LogEnds(request) => Response::LogEnds(replicas.log_ends(from, &request)),
+        Request::Dead(notice) => {
+            links.probe(NodeId(notice.node));
+            done
+        }
+        Request::Owned(notice) => {
+            replicas.owned(from, &notice);
+            done
+        }
+        Request::ReadIndex(_) => Response::ReadIndex(ReadIndexAnswer { index: replicas.read_index().await? }),
+        Request::Transfer(transfer) => {
+            let (group, to) = (RaftGroup(transfer.group), NodeId(transfer.to));
+            let epoch = replicas.transfer_here(&Caller::from_wire(transfer.caller), group, to).await?;
+            Response::Transfer(TransferAnswer { epoch: epoch.0 })
+        }
+        Request::Leaving(_) => {
+            replicas.leaving(from);
+            done
+        }
+        Request::PartitionStats(asked) => {
+            let id = |of: &PartitionRef| PartitionId { topic: TopicId(of.topic), index: of.partition };
+            let partitions: Vec<_> = asked.partitions.iter().map(id).collect();
+            let caller = Caller::from_wire(asked.caller);
+            let stats = match asked.sizes {
+                true => shards.sizes(&partitions),
+                false => shards.stats(&caller, &partitions, asked.since_ms.map(Millis)).await,
+            };
+            Response::PartitionStats(PartitionStatsAnswer { stats })
+        }
+        Request::RenewLease(lease) => {
+            let caller = Caller::from_wire(lease.caller);
+            instances.renew_here(&caller, InstanceId(lease.instance)).await.map(|()| done)?
+        }
+        Request::Settle(settle) => {
+            let caller = Caller::from_wire(settle.caller.clone());
+            Response::Settle(SettleAnswer { events: shards.settle(&caller, settle).await? })
+        }
+        Request::Ticket(ask) => Response::Ticket(shards.ticket(&Caller::from_wire(ask.caller.clone()), ask).await?),
+        Request::FinishEvent(finish) => {
+            let request = finish.request.unwrap_or_default();
+            handlers.finish_here(&Caller::from_wire(finish.caller), request).await.map(|()| done)?
+        }
+        Request::FeedMembers(asked) => {
+            let members = forward.feed_members(TopicId(asked.topic));
+            Response::FeedMembers(FeedMembersAnswer { members })
+        }
+        Request::Decisions(asked) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&asked) }),
+        Request::DiskSpace(_) => Response::DiskSpace(DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
+        Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.stats_here() }),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::internal::v1::{
+        AskDecisions, AskTicket, Caller, DeadNotice, DecisionRecord, FeedMembers, FinishEvent, Found, HandlerStats,
+        Leaving, LogEnds, NodeRecord, Owned, OwnedNotice, PartitionStats, Probe, ReadIndex, RegistryCommand,
+        RegistryPropose, RenewLease, Settle, Transfer,
+    };
+    use weft_proto::v1::{AckedRange, FinishEventRequest, HandleResponse, Settlement, Verdict};
+
+    use super::*;
+
+    /// Nodes of two versions ask each other.
+    #[test]
+    fn requests_do_not_change() {
+        let caller = Some(Caller { principal: "node:n1".into(), ..Caller::default() });
+        let caller_of_handlers = caller.clone();
+        let nodes = vec![NodeRecord { id: 9, name: "n9".into(), ..NodeRecord::default() }];
+        let command = Some(RegistryCommand { level: 1, command: None, id: 0 });
+        let partitions = vec![PartitionRef { topic: 3, partition: 4 }];
+        let requests = [
+            Request::Probe(Probe {}),
+            Request::Found(Found { cluster_id: 77, shards: 8, replication: 3, nodes }),
+            Request::RegistryPropose(RegistryPropose { command, caller: caller.clone() }),
+            Request::LogEnds(LogEnds { groups: vec![1, 2], terms: vec![7, 8] }),
+            Request::Dead(DeadNotice { node: 9, generation: 3 }),
+            Request::Owned(OwnedNotice { owned: vec![Owned { shard: 1, epoch: 7, owner: 9 }] }),
+            Request::ReadIndex(ReadIndex {}),
+            Request::Transfer(Transfer { group: 1, to: 9, caller: caller.clone() }),
+            Request::PartitionStats(PartitionStats {
+                partitions,
+                caller: caller.clone(),
+                since_ms: Some(5),
+                ..PartitionStats::default()
+            }),
+            Request::Leaving(Leaving {}),
+            Request::RenewLease(RenewLease { instance: 3, caller: caller.clone() }),
+            Request::Settle(Settle {
+                topic: 3,
+                partition: 4,
+                group: 5,
+                ranges: vec![AckedRange { first: 6, last: 7 }],
+                settlement: Settlement::Skip.into(),
+                caller,
+                ..Settle::default()
+            }),
+        ];
+        let finish = FinishEventRequest {
+            token: "1.2.3.4.5".into(),
+            response: Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() }),
+        };
+        let of_handlers = [
+            Request::FinishEvent(FinishEvent { request: Some(finish), caller: caller_of_handlers }),
+            Request::HandlerStats(HandlerStats {}),
+            Request::FeedMembers(FeedMembers { topic: 3 }),
+        ];
+        let encoded = of_handlers.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
+        weft_fuzz::golden("control-requests-handlers", &encoded.concat());
+        let encoded = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
+        weft_fuzz::golden("control-requests", &encoded.concat());
+    }
+
+    #[test]
+    fn questions_for_disk_space_do_not_change() {
+        let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
+        let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
+        weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn seeks_do_not_change() {
+        let seek = |seek, seek_ms| Settle { topic: 3, partition: 4, group: 5, seek, seek_ms, ..Settle::default() };
+        let requests = [seek(Some(7), None), seek(None, Some(9))].map(Request::Settle);
+        let encoded = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
+        weft_fuzz::golden("control-seek", &encoded.concat());
+    }
+
+    #[test]
+    fn questions_for_decisions_do_not_change() {
+        let ask = AskDecisions {
+            since_ms: 5,
+            group: Some(3),
+            namespace: "default".into(),
+            service: "shop.Cart".into(),
+            trace: "4bf9".into(),
+            peers: vec![7, 8],
+            node: 9,
+        };
+        let record = DecisionRecord {
+            at_ms: 6,
+            text: "owns it".into(),
+            node: 9,
+            group: Some(3),
+            epoch: 4,
+            namespace: "default".into(),
+            service: "shop.Cart".into(),
+            method: "Get".into(),
+            trace: "4bf9".into(),
+        };
+        let answer =
+            ControlResponse { response: Some(Response::Decisions(DecisionsAnswer { decisions: vec![record] })) };
+        let request = ControlRequest { request: Some(Request::Decisions(ask)) };
+        weft_fuzz::golden("control-decisions", &[request.encode_to_vec(), answer.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn questions_for_tickets_do_not_change() {
+        let ask = AskTicket { topic: 3, partition: 4, ticket: 17, cancel: true, caller: Some(Caller::default()) };
+        let request = ControlRequest { request: Some(Request::Ticket(ask)) };
+        weft_fuzz::golden("control-ticket", &request.encode_to_vec());
+    }
+}

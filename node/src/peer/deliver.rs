@@ -1,0 +1,89 @@
+//! Streams on which a node reads a topic's partitions from their owner.
+
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tokio::sync::mpsc;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::NodeId;
+use weft_link::{LinkStream, Parts};
+use weft_proto::internal::v1::{DeliverRequest, DeliverResponse, deliver_request, deliver_response};
+use weft_shard::Shards;
+
+/// Frames between a deliver stream's link and its shard, each way.
+const DELIVER_FRAMES_MAX: usize = 16;
+/// Field numbers of `DeliverResponse` and `PackedFrame`.
+const PACKED_FRAME_FIELD: u32 = 2;
+const PACKED_FIELD: u32 = 3;
+
+/// Serves one deliver stream of a node, whose first frame is `first`.
+pub(super) async fn serve(shards: Shards, from: NodeId, first: Bytes, stream: LinkStream) {
+    let Ok(DeliverRequest { frame: Some(deliver_request::Frame::Open(mut open)) }) = DeliverRequest::decode(first)
+    else {
+        return;
+    };
+    let caller = Caller::from_wire(open.caller.take());
+    let LinkStream { mut send, mut receive } = stream;
+    let (requests_in, requests) = mpsc::channel(DELIVER_FRAMES_MAX);
+    let (responses, mut responses_out) = mpsc::channel(DELIVER_FRAMES_MAX);
+    let read = async move {
+        while let Ok(Some(frame)) = receive.next().await {
+            let Ok(request) = DeliverRequest::decode(frame) else { return };
+            if requests_in.send(request).await.is_err() {
+                return;
+            }
+        }
+    };
+    let write = async move {
+        while let Some(response) = responses_out.recv().await {
+            if send.send(parts(response)).await.is_err() {
+                return;
+            }
+        }
+        send.finish();
+    };
+    let serve = async { tokio::join!(shards.deliver(from, &caller, open, requests, responses), write) };
+    tokio::select! {
+        biased;
+        _ = serve => {}
+        () = shards.lost(from) => {}
+        // When the peer has gone, the requests end and the serving side ends by itself.
+        () = async { read.await; std::future::pending().await } => {}
+    }
+}
+
+/// A response as a frame; a packed batch is a part of its own, not copied.
+fn parts(response: DeliverResponse) -> Parts {
+    match response.frame {
+        Some(deliver_response::Frame::Packed(mut fields)) => {
+            let packed = std::mem::take(&mut fields.packed);
+            let mut inner = BytesMut::with_capacity(32);
+            fields.encode_raw(&mut inner);
+            encode_key(PACKED_FIELD, WireType::LengthDelimited, &mut inner);
+            encode_varint(packed.len() as u64, &mut inner);
+            let mut head = BytesMut::with_capacity(48);
+            encode_key(PACKED_FRAME_FIELD, WireType::LengthDelimited, &mut head);
+            encode_varint((inner.len() + packed.len()) as u64, &mut head);
+            head.extend_from_slice(&inner);
+            vec![head.freeze(), packed]
+        }
+        frame => vec![DeliverResponse { frame }.encode_to_vec().into()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1::PackedFrame;
+
+    use super::*;
+
+    #[test]
+    fn a_packed_frame_decodes_and_shares_the_batch() {
+        let packed = Bytes::from(vec![9; 1000]);
+        let frame = PackedFrame { partition: 3, from_offset: 77, packed: packed.clone(), places: vec![0, 300] };
+        let response = DeliverResponse { frame: Some(deliver_response::Frame::Packed(frame)) };
+        let parts = parts(response.clone());
+        assert_eq!(parts[1].as_ptr(), packed.as_ptr());
+        assert_eq!(DeliverResponse::decode(Bytes::from(parts.concat())), Ok(response));
+    }
+}

@@ -1,0 +1,134 @@
+//! The door for peers: what comes in over links goes to the room that it is for.
+
+mod calls;
+mod control;
+mod deliver;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use prost::Message;
+use weft_broker::forward::Forward;
+use weft_broker::sessions::Inboxes;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::NodeId;
+use weft_control::handlers::Handlers;
+use weft_control::instances::Instances;
+use weft_host::BoxFuture;
+use weft_link::{Inbound, Lane, LinkStream, Links, Parts};
+use weft_proto::internal::v1::{
+    ControlResponse, DeliverReply, Done, ForwardAnswer, ForwardAppend, control_response, forward_answer,
+};
+use weft_proto::v1::Event;
+use weft_replicas::Replicas;
+use weft_replicas::gossip::Gossip;
+use weft_shard::Shards;
+
+pub(crate) use calls::Carriers;
+
+/// The rooms that peers reach.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    /// The registry and the Raft groups.
+    pub replicas: Replicas,
+    /// Partitions that this node owns.
+    pub shards: Shards,
+    /// Who is there.
+    pub gossip: Gossip,
+    /// Instances whose home this node is.
+    pub instances: Instances,
+    /// Calls of those.
+    pub calls: Carriers,
+    /// What is held of other peers.
+    pub links: Links,
+    /// Where replies are waited for.
+    pub inboxes: Inboxes,
+    /// Feeds that the observers here share.
+    pub forward: Forward,
+    /// Services that events are pushed to from here.
+    pub handlers: Handlers,
+}
+
+impl Peer {
+    /// The batches take their places in the shard's queue before this returns.
+    fn append(&self, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+        let mut append = match ForwardAppend::decode(body) {
+            Ok(append) => append,
+            Err(error) => return Box::pin(std::future::ready(Err(unreadable("append", &error)))),
+        };
+        let more = std::mem::take(&mut append.more);
+        let admit = |mut append: ForwardAppend| self.shards.append(&Caller::from_wire(append.caller.take()), append);
+        let outcomes = futures::future::join_all(std::iter::once(append).chain(more).map(admit));
+        Box::pin(async move {
+            let mut results = outcomes.await.into_iter().map(|outcome| match outcome {
+                Ok(receipt) => forward_answer::Result::Receipt(receipt),
+                Err(error) => forward_answer::Result::Error(error),
+            });
+            let result = results.next();
+            let more = results.map(|result| ForwardAnswer { result: Some(result), more: Vec::new() }).collect();
+            Ok(vec![ForwardAnswer { result, more }.encode_to_vec().into()])
+        })
+    }
+}
+
+impl Peer {
+    /// A reply to an event that somebody here has asked for, or a publisher's question for what became of its events.
+    async fn reply(self, body: Bytes) -> Result<Parts, String> {
+        let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
+        if let Some(mut asked) = reply.await_handled {
+            let caller = Caller::from_wire(asked.caller.take());
+            let answer = self.shards.handled(&caller, asked).await;
+            let response =
+                answer.map_or_else(control_response::Response::Error, control_response::Response::AwaitHandled);
+            return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
+        }
+        let event = Event::decode(reply.event).map_err(|error| unreadable("reply's event", &error))?;
+        let response = match self.inboxes.deliver(reply.inbox, event) {
+            Ok(()) => control_response::Response::Done(Done {}),
+            Err(refusal) => control_response::Response::Error(refusal),
+        };
+        Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
+    }
+}
+
+impl Inbound for Peer {
+    fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
+        match lane {
+            Lane::Publish => self.append(body),
+            Lane::Raft => {
+                let replicas = self.replicas.clone();
+                Box::pin(async move { replicas.request(from, body).await })
+            }
+            Lane::Control => Box::pin(control::serve(self.clone(), from, body)),
+            Lane::Call => self.calls.request(from, body),
+            Lane::Deliver => Box::pin(self.clone().reply(body)),
+            Lane::Gossip | Lane::Bulk => Box::pin(std::future::ready(Err(format!("lane {lane:?} takes no requests")))),
+        }
+    }
+
+    fn stream(&self, from: NodeId, lane: Lane, mut stream: LinkStream) -> BoxFuture<'static, ()> {
+        let door = self.clone();
+        Box::pin(async move {
+            let first = match stream.receive.next().await {
+                Ok(Some(first)) => first,
+                Ok(None) | Err(_) => return,
+            };
+            match lane {
+                Lane::Deliver => deliver::serve(door.shards, from, first, stream).await,
+                Lane::Control => door.replicas.watch(from, first, stream).await,
+                Lane::Bulk => door.replicas.fetch(from, first, stream).await,
+                Lane::Call => door.calls.stream(from, first, stream).await,
+                // Dropped, the stream is reset.
+                _ => tracing::debug!(%from, ?lane, "a lane that takes no streams"),
+            }
+        })
+    }
+
+    fn gossip(&self, from: SocketAddr, packet: Bytes) {
+        self.gossip.receive(from, packet);
+    }
+}
+
+fn unreadable(what: &str, error: &prost::DecodeError) -> String {
+    format!("the {what} is not readable: {error}")
+}

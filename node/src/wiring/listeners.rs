@@ -1,0 +1,210 @@
+//! The last step: the doors, and what each translates to.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use prometheus_client::metrics::gauge::Gauge;
+use tonic::service::Routes;
+use weft_api::reflection::Kept;
+use weft_cluster::caller::Caller;
+use weft_console::Console;
+use weft_frontend_grpc::cluster::Cluster;
+use weft_frontend_grpc::events::Events;
+use weft_frontend_grpc::handlers::Bindings;
+use weft_frontend_grpc::proxy::{self, Proxy};
+use weft_frontend_grpc::schedules::Schedules;
+use weft_frontend_grpc::schemas::Schemas;
+use weft_frontend_grpc::services::Services;
+use weft_frontend_grpc::topics::Topics;
+use weft_frontend_grpc::{Health, Reflection};
+use weft_mesh::{Calls, Http2};
+use weft_net::budget::Budget;
+use weft_proto::v1::events_server::EventsServer;
+use weft_tls::ServerTls;
+
+use super::Given;
+use super::api::Api;
+use super::local::Ports;
+use super::peers::Peers;
+use super::planes::Planes;
+use crate::admin::Admin;
+use crate::console::Rooms;
+
+/// How long an instance may take to describe itself.
+const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens the doors for clients, for Thrift clients and for operators. The first two are waited for when the node stops.
+///
+/// # Errors
+/// What this binary knows of its own API cannot be read.
+pub(super) fn open(
+    given: Given<'_>,
+    ports: Ports,
+    peers: &Peers,
+    planes: &Planes,
+    api: Api,
+) -> Result<(weft_listener::Door, weft_frontend_thrift::Door)> {
+    let Given { config, host, tasks, reload, stopping, metrics, .. } = given;
+    let Ports { addresses, tls } = ports;
+    let routes = own_services(given, peers, planes, &api)?;
+    let state = http_state(given, peers, planes, &api, routes.clone())?;
+    let console = config.admin.console.then(|| open_console(given, peers, planes, &api, &state));
+
+    let (json, admin_told) = (weft_frontend_http::calling(state.clone()), api.admin_told.clone());
+    let door = client_door(given, planes, &api, routes, state, tls.api);
+    door.serve(addresses.client, stopping.doors.clone());
+    let thrift = thrift_door(given, planes, api, json, tls.thrift);
+    for (listener, service) in addresses.thrift {
+        thrift.serve(listener, service, stopping.doors.clone());
+    }
+    let (view, replicas, draining) = (peers.view.clone(), Arc::new(peers.replicas.clone()), stopping.draining.clone());
+    let admin = Admin::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
+    let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
+    admin.serve(addresses.admin, tasks, stopping.doors.clone());
+    Ok((door, thrift))
+}
+
+/// Weft's own gRPC services.
+fn own_services(given: Given<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Result<Routes> {
+    let Given { config, tasks, stopping, .. } = given;
+    let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    let events = EventsServer::new(Events::new(planes.sessions.clone(), tasks.for_clients()))
+        .max_decoding_message_size(message_bytes_max)
+        .max_encoding_message_size(message_bytes_max);
+    let (view, stop) = (&peers.view, &stopping.doors);
+    let health = Health::new(view.clone(), stopping.draining.clone(), stop.clone());
+    let reflection = Reflection::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
+    let (reflection, reflection_alpha) = reflection.context("read the API's descriptors")?.services();
+    Ok(Routes::new(events)
+        .add_service(Topics::new(api.topics.clone()).service())
+        .add_service(Schedules::new(api.schedules.clone()).service())
+        .add_service(Schemas::new(api.schemas.clone()).service())
+        .add_service(weft_frontend_grpc::access::Access::new(api.rights.clone()).service())
+        .add_service(Cluster::new(api.cluster.clone(), stop.clone()).service())
+        .add_service(Services::new(api.services.clone()).service())
+        .add_service(Bindings::new(api.bindings.clone()).service())
+        .add_service(health.service())
+        .add_service(reflection)
+        .add_service(reflection_alpha))
+}
+
+/// How users' services are asked what they are.
+fn asking(calls: Calls<Http2>) -> weft_frontend_grpc::reflection::Ask {
+    Arc::new(move |question| {
+        let weft_frontend_grpc::reflection::Question { caller, hops, namespace, grpc_service, request } = question;
+        let question = proxy::Question { caller, hops, namespace, grpc_service, request };
+        let calls = calls.clone();
+        Box::pin(async move { proxy::ask(&calls, question, REFLECTION_TIMEOUT).await })
+    })
+}
+
+/// What requests over HTTP are translated to: sessions, calls, and gRPC within this node.
+fn http_state(
+    given: Given<'_>,
+    peers: &Peers,
+    planes: &Planes,
+    api: &Api,
+    routes: Routes,
+) -> Result<weft_frontend_http::State> {
+    let Given { config, tasks, stopping, metrics, .. } = given;
+    let described = Kept::new(peers.view.clone());
+    metrics.register(|registry| described.register(registry));
+    let table = weft_frontend_http::Api::new().map_err(anyhow::Error::msg).context("read the JSON API's table")?;
+    Ok(weft_frontend_http::State {
+        sessions: planes.sessions.clone(),
+        grpc: weft_frontend_grpc::in_process::answering(
+            routes,
+            Proxy::new(planes.calls.grpc.clone()),
+            api.access.clone(),
+        ),
+        described,
+        calls: planes.calls.http.clone(),
+        api: Arc::new(table),
+        tasks: tasks.for_clients(),
+        memory: Budget::new(config.api.memory_max.as_u64(), Gauge::default()),
+        body_bytes_max: config.api.message_bytes_max.as_u64(),
+        stop: stopping.doors.clone(),
+    })
+}
+
+fn open_console(
+    given: Given<'_>,
+    peers: &Peers,
+    planes: &Planes,
+    api: &Api,
+    state: &weft_frontend_http::State,
+) -> Console {
+    let Given { config, host, tasks, metrics, .. } = given;
+    let rooms = Rooms {
+        caller: Caller::anonymous(),
+        access: api.access.clone(),
+        host: host.clone(),
+        tasks: tasks.for_clients(),
+        metrics: metrics.clone(),
+        replicas: peers.replicas.clone(),
+        sessions: planes.sessions.clone(),
+        cluster: api.cluster.clone(),
+        topics: api.topics.clone(),
+        services: api.services.clone(),
+        schedules: api.schedules.clone(),
+        bindings: api.bindings.clone(),
+        calls: planes.calls.grpc.clone(),
+        described: state.described.clone(),
+        grpc: state.grpc.clone(),
+        json: weft_frontend_http::calling(state.clone()),
+    };
+    let console = Console::new(Arc::new(rooms), config.admin.console_hosts.clone());
+    metrics.register(|registry| console.register(registry));
+    console
+}
+
+/// The door for gRPC and for all else that speaks HTTP.
+fn client_door(
+    given: Given<'_>,
+    planes: &Planes,
+    api: &Api,
+    routes: Routes,
+    state: weft_frontend_http::State,
+    tls: Option<Arc<ServerTls>>,
+) -> weft_listener::Door {
+    let Given { config, tasks, reload, metrics, .. } = given;
+    let (proxy, memory) = (Proxy::new(planes.calls.grpc.clone()), state.memory.clone());
+    let calls: weft_listener::Calls = Arc::new(move |request, respond, caller| {
+        let serving = proxy.clone().serve(request, respond, caller);
+        Box::pin(serving)
+    });
+    let of_http = planes.calls.http.clone();
+    let takes: weft_listener::Takes = Arc::new(move |uri, headers| of_http.find(uri, headers).is_some());
+    let http = weft_frontend_http::router(state, &config.api.cors_origins);
+    let serves = weft_listener::Serves { routes, calls, http, takes, access: api.access.clone() };
+    let door = weft_listener::Door::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
+    door.watch_certificate(reload.clone());
+    metrics.register(|registry| door.register(registry));
+    door
+}
+
+fn thrift_door(
+    given: Given<'_>,
+    planes: &Planes,
+    api: Api,
+    json: axum::Router,
+    tls: Option<Arc<ServerTls>>,
+) -> weft_frontend_thrift::Door {
+    let Given { config, tasks, reload, name, metrics, .. } = given;
+    let rooms = weft_frontend_thrift::Api {
+        sessions: planes.sessions.clone(),
+        topics: api.topics,
+        services: api.services,
+        schedules: api.schedules,
+        bindings: api.bindings,
+        cluster: api.cluster,
+        json,
+        tasks: tasks.for_clients(),
+    };
+    let (calls, serves) = (planes.calls.thrift.clone(), (Some(rooms), api.access));
+    let door = weft_frontend_thrift::Door::new(name, calls, serves, config.thrift.clone(), tls, tasks.for_clients());
+    door.watch_certificate(reload.clone());
+    metrics.register(|registry| door.register(registry));
+    door
+}

@@ -1,0 +1,133 @@
+//! `[log]` and `[telemetry]` of the configuration.
+
+use http::Uri;
+use serde::{Deserialize, Serialize};
+use tonic::transport::Endpoint;
+use weft_batch::shown_url;
+
+/// `[log]`: what is logged to stderr.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogConfig {
+    /// Levels, as `info` or `info,weft_raft=debug`.
+    pub filter: String,
+    /// `text` for people, `json` for machines.
+    pub format: LogFormat,
+    /// Lines of one cause, a place in the code, that are written in a second; those of a minute may come at once.
+    /// Others are counted. Levels below `info` have no limit.
+    pub repeats_per_second: u64,
+}
+
+/// The form of a log line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        // The Raft library warns about every attempt to reach a dead peer.
+        let filter = "info,openraft=error,quinn=warn".to_owned();
+        LogConfig { filter, format: LogFormat::Text, repeats_per_second: 50 }
+    }
+}
+
+impl LogConfig {
+    /// Checks the limit of lines.
+    ///
+    /// # Errors
+    /// One sentence that names the key.
+    pub fn check(&self) -> Result<(), String> {
+        match self.repeats_per_second {
+            0 => Err("log.repeats_per_second: is 0, but must be at least 1: the log would stay empty".to_owned()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The most label sets of a kind: each takes some memory, and a line or more of each scrape.
+const LABEL_SETS_MAX: usize = 100_000;
+
+/// `[telemetry]`: metrics by name, and traces.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TelemetryConfig {
+    /// Topics, groups and services that have metrics of their own, of each kind so many; all others are counted together,
+    /// as `other`.
+    pub label_sets_max: usize,
+    /// Where spans go: an OpenTelemetry collector, as `http://localhost:4317` (OTLP over gRPC). Empty: nowhere.
+    pub otlp_endpoint: String,
+    /// The part of requests without a trace in which one begins here, from 0 to 1. What callers have recorded is recorded
+    /// always.
+    pub trace_sample: f64,
+    /// Count the processor time of each stage of publishes and calls, as `weft_node_stage_cpu_seconds_total`. That costs a tenth to a
+    /// third more of it: for a look at where it goes.
+    pub stages: bool,
+}
+
+impl Default for TelemetryConfig {
+    fn default() -> Self {
+        TelemetryConfig { label_sets_max: 1_000, otlp_endpoint: String::new(), trace_sample: 0.0, stages: false }
+    }
+}
+
+impl TelemetryConfig {
+    /// Checks ranges.
+    ///
+    /// # Errors
+    /// One sentence that names the key.
+    pub fn check(&self) -> Result<(), String> {
+        if self.label_sets_max > LABEL_SETS_MAX {
+            let max = self.label_sets_max;
+            return Err(format!("telemetry.label_sets_max: is {max}, but must be at most {LABEL_SETS_MAX}"));
+        }
+        if !(0.0..=1.0).contains(&self.trace_sample) {
+            return Err(format!("telemetry.trace_sample: is {}, but must be 0 to 1", self.trace_sample));
+        }
+        self.otlp().map(drop)
+    }
+
+    /// The collector, if there is one.
+    ///
+    /// # Errors
+    /// One sentence that names the key.
+    pub(super) fn otlp(&self) -> Result<Option<Endpoint>, String> {
+        if self.otlp_endpoint.is_empty() {
+            return Ok(None);
+        }
+        let uri = self.otlp_endpoint.parse::<Uri>().ok();
+        let uri = uri.filter(|uri| uri.scheme_str() == Some("http") && uri.host().is_some_and(|host| !host.is_empty()));
+        uri.map(|uri| Some(Endpoint::from(uri))).ok_or_else(|| {
+            format!(
+                "telemetry.otlp_endpoint: `{}` is no http://host:port; where the way has to be encrypted, run a collector on this \
+                 machine that passes spans on",
+                shown_url(&self.otlp_endpoint)
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collector_is_reached_over_http() {
+        let check = |endpoint: &str| TelemetryConfig { otlp_endpoint: endpoint.into(), ..Default::default() }.check();
+        for good in ["", "http://localhost:4317", "http://10.0.0.1"] {
+            assert_eq!(check(good), Ok(()));
+        }
+        for bad in ["localhost:4317", "https://me:5ec2e7@collector:4317", "http://", "grpc://collector"] {
+            let refusal = check(bad).expect_err(bad);
+            assert!(refusal.contains("telemetry.otlp_endpoint") && refusal.contains("http://host:port"), "{refusal}");
+            assert!(!refusal.contains("5ec2e7"), "{refusal}");
+        }
+        let sample = |trace_sample| TelemetryConfig { trace_sample, ..Default::default() }.check();
+        assert!(sample(0.5).is_ok() && [-0.1, 1.1, f64::NAN].map(sample).iter().all(Result::is_err));
+    }
+}

@@ -1,0 +1,76 @@
+//! Labels that name what users have made: topics, groups, services. Only so many of each have values of their own.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+
+/// What stands for all that have no place: no topic, group or service has such a name with an empty namespace.
+pub const OTHER: &str = "other";
+
+/// Which label sets are written out. Whoever counts asks once, when it begins, and keeps the metric it got. Cheap to clone.
+#[derive(Clone)]
+pub struct Labels<L> {
+    max: usize,
+    places: Arc<Mutex<Places<L>>>,
+    /// How many share the one for all others now.
+    left_out: Gauge,
+}
+
+struct Places<L> {
+    taken: BTreeSet<L>,
+    left_out: BTreeSet<L>,
+}
+
+impl<L: Clone + Default + Ord> Labels<L> {
+    /// Room for `max` label sets (`telemetry.label_sets_max`).
+    pub fn new(max: usize) -> Labels<L> {
+        let places = Places { taken: BTreeSet::new(), left_out: BTreeSet::new() };
+        Labels { max, places: Arc::new(Mutex::new(places)), left_out: Gauge::default() }
+    }
+
+    /// How many have no place.
+    pub fn left_out(&self) -> Gauge {
+        self.left_out.clone()
+    }
+
+    /// `labels` if there is a place for them, else those of all others, which are `L::default()`. One that had no place gets
+    /// none later: its counts would begin in the middle.
+    pub fn place(&self, labels: L) -> L {
+        let mut places = self.places.lock();
+        if places.taken.contains(&labels) {
+            return labels;
+        }
+        if places.taken.len() < self.max && !places.left_out.contains(&labels) {
+            places.taken.insert(labels.clone());
+            return labels;
+        }
+        places.left_out.insert(labels);
+        self.left_out.set(i64::try_from(places.left_out.len()).unwrap_or(i64::MAX));
+        L::default()
+    }
+
+    /// Gives up the places of what is gone, and returns those that had one.
+    pub fn sweep(&self, is_there: impl Fn(&L) -> bool) -> Vec<L> {
+        let mut places = self.places.lock();
+        places.left_out.retain(&is_there);
+        self.left_out.set(i64::try_from(places.left_out.len()).unwrap_or(i64::MAX));
+        places.taken.extract_if(.., |labels| !is_there(labels)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn those_without_a_place_share_one() {
+        let labels = Labels::new(2);
+        assert_eq!(["a", "b", "c", "d", "a"].map(|name| labels.place(name)), ["a", "b", "", "", "a"]);
+        assert_eq!(labels.left_out().get(), 2);
+        assert_eq!(labels.sweep(|name| !["a", "c"].contains(name)), ["a"]);
+        assert_eq!(["d", "e", "f"].map(|name| labels.place(name)), ["", "e", ""], "d is counted with others already");
+        assert_eq!(labels.left_out().get(), 2);
+    }
+}

@@ -1,0 +1,133 @@
+//! What a node says of itself: logs, metrics in the Prometheus text format, and spans of traces.
+
+mod cluster;
+mod config;
+pub mod decisions;
+mod export;
+mod labels;
+mod log;
+mod log_limit;
+mod process;
+mod trace;
+
+use parking_lot::Mutex;
+use std::borrow::Borrow;
+use std::sync::Arc;
+
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+use weft_host::BoxFuture;
+
+pub use cluster::Cluster;
+pub use config::{LogConfig, LogFormat, TelemetryConfig};
+pub use export::start as start_tracer;
+pub use labels::{Labels, OTHER};
+pub use log::check_filter;
+pub use log::{Levels as LogLevels, start as start_log};
+pub use process::Process;
+pub use trace::{Kind, Span, TRACEPARENT, TRACESTATE, Tracer, trace_of};
+
+/// The version of this binary.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The content type of what `Metrics::encode` writes.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// How rooms are seen from outside. Cheap to clone.
+#[derive(Clone)]
+pub struct Telemetry {
+    /// Topics, groups and services that are counted by name, of each kind.
+    pub label_sets_max: usize,
+    /// Where their spans go.
+    pub tracer: Tracer,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Telemetry { label_sets_max: TelemetryConfig::default().label_sets_max, tracer: Tracer::default() }
+    }
+}
+
+/// Takes values that nobody counts as they change, when metrics are asked for.
+pub type Sampler = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// All metrics of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Metrics {
+    registry: Arc<Mutex<Registry>>,
+    samplers: Arc<Mutex<Vec<Sampler>>>,
+}
+
+impl Metrics {
+    /// Holds the build's metric only: `weft_build_info{version, node}`.
+    pub fn new(node: &str) -> Metrics {
+        let mut registry = Registry::default();
+        let labels = vec![("version", VERSION.to_string()), ("node", node.to_string())];
+        registry.register("weft_build", "The binary's version and the node's name", Info::new(labels));
+        Metrics { registry: Arc::new(Mutex::new(registry)), samplers: Arc::default() }
+    }
+
+    /// Lets a component register its metrics, once: `metrics.register(|registry| storage.register_metrics(registry))`.
+    pub fn register(&self, component: impl FnOnce(&mut Registry)) {
+        component(&mut self.registry.lock());
+    }
+
+    /// Has `sampler` run before metrics are shown to who asks for them.
+    pub fn sample_with(&self, sampler: Sampler) {
+        self.samplers.lock().push(sampler);
+    }
+
+    /// Runs all samplers, one after the other.
+    pub async fn sample(&self) {
+        let samplers = self.samplers.lock().clone();
+        for sampler in samplers {
+            sampler().await;
+        }
+    }
+
+    /// The values now, as OpenMetrics text.
+    pub fn encode(&self) -> String {
+        let mut page = String::new();
+        let registry = self.registry.lock();
+        text::encode(&mut page, &registry).expect("a String takes every write");
+        page
+    }
+}
+
+/// Counts what is open in a gauge while it lives.
+pub struct Counted<G: Borrow<Gauge> = Gauge>(G);
+
+impl<G: Borrow<Gauge>> Counted<G> {
+    /// One more is open.
+    pub fn new(gauge: G) -> Counted<G> {
+        gauge.borrow().inc();
+        Counted(gauge)
+    }
+}
+
+impl<G: Borrow<Gauge>> Drop for Counted<G> {
+    fn drop(&mut self) {
+        self.0.borrow().dec();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::metrics::counter::Counter;
+
+    use super::*;
+
+    #[test]
+    fn what_is_registered_is_on_the_page() {
+        let metrics = Metrics::new("n1");
+        let events: Counter = Counter::default();
+        metrics.register(|registry| registry.register("weft_test_events", "Events", events.clone()));
+        events.inc_by(3);
+        let page = metrics.encode();
+        assert!(page.contains("weft_test_events_total 3\n"), "{page}");
+        assert!(page.contains(&format!("weft_build_info{{version=\"{VERSION}\",node=\"n1\"}} 1")), "{page}");
+        assert!(page.ends_with("# EOF\n"));
+    }
+}

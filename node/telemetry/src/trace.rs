@@ -1,0 +1,245 @@
+//! Spans: what this node has done for a request, as part of the trace that its client has begun. Where no collector is
+//! configured there are none, and a trace passes as it came.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use weft_cluster::caller::Trace;
+use weft_host::Host;
+use weft_proto::opentelemetry::proto::common::v1::{AnyValue, KeyValue, any_value};
+use weft_proto::opentelemetry::proto::trace::v1::{Span as Record, Status, span::SpanKind, status::StatusCode};
+use weft_proto::v1::Event;
+
+/// Spans that wait for their export. More are lost, and counted.
+const WAITING_MAX: usize = 4_096;
+/// How far the clock of the spans may be from the wall clock before it is set again.
+const DRIFT_MS_MAX: i64 = 50;
+
+/// The header of a request or an event that says which trace it is part of. Source: W3C Trace Context.
+pub const TRACEPARENT: &str = "traceparent";
+/// What tracing systems say beside it.
+pub const TRACESTATE: &str = "tracestate";
+
+/// The trace that an event is part of.
+pub fn trace_of(event: &Event) -> Trace {
+    let header = |name| event.headers.get(name).map_or("", String::as_str);
+    Trace::received(header(TRACEPARENT), header(TRACESTATE))
+}
+
+/// Whose work a span is, as collectors draw it.
+#[derive(Clone, Copy, Debug)]
+pub enum Kind {
+    /// A request of a client is served.
+    Server,
+    /// An instance is called.
+    Client,
+    /// Events are published.
+    Producer,
+    /// An event is handled.
+    Consumer,
+    /// Something between these.
+    Internal,
+}
+
+/// Records spans, or none. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Tracer(Option<Arc<Inner>>);
+
+struct Inner {
+    host: Arc<dyn Host>,
+    ended: mpsc::Sender<Record>,
+    /// The part of requests without a trace with which one begins.
+    sample: f64,
+    /// A moment of the wall clock, and when that was: spans are timed in microseconds, and in order.
+    clock: Mutex<(i64, Instant)>,
+    metrics: Metrics,
+}
+
+/// What becomes of spans.
+#[derive(Clone, Default)]
+pub(crate) struct Metrics {
+    /// A collector has taken them.
+    pub(super) exported: Counter,
+    /// There was no room for them, or no collector took them.
+    pub(super) lost: Counter,
+}
+
+impl Tracer {
+    /// A tracer whose spans come out at the other end. `sample`: the part of requests without a trace that gets one.
+    pub(super) fn new(host: Arc<dyn Host>, sample: f64) -> (Tracer, mpsc::Receiver<Record>) {
+        let (ended, records) = mpsc::channel(WAITING_MAX);
+        let clock = Mutex::new((host.wall().0, Instant::now()));
+        (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: Metrics::default() }))), records)
+    }
+
+    /// Whether there is a collector.
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Begins a span for a request from outside, if its trace is recorded, or if it has none and is one of those in which one
+    /// begins here.
+    pub fn begin(&self, parent: &Trace, kind: Kind, name: impl FnOnce() -> String) -> Option<Span> {
+        let inner = self.0.as_ref()?;
+        if parent.parent().is_some() {
+            return self.follow(parent, kind, name);
+        }
+        let begins = inner.sample > 0.0 && inner.host.random_id() as f64 / u64::MAX as f64 <= inner.sample;
+        begins.then(|| {
+            let id = (u128::from(inner.host.random_id()) << 64) | u128::from(inner.host.random_id());
+            inner.span((id, 0), kind, name(), |span| Trace::begun(id, span))
+        })
+    }
+
+    /// Begins a span within a trace that is recorded.
+    pub fn follow(&self, parent: &Trace, kind: Kind, name: impl FnOnce() -> String) -> Option<Span> {
+        let inner = self.0.as_ref()?;
+        let ids = parent.ids().filter(|_| parent.is_sampled())?;
+        Some(inner.span(ids, kind, name(), |span| parent.within(span)))
+    }
+
+    /// Makes visible what becomes of spans, under `weft_telemetry_*`.
+    pub fn register(&self, registry: &mut Registry) {
+        let metrics = self.metrics();
+        registry.register("weft_telemetry_spans_exported", "Spans that the collector has taken", metrics.exported);
+        registry.register("weft_telemetry_spans_lost", "Spans that no collector has taken in time", metrics.lost);
+    }
+
+    pub(super) fn metrics(&self) -> Metrics {
+        self.0.as_ref().map(|inner| inner.metrics.clone()).unwrap_or_default()
+    }
+}
+
+impl Inner {
+    fn span(
+        self: &Arc<Self>,
+        (trace, parent): (u128, u64),
+        kind: Kind,
+        name: String,
+        context: impl FnOnce(u64) -> Trace,
+    ) -> Span {
+        let id = self.host.random_id();
+        let record = Record {
+            trace_id: trace.to_be_bytes().to_vec().into(),
+            span_id: id.to_be_bytes().to_vec().into(),
+            parent_span_id: if parent == 0 { Vec::new() } else { parent.to_be_bytes().to_vec() }.into(),
+            name,
+            kind: match kind {
+                Kind::Server => SpanKind::Server,
+                Kind::Client => SpanKind::Client,
+                Kind::Producer => SpanKind::Producer,
+                Kind::Consumer => SpanKind::Consumer,
+                Kind::Internal => SpanKind::Internal,
+            }
+            .into(),
+            start_time_unix_nano: self.now_ns(),
+            ..Record::default()
+        };
+        Span(Box::new(Open { inner: self.clone(), trace: context(id), record }))
+    }
+
+    fn now_ns(&self) -> u64 {
+        let (wall, now) = (self.host.wall().0, Instant::now());
+        let mut clock = self.clock.lock();
+        let since = |clock: &(i64, Instant)| now.saturating_duration_since(clock.1);
+        let late = clock.0.saturating_add(since(&clock).as_millis() as i64);
+        if (wall - late).abs() > DRIFT_MS_MAX {
+            *clock = (wall, now);
+        }
+        u64::try_from(clock.0).unwrap_or(0).saturating_mul(1_000_000).saturating_add(since(&clock).as_nanos() as u64)
+    }
+}
+
+/// A span that is open; it ends when it is dropped.
+pub struct Span(Box<Open>);
+
+struct Open {
+    inner: Arc<Inner>,
+    trace: Trace,
+    record: Record,
+}
+
+impl Span {
+    /// The trace for what is done within the span.
+    pub fn trace(&self) -> &Trace {
+        &self.0.trace
+    }
+
+    /// Says more of it. Names are those of OpenTelemetry's conventions, where there is one.
+    pub fn with(mut self, name: &str, value: impl Into<String>) -> Span {
+        self.0.record.attributes.push(text(name, value.into()));
+        self
+    }
+
+    /// It has failed, with this code.
+    pub fn failed(&mut self, code: &str) {
+        self.0.record.status = Some(Status { message: code.to_owned(), code: StatusCode::Error.into() });
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.record.end_time_unix_nano = self.inner.now_ns();
+        if self.inner.ended.try_send(std::mem::take(&mut self.record)).is_err() {
+            self.inner.metrics.lost.inc();
+        }
+    }
+}
+
+/// An attribute with a text.
+pub(super) fn text(name: &str, value: String) -> KeyValue {
+    let value = Some(AnyValue { value: Some(any_value::Value::StringValue(value)) });
+    KeyValue { key: name.to_owned(), value, ..KeyValue::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_host::disk::OsDisk;
+    use weft_host::production::Production;
+
+    use super::*;
+
+    const SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    fn tracer(sample: f64) -> (Tracer, mpsc::Receiver<Record>) {
+        Tracer::new(Arc::new(Production::new(Arc::new(OsDisk))), sample)
+    }
+
+    #[test]
+    fn only_traces_that_are_recorded_have_spans() {
+        let (tracer, mut records) = tracer(0.0);
+        let unsampled = Trace::received(&SAMPLED.replace("-01", "-00"), "");
+        for none in [Trace::default(), unsampled] {
+            assert!(tracer.begin(&none, Kind::Server, || unreachable!("no name is made")).is_none());
+        }
+        let parent = Trace::received(SAMPLED, "vendor=1");
+        assert!(Tracer::default().begin(&parent, Kind::Server, || unreachable!("it is off")).is_none());
+        let outer = tracer.begin(&parent, Kind::Server, || "outer".into()).expect("it is recorded");
+        let mut inner = tracer.follow(outer.trace(), Kind::Client, || "inner".into()).expect("the same trace");
+        assert_eq!((outer.trace().id(), outer.trace().state()), (parent.id(), "vendor=1"));
+        inner.failed("NO_INSTANCE");
+        drop(inner);
+        drop(outer);
+        let (inner, outer) = (records.try_recv().expect("it has ended"), records.try_recv().expect("it has ended"));
+        assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
+        assert_eq!(inner.parent_span_id, outer.span_id);
+        assert_eq!(outer.parent_span_id, 0x00f067aa0ba902b7_u64.to_be_bytes().to_vec());
+        assert_eq!((&inner.trace_id, inner.status.map(|it| it.message)), (&outer.trace_id, Some("NO_INSTANCE".into())));
+        assert!(outer.start_time_unix_nano <= inner.start_time_unix_nano);
+        assert!(inner.end_time_unix_nano <= outer.end_time_unix_nano);
+    }
+
+    #[test]
+    fn a_trace_may_begin_here() {
+        let (tracer, mut records) = tracer(1.0);
+        let span = tracer.begin(&Trace::default(), Kind::Producer, || "publish".into()).expect("all are sampled");
+        assert!(span.trace().is_sampled());
+        assert!(tracer.follow(&Trace::default(), Kind::Internal, || "append".into()).is_none(), "only at the door");
+        drop(span);
+        assert!(records.try_recv().expect("it has ended").parent_span_id.is_empty());
+    }
+}
