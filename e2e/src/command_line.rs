@@ -24,6 +24,10 @@ const REFUSED_MAX: Duration = Duration::from_secs(8);
 /// Runs the checks one after another; one that fails does not hold up the rest.
 pub(crate) async fn run() -> Report {
     let mut report = Report::new("command-line");
+    if let Some(prefixes) = manual::selection() {
+        note(&mut report, &format!("the commands of the manual's pages {prefixes}"), manual::manual());
+        return report;
+    }
     match Cluster::start(1).await {
         Ok(mut cluster) => {
             note(&mut report, "events as they were published", events(&cluster.addresses()[0]));

@@ -1,6 +1,10 @@
-//! The commands of the manual, as a reader types them: each page in a shell of its own, against a cluster that has begun. A command
-//! is run unless its page, in `pages`, says why not.
+//! Runs the commands in the manual: each page in its own shell, against its own `weft dev`. Every command is run unless
+//! the page's entry gives a reason to skip it.
+//!
+//! `WEFT_MANUAL_PAGES=events/files,start/ cargo xtask e2e command-line` runs only the pages whose names start with one of
+//! these prefixes, and no other check.
 
+mod operations_pages;
 mod pages;
 
 use std::fs;
@@ -15,33 +19,51 @@ use tempfile::TempDir;
 use weft_e2e::cluster::binary;
 
 use super::Dev;
-use pages::PAGES;
 
-/// Pages that are run at a time: they mostly wait.
+/// The environment variable that selects pages: prefixes of their names, separated by commas.
+const SELECTION: &str = "WEFT_MANUAL_PAGES";
+/// Number of pages run concurrently. They spend most of their time waiting.
 const AT_ONCE: usize = 3;
-/// How the lines begin that may be run. Others could change this machine.
+/// Prefixes of the lines that may be run. Other commands could change the machine.
 const HARMLESS: [&str; 10] = ["weft ", "curl ", "cat ", "export ", "tail ", "upload=", "at=", "for ", "sleep ", "done"];
 
 /// A page with commands.
 struct Page {
+    /// Path below `docs`, without `.md`.
     name: &'static str,
-    /// Of the `weft dev` that it is for.
+    /// Flags for its `weft dev`.
     flags: &'static [&'static str],
-    /// What its reader has done before.
+    /// Setup script, run before the commands.
     before: &'static str,
-    /// What the page has made up, as a host or the id of an answer, and what it is here.
+    /// Placeholders in the commands, such as hosts and IDs, and their replacements.
     stands_for: &'static [(&'static str, &'static str)],
-    /// Parts of commands that are refused, as the page says.
+    /// Substrings of commands that must fail.
     refused: &'static [&'static str],
-    /// Parts of commands that go on for ever: they are ended when they have printed something.
+    /// Substrings of commands that never exit. They are stopped after their first output.
     endless: &'static [&'static str],
-    /// Parts of commands that are not run, and why.
+    /// Substrings of commands that are skipped, each with the reason.
     left_out: &'static [(&'static str, &'static str)],
-    /// What has to hold in the end.
+    /// Assertions, run after the commands.
     after: &'static str,
 }
 
-/// What a shell knows beside its own. `$NODE`, `$ADMIN`: the ports of its node; `$SERVER`: a server of HTTP.
+const PLAIN: Page =
+    Page { name: "", flags: &[], before: "", stands_for: &[], refused: &[], endless: &[], left_out: &[], after: "" };
+
+// Common reasons to skip a command.
+const RUNS: &str = "the runner has already started it, on other ports";
+const KUBERNETES: &str = "needs Kubernetes; covered by `e2e kubernetes`";
+const ROOT: &str = "changes the machine, as root";
+const S3: &str = "needs an S3 store; covered by `e2e backup`";
+
+/// Sets up the configuration that the package installs, with the changes that a reader makes to it.
+const INSTALLED: &str = r#"mkdir etc
+weft ca ensure n1 --dir ca --out certificates
+cp certificates/ca.pem etc; cp certificates/n1.pem etc/node.pem; cp certificates/n1.key etc/node.key
+sed "s,/etc/weft,$HOME/etc,; s,/var/lib/weft,$HOME/data," "$REPOSITORY/deploy/weft.toml" > etc/weft.toml
+export WEFT_NODE__NAME=n1 WEFT_NODE__SEEDS='[127.0.0.1:7401]' WEFT_RAFT__BOOTSTRAP_EXPECT=1 WEFT_API__INSECURE=true"#;
+
+/// Shell functions for all pages. `$NODE` and `$ADMIN` are the node's client and admin addresses; `$SERVER` is an HTTP server.
 const TOOLS: &str = r#"
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 printf 'fail\nsilent\nshow-error\n' > .curlrc
@@ -53,10 +75,31 @@ until_printed() {
 }
 "#;
 
-/// Runs all pages.
+/// The prefixes of the pages to run, if only some are selected.
+pub(super) fn selection() -> Option<String> {
+    std::env::var(SELECTION).ok().filter(|prefixes| !prefixes.is_empty())
+}
+
+fn all_pages() -> impl Iterator<Item = &'static Page> {
+    pages::PAGES.iter().chain(operations_pages::PAGES)
+}
+
+fn selected_pages(prefixes: &str) -> Result<Vec<&'static Page>> {
+    for prefix in prefixes.split(',') {
+        ensure!(all_pages().any(|page| page.name.starts_with(prefix)), "{SELECTION}: no page starts with {prefix:?}");
+    }
+    Ok(all_pages().filter(|page| prefixes.split(',').any(|prefix| page.name.starts_with(prefix))).collect())
+}
+
+/// Runs the selected pages, or all of them.
 pub(super) fn manual() -> Result<()> {
-    all_have_a_page(&root().join("docs"))?;
-    let (server, waiting) = (serve()?, Mutex::new(PAGES.iter()));
+    let pages = if let Some(prefixes) = selection() {
+        selected_pages(&prefixes)?
+    } else {
+        all_have_a_page(&root().join("docs"))?;
+        all_pages().collect()
+    };
+    let (server, waiting) = (serve()?, Mutex::new(pages.into_iter()));
     let next = || waiting.lock().expect("nothing panics while it takes a page").next();
     let failure = |page: &Page| page.run(&server).err().map(|error| format!("docs/{}.md: {error:#}", page.name));
     let failures: Vec<String> = std::thread::scope(|scope| {
@@ -77,9 +120,9 @@ fn all_have_a_page(folder: &Path) -> Result<()> {
         let path = entry?.path();
         if path.is_dir() {
             all_have_a_page(&path)?;
-        } else if path.extension().is_some_and(|it| it == "md") && !PAGES.iter().any(|page| page.path() == path) {
+        } else if path.extension().is_some_and(|it| it == "md") && !all_pages().any(|page| page.path() == path) {
             let commands = shell_lines(&fs::read_to_string(&path)?);
-            ensure!(commands.is_empty(), "{} has commands, and no place in manual/pages.rs", path.display());
+            ensure!(commands.is_empty(), "{} has commands but no entry in command_line/manual/", path.display());
         }
     }
     Ok(())
@@ -142,7 +185,7 @@ impl Page {
         let mut script = String::new();
         for line in commands.iter().filter(|line| !has(line, &left_out)) {
             let is_harmless = HARMLESS.iter().any(|start| line.starts_with(start));
-            ensure!(is_harmless, "`{line}` is not run, and manual/pages.rs does not say why");
+            ensure!(is_harmless, "`{line}` cannot be run; give the reason in the page's `left_out`");
             let here = self.stands_for.iter().fold(line.clone(), |line, (made_up, here)| line.replace(made_up, here));
             script += &match (has(line, self.refused), has(line, self.endless)) {
                 (true, _) => format!("if {here}\nthen exit 1; fi\n"),

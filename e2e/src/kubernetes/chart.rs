@@ -185,7 +185,7 @@ fn refuses_what_is_wrong(render: Render<'_>, report: &mut Report) -> Result<()> 
 
 /// The values in the manual's commands are rendered; of commands that need a cluster the flags are read.
 fn understands_the_manual(helm: &Path, chart: &Path, report: &mut Report) -> Result<()> {
-    let manual = std::io::read_to_string(repository_file("docs/kubernetes.md")?)?;
+    let manual = std::io::read_to_string(repository_file("docs/deploy/kubernetes.md")?)?;
     let mut count = 0;
     for line in manual.lines().filter(|line| line.starts_with("helm ")) {
         count += 1;
@@ -201,6 +201,6 @@ fn understands_the_manual(helm: &Path, chart: &Path, report: &mut Report) -> Res
         let said = String::from_utf8_lossy(&output.stderr);
         report.check(output.status.success(), || format!("{line}: {said}"));
     }
-    ensure!(count >= 8, "only {count} commands of Helm are in docs/kubernetes.md");
+    ensure!(count >= 8, "only {count} commands of Helm are in docs/deploy/kubernetes.md");
     Ok(())
 }
