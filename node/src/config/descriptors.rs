@@ -30,8 +30,7 @@ impl Shares {
     /// There are too few to run a node at all.
     pub fn of(config: &Config, limit: u64) -> Result<Shares, ConfigError> {
         if limit < LIMIT_MIN {
-            let reason =
-                format!("the limit of open files is {limit}, but must be at least {LIMIT_MIN}: raise `ulimit -n`");
+            let reason = format!("the open file limit is {limit}, but must be at least {LIMIT_MIN}; raise `ulimit -n`");
             return Err(ConfigError { place: String::new(), key: String::new(), reason });
         }
         let at_most = |wanted: u32, part: u64| u32::try_from(part).map_or(wanted, |part| wanted.min(part));
@@ -53,14 +52,14 @@ impl Shares {
     pub fn cut(&self, config: &Config) -> Option<String> {
         let limit = self.limit;
         let parts = [
-            ("api.connections_max", config.api.connections_max, "clients get", self.api),
-            ("calls.connections_total_max", config.calls.connections_total_max, "instances get", self.calls),
+            ("api.connections_max", config.api.connections_max, "client", self.api),
+            ("calls.connections_total_max", config.calls.connections_total_max, "instance", self.calls),
         ];
         let cut: Vec<String> = parts
             .iter()
             .filter(|(_, wanted, _, part)| part < wanted)
-            .map(|(key, wanted, who, part)| {
-                format!("{key} is {wanted}, but `ulimit -n` is {limit}: {who} {part} connections")
+            .map(|(key, wanted, kind, part)| {
+                format!("{key} is {wanted}, but `ulimit -n` is {limit}, which allows only {part} {kind} connections")
             })
             .collect();
         (!cut.is_empty()).then(|| cut.join("; "))
@@ -96,7 +95,7 @@ mod tests {
         let shares = Shares::of(&config, 1024).expect("enough");
         assert_eq!((shares.api, shares.calls, shares.admin, shares.files), (384, 128, 64, 128));
         let cut = shares.cut(&config).expect("less than wanted");
-        assert!(cut.contains("clients get 384 connections") && cut.contains("instances get 128 connections"), "{cut}");
+        assert!(cut.contains("only 384 client connections") && cut.contains("only 128 instance connections"), "{cut}");
         shares.bound(&mut config);
         assert_eq!((config.api.connections_max, config.calls.connections_total_max), (384, 128));
         assert_eq!(config.storage.files_open_max, 128);

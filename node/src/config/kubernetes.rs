@@ -27,7 +27,7 @@ impl KubernetesConfig {
     pub fn check(&self) -> Result<(), String> {
         if self.services && !cfg!(feature = "kubernetes") {
             return Err(
-                "kubernetes.services is true, but this binary was built without the feature `kubernetes`".into()
+                "kubernetes.services is true, but this binary was built without Kubernetes support; use a release binary, or build with --features kubernetes".into()
             );
         }
         if self.namespaces.len() > NAMESPACES_MAX {
@@ -41,7 +41,9 @@ impl KubernetesConfig {
             (1..=63).contains(&name.len()) && name.bytes().all(letter)
         };
         match self.namespaces.iter().find(|name| !plain(name)) {
-            Some(name) => Err(format!("kubernetes.namespaces: `{name}` is no namespace: use 1 to 63 of a-z 0-9 -")),
+            Some(name) => Err(format!(
+                "kubernetes.namespaces: `{name}` is not a valid namespace; use 1 to 63 characters from a-z 0-9 -"
+            )),
             None => Ok(()),
         }
     }

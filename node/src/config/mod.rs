@@ -1,14 +1,19 @@
-//! The configuration: one section per room, composed here. TOML file < `WEFT_*` variables < flags.
+//! The node's configuration. Flags override `WEFT_*` environment variables, which override the TOML file.
 //!
-//! `deploy/weft.toml` holds every key with its default and a sentence; a test keeps it so.
+//! `deploy/weft.toml` documents every key with its default. Tests compare it with this module and generate the reference from it.
 
 mod check;
+mod decode;
+mod deprecated;
 mod descriptors;
 mod kubernetes;
+mod layer;
 mod load;
 mod sections;
 mod services;
+mod suggest;
 mod tls;
+mod value;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +22,8 @@ pub use crate::telemetry::{LogConfig, LogFormat, TelemetryConfig};
 pub use check::{ConfigError, default_of, keys};
 pub use descriptors::Shares;
 pub use kubernetes::KubernetesConfig;
-pub use load::{OTHER_VARIABLES, Sources, load, load_or_faults};
+pub use layer::OTHER_VARIABLES;
+pub use load::{Sources, load, load_or_faults};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
 pub(crate) use tls::PortsTls;
@@ -45,46 +51,49 @@ use weft_tls::TlsConfig;
 pub struct Config {
     /// Instances that this node registers when it starts.
     pub services: Vec<ServiceConfig>,
-    /// Who this node is and where it listens.
+    /// The node's identity and listen addresses.
     pub node: NodeConfig,
-    /// Its certificates: links use mTLS always.
+    /// Certificates for mutual TLS between nodes.
     pub tls: TlsConfig,
-    /// What callers may do.
+    /// Authentication and authorization.
     pub access: AccessConfig,
-    /// The door for clients.
+    /// The client listener.
     pub api: ApiConfig,
-    /// The door for Thrift clients.
+    /// The Thrift listeners.
     pub thrift: ThriftConfig,
-    /// The door for operators.
+    /// The admin listener.
     pub admin: AdminConfig,
-    /// The links between nodes.
+    /// Peer connections.
     pub link: LinkConfig,
-    /// The gossip of the membership.
+    /// Membership gossip.
     pub gossip: GossipConfig,
     /// The Raft groups: registry and shards.
     pub raft: RaftConfig,
     /// The journal, the segments and their checkpoints.
     pub storage: StorageConfig,
-    /// The owner's side of partitions.
+    /// Queues and background work of shard leaders.
     pub shards: ShardConfig,
-    /// The way of publishes and deliveries to owners.
+    /// Forwarding of publishes to shard leaders.
     pub forward: ForwardConfig,
-    /// The instances whose home this node is.
+    /// Health checks and registration of service instances.
     pub instances: InstancesConfig,
-    /// What this node takes from the Kubernetes cluster that it is in.
+    /// Service discovery from Kubernetes.
     pub kubernetes: KubernetesConfig,
-    /// Calls of users' services.
+    /// Proxying of service calls.
     pub calls: CallsConfig,
-    /// What groups push their events to.
+    /// Push subscriptions and webhooks.
     pub handlers: HandlersConfig,
     /// Publishes and subscriptions.
     pub events: EventsConfig,
-    /// What this node can tell of its decisions.
+    /// The decision log behind `weft why`.
     pub decisions: DecisionsConfig,
-    /// What is logged, and how.
+    /// Log levels and format.
     pub log: LogConfig,
-    /// Metrics by name, and traces.
+    /// Metrics and tracing.
     pub telemetry: TelemetryConfig,
+    /// One warning for each deprecated key that the sources used. Not a key itself.
+    #[serde(skip)]
+    pub deprecations: Vec<String>,
 }
 
 #[cfg(test)]

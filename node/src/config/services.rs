@@ -59,7 +59,7 @@ impl ServiceConfig {
     pub fn registration(&self) -> Result<PutInstance, String> {
         let needs_tls = !self.tls_ca.as_os_str().is_empty() || !self.tls_name.is_empty();
         if needs_tls && !self.tls {
-            return Err("tls_ca or tls_name is set, but tls is not: set tls too, or leave them out".into());
+            return Err("tls_ca and tls_name require TLS; set tls = true, or remove them".into());
         }
         let how = if self.check.is_empty() { "tcp" } else { &self.check };
         let interval_ms = u32::try_from(self.check_interval.as_millis()).unwrap_or(u32::MAX);

@@ -28,7 +28,7 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
         ("[node]\nseeds = [\"10.0.0.1\"]", vec!["node.seeds:", "`10.0.0.1` is not host:port"]),
         ("[node]\nadvertise = \"a b:1\"", vec!["node.advertise:", "not host:port"]),
         ("[node]\nname = \"a b\"", vec!["node.name:", "a-z"]),
-        ("[node]\npeer_listen = \"127.0.0.1:7400\"", vec!["node.peer_listen:", "taken by node.listen"]),
+        ("[node]\npeer_listen = \"127.0.0.1:7400\"", vec!["node.peer_listen:", "already used by node.listen"]),
         ("[node]\nlanes = 2000", vec!["node.lanes:", "at most 1024"]),
         ("[node]\nweight = 0", vec!["node.weight:", "1 to 10,000"]),
         ("[raft]\nshards = 48", vec!["raft.shards:", "power of two", "64"]),
@@ -37,15 +37,18 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
         ("[log]\nformat = \"xml\"", vec!["weft.toml: log.format:", "`xml`", "`text`", "`json`"]),
         ("[api]\nmessage_bytes_max = \"1 KiB\"", vec!["api.message_bytes_max", "1.0 KiB", "9.0 MiB"]),
         ("[[services]]\nname = \"shop.Cart\"", vec!["services[0]:", "host:port"]),
-        ("[[services]]\nname = \"shop.Cart\"\nadress = \"h:1\"", vec!["services", "adress"]),
+        (
+            "[[services]]\nname = \"shop.Cart\"\nadress = \"h:1\"",
+            vec!["weft.toml: services[0].adress:", "did you mean `address`?"],
+        ),
         ("[[services]]\nname = \"s\"\naddress = \"h:1\"\ncheck = \"ping\"", vec!["services[0]:", "grpc:NAME"]),
         ("[[services]]\nname = \"s\"\naddress = \"h:1\"\ntls_name = \"h\"", vec!["services[0]:", "tls"]),
         (
             "[[services]]\nname=\"s\"\naddress=\"h:1\"\n[[services]]\nname=\"s\"\naddress=\"h:1\"",
             vec!["services[1]:", "twice"],
         ),
-        ("[node\nname = 1", vec!["weft.toml:", "not TOML"]),
-        ("[access.jwt]\njwks = \"https://id/keys?key=5ec2e7", vec!["not TOML"]),
+        ("[node\nname = 1", vec!["weft.toml:", "invalid TOML at line 1, column 6"]),
+        ("[access.jwt]\njwks = \"https://id/keys?key=5ec2e7", vec!["invalid TOML at line 2"]),
     ];
     for (text, wanted) in cases {
         let refusal = refusal(&file(text));
@@ -95,6 +98,114 @@ fn wrong_variables_and_flags_are_named() {
     assert!(refusal(&Sources { flags, ..Sources::default() }).starts_with("--listen: node.listen: "));
 }
 
+fn variables(pairs: &[(&str, &str)]) -> Sources {
+    let variables = pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
+    Sources { variables, ..Sources::default() }
+}
+
+#[test]
+fn variables_hold_lists_and_tables() {
+    let config = load(&variables(&[
+        ("WEFT_NODE__SEEDS", "[::1]:7401,[::2]:7401"),
+        ("WEFT_API__CORS_ORIGINS", "[https://a.example, \"https://b.example\"]"),
+        ("WEFT_KUBERNETES__NAMESPACES", ""),
+        ("WEFT_SERVICES", "[{name=shop.Cart, address=cart:80, tls=on, weight=\"5\", metadata={team=shop}}]"),
+        ("WEFT_API__TLS__CERT", "[1].pem"),
+        ("WEFT_LINK__SOCKET_BUFFER", "1048576"),
+        ("WEFT_TELEMETRY__TRACE_SAMPLE", "1"),
+    ]))
+    .unwrap();
+    assert_eq!(config.node.seeds, ["[::1]:7401", "[::2]:7401"]);
+    assert_eq!(config.api.cors_origins, ["https://a.example", "https://b.example"]);
+    assert_eq!(config.kubernetes.namespaces, Vec::<String>::new());
+    let service = &config.services[0];
+    assert_eq!((service.address.as_str(), service.tls, service.weight), ("cart:80", true, 5));
+    assert_eq!(service.metadata["team"], "shop");
+    assert_eq!(config.api.tls.cert.to_str(), Some("[1].pem"));
+    assert_eq!(config.link.socket_buffer.as_u64(), 1 << 20);
+    assert_eq!(config.telemetry.trace_sample, 1.0);
+}
+
+#[test]
+fn booleans_and_numbers_have_several_spellings() {
+    for (words, expected) in [(["true", "TRUE", "Yes", "on", "1"], true), (["false", "False", "no", "OFF", "0"], false)]
+    {
+        for word in words {
+            assert_eq!(load(&variables(&[("WEFT_RAFT__QUIESCE", word)])).unwrap().raft.quiesce, expected, "{word}");
+            assert_eq!(load(&file(&format!("raft.quiesce = '{word}'"))).unwrap().raft.quiesce, expected, "{word}");
+        }
+    }
+    assert!(refusal(&variables(&[("WEFT_RAFT__QUIESCE", "2")])).contains("expected a boolean"));
+    let config =
+        load(&file("link.mtu = ' 1400'\nlink.socket_buffer = 65536\ntelemetry.trace_sample = '0.25'")).unwrap();
+    assert_eq!((config.link.mtu, config.link.socket_buffer.as_u64()), (1400, 65_536));
+    assert_eq!(config.telemetry.trace_sample, 0.25);
+}
+
+#[test]
+fn a_later_list_replaces_an_earlier_one_and_errors_name_the_source_that_applies() {
+    let file = file("node.seeds = ['a:1']\nlink.mtu = 'big'").file;
+    let sources =
+        |mtu| Sources { file: file.clone(), ..variables(&[("WEFT_NODE__SEEDS", "b:1"), ("WEFT_LINK__MTU", mtu)]) };
+    assert_eq!(load(&sources("1400")).unwrap().node.seeds, ["b:1"]);
+    assert_eq!(
+        refusal(&sources("huge")),
+        "WEFT_LINK__MTU: link.mtu: expected an integer from 0 to 65,535, found `huge`; the default is 1452"
+    );
+}
+
+#[test]
+fn renamed_keys_set_their_successors_with_a_warning() {
+    for old in [
+        "admin.close_patience",
+        "admin.headers_patience",
+        "events.open_patience",
+        "events.publish_patience",
+        "forward.attempt_patience",
+        "forward.publish_patience",
+        "node.stop_patience",
+        "shards.queue_patience",
+    ] {
+        let new = old.replace("patience", "timeout");
+        let variable = format!("WEFT_{}", old.to_uppercase().replace('.', "__"));
+        let flag = Sources { flags: vec![("--set".into(), old.into(), "7s".into())], ..Sources::default() };
+        for (name, sources) in [
+            ("weft.toml", file(&format!("{old} = '7s'"))),
+            (&variable, variables(&[(&variable, "7s")])),
+            ("--set", flag),
+        ] {
+            let config = load(&sources).unwrap();
+            let mut values = BTreeMap::new();
+            check::collect("", &toml::Value::try_from(&config).unwrap(), &mut values);
+            assert_eq!(values[&new], "\"7s\"", "{name}: {old}");
+            assert_eq!(config.deprecations, [format!("{name}: {old} is deprecated; use {new}")]);
+        }
+    }
+}
+
+#[test]
+fn a_successor_overrides_its_deprecated_key_only_within_one_kind_of_source() {
+    let seconds = |sources: Sources| load(&sources).unwrap().node.stop_timeout.as_secs();
+    let old = ("WEFT_NODE__STOP_PATIENCE", "1s");
+    let new = ("WEFT_NODE__STOP_TIMEOUT", "2s");
+    assert_eq!(seconds(file("[node]\nstop_timeout = '2s'\nstop_patience = '1s'")), 2);
+    assert_eq!(seconds(variables(&[new, old])), 2);
+    assert_eq!(seconds(variables(&[old, new])), 2);
+    assert_eq!(seconds(Sources { file: file("node.stop_timeout = '3s'").file, ..variables(&[old]) }), 1);
+}
+
+#[test]
+fn the_removed_connection_window_is_ignored_with_a_warning() {
+    for sources in
+        [file("calls.connection_window = '8.0 MiB'"), variables(&[("WEFT_CALLS__CONNECTION_WINDOW", "8MiB")])]
+    {
+        let config = load(&sources).unwrap();
+        assert_eq!(config.calls.unread_bytes_max, Config::default().calls.unread_bytes_max);
+        let [warning] = config.deprecations.as_slice() else { panic!("{:?}", config.deprecations) };
+        assert!(warning.contains("has no effect") && warning.contains("calls.unread_bytes_max"), "{warning}");
+    }
+}
+
 #[test]
 fn all_that_is_wrong_is_told_at_once() {
     let mut sources = file(
@@ -107,10 +218,10 @@ fn all_that_is_wrong_is_told_at_once() {
     let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
     for part in [
         "WEFT_LINK_MTU: link.mtu: write WEFT_LINK__MTU",
-        "--set: foo.bar: there is no such key; `weft config show` prints all of them",
-        "--set: link: is a section: name a key of it, for example `link.",
+        "--set: foo.bar: unknown key; `weft config show` lists all keys",
+        "--set: link: is a section, not a key; specify one of its keys, for example `link.",
         "weft.toml: node.listen:",
-        "weft.toml: link.mut: there is no such key; did you mean `link.mtu`?",
+        "weft.toml: link.mut: unknown key; did you mean `link.mtu`?",
         "node.weight: is 0",
         "link.mtu",
         "raft.shards: is 48",
@@ -119,12 +230,7 @@ fn all_that_is_wrong_is_told_at_once() {
         assert!(faults.iter().any(|fault| fault.contains(part)), "`{part}` is missing from: {faults:#?}");
     }
     assert_eq!(faults.len(), 9, "{faults:#?}");
-    for (old, new) in
-        [("[events]\nopen_patience = 1", "events.open_timeout"), ("[api]\nmax_connections = 1", "api.connections_max")]
-    {
-        let faults = load_or_faults(&file(old)).expect_err("no such key");
-        assert!(faults[0].to_string().contains(&format!("did you mean `{new}`?")), "{faults:?}");
-    }
+    assert!(refusal(&file("[api]\nmax_connections = 1")).contains("did you mean `api.connections_max`?"));
     load_or_faults(&file("[node]\nname = \"a\"")).expect("nothing is wrong");
 }
 

@@ -59,7 +59,7 @@ impl Config {
             weft_tls::load_server(&*disk, files).is_ok_and(|loaded| loaded.certificate().until < now)
         };
         let expired = self.tls_tables().filter(|(_, files)| is_over(files));
-        expired.map(|(table, files)| format!("{table}: {}: has expired", files.cert.display())).collect()
+        expired.map(|(table, files)| format!("{table}: certificate {} has expired", files.cert.display())).collect()
     }
 
     /// What is wrong with the doors for clients that other machines reach: without TLS others on the way read and change all, and
@@ -77,8 +77,8 @@ impl Config {
                 _ => "access control (access.mode)".to_owned(),
             };
             format!(
-                "{key} ({address}) is open to other machines without {lacks}: turn that on, listen on 127.0.0.1, or say that your \
-                 network keeps others out: --insecure, or api.insecure = true"
+                "{key} ({address}) is open to other machines without {lacks}: enable what is missing or listen on 127.0.0.1; \
+                 on a trusted network, pass --insecure or set api.insecure = true"
             )
         });
         open.collect()
@@ -97,8 +97,8 @@ impl Config {
         let bare = ports.into_iter().chain(thrift).filter(|(_, address, _, tls)| is_bare(*address, tls));
         bare.map(|(key, address, table, _)| {
             format!(
-                "{key} ({address}) is open to other machines without TLS: set {table}.cert and {table}.key, or keep it inside \
-                 your network"
+                "{key} ({address}) is open to other machines without TLS: set {table}.cert and {table}.key, or expose it \
+                 only to a trusted network"
             )
         })
         .collect()
