@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use pilota_thrift_parser::Attribute;
 use serde_json::{Value, json};
+use weft_thrift_idl::{DEPTH_MAX, Requiredness};
 
 use super::idl::{Fields, Idl, Shape, Typed};
 
@@ -34,16 +34,21 @@ impl<'a> Describing<'a> {
     fn add(&mut self, of: Fields<'a>) -> Result<(), String> {
         match self.structs.get(of.name) {
             Some((source, _)) if *source == of.source => return Ok(()),
-            Some(_) => return Err(format!("two files have a {}, and both are in the struct: rename one", of.name)),
+            Some(_) => {
+                return Err(format!(
+                    "the struct uses two types named {} from different files; rename one of them",
+                    of.name
+                ));
+            }
             None => {}
         }
         let mut fields = Vec::new();
         for field in of.all {
-            let (id, inner) = self.written(of.typed(field))?;
-            let required = match field.attribute {
-                Attribute::Required => "required",
-                Attribute::Optional => "optional",
-                Attribute::Default => "req_out",
+            let (id, inner) = self.written(of.typed(field), 0)?;
+            let required = match field.requiredness {
+                Requiredness::Required => "required",
+                Requiredness::Optional => "optional",
+                Requiredness::Default => "req_out",
             };
             let name = field.name.as_str();
             fields.push(json!({"key": field.id, "name": name, "typeId": id, "type": inner, "required": required}));
@@ -54,10 +59,16 @@ impl<'a> Describing<'a> {
     }
 
     /// The id of a type, and what that leaves open.
-    fn written(&mut self, typed: Typed<'a>) -> Result<(&'static str, Value), String> {
+    fn written(&mut self, typed: Typed<'a>, depth: usize) -> Result<(&'static str, Value), String> {
+        // A typedef can contain itself, as in `typedef list<Tree> Tree`.
+        if depth > DEPTH_MAX {
+            return Err(format!(
+                "container types are nested deeper than {DEPTH_MAX} levels; check for a recursive typedef"
+            ));
+        }
         let plain = |id| Ok((id, Value::Null));
         match self.idl.shape(typed)? {
-            Shape::Void => Err("void is no type of a field".to_owned()),
+            Shape::Void => Err("a field cannot have the type void".to_owned()),
             Shape::Bool => plain("bool"),
             Shape::I8 => plain("i8"),
             Shape::I16 => plain("i16"),
@@ -71,10 +82,11 @@ impl<'a> Describing<'a> {
                 self.waiting.push(fields);
                 Ok(("struct", json!({"typeId": "struct", "class": fields.name})))
             }
-            Shape::List(of) => Ok(("list", self.elements("list", of)?)),
-            Shape::Set(of) => Ok(("set", self.elements("set", of)?)),
+            Shape::List(of) => Ok(("list", self.elements("list", of, depth)?)),
+            Shape::Set(of) => Ok(("set", self.elements("set", of, depth)?)),
             Shape::Map(key, value) => {
-                let ((key_id, key), (value_id, value)) = (self.written(key)?, self.written(value)?);
+                let (key_id, key) = self.written(key, depth + 1)?;
+                let (value_id, value) = self.written(value, depth + 1)?;
                 let map = json!({
                     "typeId": "map", "keyTypeId": key_id, "keyType": key, "valueTypeId": value_id, "valueType": value,
                 });
@@ -83,8 +95,8 @@ impl<'a> Describing<'a> {
         }
     }
 
-    fn elements(&mut self, id: &str, of: Typed<'a>) -> Result<Value, String> {
-        let (of_id, of) = self.written(of)?;
+    fn elements(&mut self, id: &str, of: Typed<'a>, depth: usize) -> Result<Value, String> {
+        let (of_id, of) = self.written(of, depth + 1)?;
         Ok(json!({"typeId": id, "elemTypeId": of_id, "elemType": of}))
     }
 }

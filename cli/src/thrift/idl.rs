@@ -1,9 +1,9 @@
-//! What .thrift files say of a service and its types.
+//! Loads a `.thrift` file with its includes, and resolves the names of services and types.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use pilota_thrift_parser::{Enum, Field, File, FileParser, FileSource, Function, Item, Path as Name, Service, Ty};
+use weft_thrift_idl::{Document, Enum, Field, Function, Struct, Type};
 
 /// Aliases that are followed to a type; more lead in a circle.
 const ALIASES_MAX: usize = 100;
@@ -15,7 +15,7 @@ pub(super) struct Idl {
 
 struct Source {
     path: PathBuf,
-    file: File,
+    document: Document,
     /// Other sources, by the names that stand before their types.
     includes: BTreeMap<String, usize>,
 }
@@ -24,7 +24,7 @@ struct Source {
 #[derive(Clone, Copy)]
 pub(super) struct Typed<'a> {
     source: usize,
-    ty: &'a Ty,
+    ty: &'a Type,
 }
 
 /// Fields of a struct, the arguments of a method, or what it may throw.
@@ -34,7 +34,7 @@ pub(super) struct Fields<'a> {
     /// Whose they are, for people.
     pub(super) name: &'a str,
     pub(super) all: &'a [Field],
-    /// Those that the IDL calls required must be there. The parser calls all arguments so, and libraries leave them out.
+    /// Whether `required` is enforced. It is not for arguments, which Thrift libraries may omit.
     pub(super) is_strict: bool,
     /// One of them is there.
     pub(super) is_union: bool,
@@ -82,16 +82,14 @@ impl Idl {
         if let Some(known) = self.sources.iter().position(|source| source.path == path) {
             return Ok(known);
         }
-        let text = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let source = FileSource::new_with_path(path.clone(), &text).map_err(|error| format!("{error:?}"))?;
-        let file = FileParser::new(source).parse().map_err(|error| format!("{error:?}"))?;
-        let included = |item: &Item| match item {
-            Item::Include(include) => Some(include.path.to_string()),
-            _ => None,
-        };
-        let included: Vec<String> = file.items.iter().filter_map(included).collect();
-        let (at, folder) = (self.sources.len(), path.parent().unwrap_or(Path::new("")).to_owned());
-        self.sources.push(Source { path, file, includes: BTreeMap::new() });
+        let bytes = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        // Apache Thrift accepts any encoding in comments and strings.
+        let document = weft_thrift_idl::parse(&String::from_utf8_lossy(&bytes));
+        let document = document.map_err(|error| format!("{}:{error}", path.display()))?;
+        let included = document.includes.clone();
+        let at = self.sources.len();
+        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
+        self.sources.push(Source { path, document, includes: BTreeMap::new() });
         for name in included {
             let other = self.add(&folder.join(&name))?;
             let stem = Path::new(&name).file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -106,21 +104,21 @@ impl Idl {
     /// # Errors
     /// What there is instead.
     pub(super) fn method(&self, service: &str, method: &str) -> Result<Method<'_>, String> {
-        let (mut source, mut name, mut known) = (0, service.to_owned(), Vec::new());
+        let (mut source, mut name, mut known) = (0, service, Vec::new());
         for _ in 0..ALIASES_MAX {
-            let here = || self.sources[source].file.items.iter().filter_map(service_of);
+            let here = || self.sources[source].document.services.iter();
             let only = here().next().filter(|_| source == 0 && here().count() == 1);
-            let Some(found) = here().find(|found| *found.name == *name).or(only) else {
+            let Some(found) = here().find(|found| found.name == name).or(only) else {
                 let all: Vec<&str> = here().map(|service| service.name.as_str()).collect();
                 let path = self.sources[source].path.display();
                 return Err(format!("{path} has no service {name:?}; it has {}", all.join(", ")));
             };
-            if let Some(function) = found.functions.iter().find(|function| *function.name == *method) {
+            if let Some(function) = found.functions.iter().find(|function| function.name == method) {
                 return Ok(Method { source, function });
             }
             known.extend(found.functions.iter().map(|function| function.name.as_str()));
             let Some(extended) = &found.extends else { break };
-            (source, name) = self.place(source, extended)?;
+            (source, name) = self.locate(source, extended)?;
         }
         Err(format!("service {service:?} has no method {method:?}; it has {}", known.join(", ")))
     }
@@ -130,7 +128,7 @@ impl Idl {
     /// # Errors
     /// What there is instead.
     pub(super) fn structure(&self, name: &str) -> Result<Fields<'_>, String> {
-        let all = || self.sources[0].file.items.iter().filter_map(|item| structure(0, item));
+        let all = || self.sources[0].document.structs.iter().map(|found| structure(0, found));
         all().find(|found| found.name == name).ok_or_else(|| {
             let names: Vec<&str> = all().map(|found| found.name).collect();
             format!("{} has no struct {name:?}; it has {}", self.sources[0].path.display(), names.join(", "))
@@ -144,75 +142,61 @@ impl Idl {
     pub(super) fn shape<'a>(&'a self, typed: Typed<'a>) -> Result<Shape<'a>, String> {
         let Typed { mut source, mut ty } = typed;
         for _ in 0..ALIASES_MAX {
-            let of = |ty| Typed { source, ty };
+            let of = |ty: &'a Type| Typed { source, ty };
             let name = match ty {
-                Ty::Void => return Ok(Shape::Void),
-                Ty::Bool => return Ok(Shape::Bool),
-                Ty::Byte | Ty::I8 => return Ok(Shape::I8),
-                Ty::I16 => return Ok(Shape::I16),
-                Ty::I32 => return Ok(Shape::I32),
-                Ty::I64 => return Ok(Shape::I64),
-                Ty::Double => return Ok(Shape::Double),
-                Ty::String => return Ok(Shape::Text),
-                Ty::Binary => return Ok(Shape::Binary),
-                Ty::Uuid => return Ok(Shape::Uuid),
-                Ty::List { value, .. } => return Ok(Shape::List(of(&value.0))),
-                Ty::Set { value, .. } => return Ok(Shape::Set(of(&value.0))),
-                Ty::Map { key, value, .. } => return Ok(Shape::Map(of(&key.0), of(&value.0))),
-                Ty::Path(name) => name,
+                Type::Void => return Ok(Shape::Void),
+                Type::Bool => return Ok(Shape::Bool),
+                Type::I8 => return Ok(Shape::I8),
+                Type::I16 => return Ok(Shape::I16),
+                Type::I32 => return Ok(Shape::I32),
+                Type::I64 => return Ok(Shape::I64),
+                Type::Double => return Ok(Shape::Double),
+                Type::String => return Ok(Shape::Text),
+                Type::Binary => return Ok(Shape::Binary),
+                Type::List(element) => return Ok(Shape::List(of(element))),
+                Type::Set(element) => return Ok(Shape::Set(of(element))),
+                Type::Map(key, value) => return Ok(Shape::Map(of(key), of(value))),
+                // Files written for Thrift 0.17 or earlier may define a type with this name.
+                Type::Uuid => "uuid",
+                Type::Named(name) => name,
             };
-            let (place, name) = self.place(source, name)?;
-            let found = self.sources[place].file.items.iter().find_map(|item| match item {
-                Item::Typedef(alias) if *alias.alias == *name => Some(Err(&alias.r#type.0)),
-                Item::Enum(found) if *found.name == *name => Some(Ok(Shape::Enum(found))),
-                other => structure(place, other).filter(|found| found.name == name).map(|it| Ok(Shape::Struct(it))),
-            });
-            match found {
-                Some(Ok(shape)) => return Ok(shape),
-                Some(Err(aliased)) => (source, ty) = (place, aliased),
-                None => return Err(format!("{} does not define {name}", self.sources[place].path.display())),
+            let (defining, name) = self.locate(source, name)?;
+            let Source { path, document, .. } = &self.sources[defining];
+            if let Some(found) = document.enums.iter().find(|found| found.name == name) {
+                return Ok(Shape::Enum(found));
+            }
+            if let Some(found) = document.structs.iter().find(|found| found.name == name) {
+                return Ok(Shape::Struct(structure(defining, found)));
+            }
+            match document.typedefs.iter().find(|alias| alias.name == name) {
+                Some(alias) => (source, ty) = (defining, &alias.ty),
+                None if *ty == Type::Uuid => return Ok(Shape::Uuid),
+                None => return Err(format!("{} does not define {name}", path.display())),
             }
         }
-        Err("a typedef leads back to itself".to_owned())
+        Err("a typedef refers to itself".to_owned())
     }
 
-    /// In which source a name is looked up, and without what says so.
-    fn place(&self, source: usize, name: &Name) -> Result<(usize, String), String> {
-        let parts: Vec<&str> = name.segments.iter().map(|part| part.as_str()).collect();
-        match parts.as_slice() {
-            [.., file, name] => {
-                let place = self.sources[source].includes.get(*file);
-                let path = self.sources[source].path.display();
-                let place =
-                    place.ok_or_else(|| format!("{path} names {file}.{name}, but includes no {file}.thrift"))?;
-                Ok((*place, (*name).to_owned()))
-            }
-            parts => Ok((source, parts.concat())),
+    /// Splits a name such as `shared.Item` into the index of the defining source and the unqualified name.
+    fn locate<'a>(&self, source: usize, name: &'a str) -> Result<(usize, &'a str), String> {
+        let Some((file, name)) = name.rsplit_once('.') else { return Ok((source, name)) };
+        let Source { path, includes, .. } = &self.sources[source];
+        let last_part = file.rsplit('.').next().unwrap_or(file);
+        match includes.get(file).or_else(|| includes.get(last_part)) {
+            Some(included) => Ok((*included, name)),
+            None => Err(format!("{} refers to {file}.{name}, but does not include {file}.thrift", path.display())),
         }
     }
 }
 
-fn service_of(item: &Item) -> Option<&Service> {
-    match item {
-        Item::Service(service) => Some(service),
-        _ => None,
-    }
-}
-
-fn structure(source: usize, item: &Item) -> Option<Fields<'_>> {
-    let (found, is_union) = match item {
-        Item::Struct(found) => (&found.struct_like, false),
-        Item::Union(found) => (&found.struct_like, true),
-        Item::Exception(found) => (&found.struct_like, false),
-        _ => return None,
-    };
-    Some(Fields { source, name: &found.name, all: &found.fields, is_strict: true, is_union })
+fn structure(source: usize, found: &Struct) -> Fields<'_> {
+    Fields { source, name: &found.name, all: &found.fields, is_strict: true, is_union: found.is_union }
 }
 
 impl<'a> Fields<'a> {
     /// The type of one of them.
     pub(super) fn typed(&self, field: &'a Field) -> Typed<'a> {
-        Typed { source: self.source, ty: &field.ty.0 }
+        Typed { source: self.source, ty: &field.ty }
     }
 }
 
@@ -230,6 +214,6 @@ impl<'a> Method<'a> {
     }
 
     pub(super) fn result(&self) -> Typed<'a> {
-        Typed { source: self.source, ty: &self.function.result_type.0 }
+        Typed { source: self.source, ty: &self.function.result }
     }
 }

@@ -1,7 +1,7 @@
 //! JSON as an IDL has it, to values of Thrift and back.
 
-use pilota_thrift_parser::{Attribute, Enum};
 use serde_json::{Map, Number, Value};
+use weft_thrift_idl::{Enum, Requiredness};
 use weft_thrift_wire::{Kind, Tree};
 
 use super::idl::{Fields, Idl, Shape, Typed};
@@ -13,12 +13,12 @@ impl Idl {
     /// # Errors
     /// Where it is wrong, and what would be right.
     pub(super) fn to_struct(&self, fields: &Fields<'_>, json: &Value, place: &str) -> Result<Tree, String> {
-        let Value::Object(object) = json else { return Err(format!("{place} is {json}: write an object")) };
+        let Value::Object(object) = json else { return Err(format!("{place}: expected an object, found {json}")) };
         let names = || fields.all.iter().map(|field| field.name.as_str());
         if let Some(unknown) = object.keys().find(|key| names().all(|name| name != key.as_str())) {
             let all: Vec<&str> = names().collect();
-            let all = if all.is_empty() { "nothing".to_owned() } else { all.join(", ") };
-            return Err(format!("{place} has {unknown:?}, but {} takes {all}", fields.name));
+            let all = if all.is_empty() { "no fields".to_owned() } else { all.join(", ") };
+            return Err(format!("{place}: unknown field {unknown:?}; {} accepts {all}", fields.name));
         }
         let mut tree = Vec::new();
         for field in fields.all {
@@ -26,10 +26,10 @@ impl Idl {
             match object.get(name).filter(|value| !value.is_null()) {
                 Some(value) => {
                     let value = self.to_tree(fields.typed(field), value, &format!("{place}.{name}"))?;
-                    tree.push((id(field.id)?, value));
+                    tree.push((field.id, value));
                 }
-                None if fields.is_strict && field.attribute == Attribute::Required => {
-                    return Err(format!("{place} lacks {name:?}, which {} requires", fields.name));
+                None if fields.is_strict && field.requiredness == Requiredness::Required => {
+                    return Err(format!("{place}: missing field {name:?}, which {} requires", fields.name));
                 }
                 None => {}
             }
@@ -38,7 +38,7 @@ impl Idl {
     }
 
     fn to_tree(&self, typed: Typed<'_>, json: &Value, place: &str) -> Result<Tree, String> {
-        let wrong = |wanted: &str| format!("{place} is {json}: write {wanted}");
+        let wrong = |wanted: &str| format!("{place}: expected {wanted}, found {json}");
         let text = |wanted: &str| json.as_str().ok_or_else(|| wrong(wanted));
         let elements = || json.as_array().ok_or_else(|| wrong("a list"));
         let all = |of: Typed<'_>| {
@@ -46,14 +46,14 @@ impl Idl {
             elements()?.iter().enumerate().map(element).collect::<Result<Vec<_>, _>>()
         };
         Ok(match self.shape(typed)? {
-            Shape::Void => return Err(wrong("nothing")),
+            Shape::Void => return Err(wrong("no value")),
             Shape::Bool => Tree::Bool(json.as_bool().ok_or_else(|| wrong("true or false"))?),
-            Shape::I8 => Tree::I8(whole(json).ok_or_else(|| wrong("a whole number from -128 to 127"))?),
-            Shape::I16 => Tree::I16(whole(json).ok_or_else(|| wrong("a whole number of 16 bits"))?),
-            Shape::I32 => Tree::I32(whole(json).ok_or_else(|| wrong("a whole number of 32 bits"))?),
-            Shape::I64 => Tree::I64(whole(json).ok_or_else(|| wrong("a whole number of 64 bits"))?),
+            Shape::I8 => Tree::I8(whole(json).ok_or_else(|| wrong("an integer from -128 to 127"))?),
+            Shape::I16 => Tree::I16(whole(json).ok_or_else(|| wrong("a 16-bit integer"))?),
+            Shape::I32 => Tree::I32(whole(json).ok_or_else(|| wrong("a 32-bit integer"))?),
+            Shape::I64 => Tree::I64(whole(json).ok_or_else(|| wrong("a 64-bit integer"))?),
             Shape::Double => Tree::Double(json.as_f64().ok_or_else(|| wrong("a number"))?),
-            Shape::Text => Tree::Bytes(text("text")?.to_owned().into()),
+            Shape::Text => Tree::Bytes(text("a string")?.to_owned().into()),
             Shape::Binary => Tree::Bytes(encode::decode(text("base64")?).map_err(|_| wrong("base64"))?.into()),
             Shape::Uuid => Tree::Uuid(text("a UUID").ok().and_then(uuid).ok_or_else(|| wrong("a UUID"))?),
             Shape::Enum(names) => {
@@ -98,7 +98,7 @@ impl Idl {
     /// The type of elements, as it is written.
     fn kind(&self, typed: Typed<'_>) -> Result<Kind, String> {
         Ok(match self.shape(typed)? {
-            Shape::Void => return Err("void is no type of an element".to_owned()),
+            Shape::Void => return Err("a container element cannot have the type void".to_owned()),
             Shape::Bool => Kind::Bool,
             Shape::I8 => Kind::I8,
             Shape::I16 => Kind::I16,
@@ -128,7 +128,7 @@ impl Idl {
             (Shape::Struct(fields), Tree::Struct(values)) => {
                 let mut object = Map::new();
                 for (number, value) in values {
-                    match fields.all.iter().find(|field| field.id == i32::from(*number)) {
+                    match fields.all.iter().find(|field| field.id == *number) {
                         Some(field) => object.insert(field.name.to_string(), self.to_json(fields.typed(field), value)?),
                         None => object.insert(number.to_string(), plain(value)),
                     };
@@ -192,22 +192,13 @@ fn whole<T: TryFrom<i64>>(json: &Value) -> Option<T> {
     json.as_i64().and_then(|number| T::try_from(number).ok())
 }
 
-fn id(id: i32) -> Result<i16, String> {
-    i16::try_from(id).map_err(|_| format!("{id} is no field's id: they have 16 bits"))
-}
-
 fn uuid(text: &str) -> Option<[u8; 16]> {
     let hex: String = text.chars().filter(|letter| *letter != '-').collect();
     let number = (hex.len() == 32).then(|| u128::from_str_radix(&hex, 16).ok())?;
     number.map(u128::to_be_bytes)
 }
 
-/// The names of an enum with their numbers: one without has the next.
+/// The names and numbers of an enum's members.
 fn numbers(names: &Enum) -> impl Iterator<Item = (&str, i32)> {
-    let mut next = 0;
-    names.values.iter().map(move |value| {
-        let number = value.value.map_or(next, |number| i32::try_from(number.0).unwrap_or(next));
-        next = number.wrapping_add(1);
-        (value.name.as_str(), number)
-    })
+    names.values.iter().map(|value| (value.name.as_str(), value.number))
 }

@@ -68,7 +68,7 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
     let answering = async {
         let mut io = connect(call, &target.tls()?).await?;
         let lost =
-            |error: std::io::Error| Failure::failed(format!("the connection to {} broke: {error}", call.address));
+            |error: std::io::Error| Failure::failed(format!("the connection to {} failed: {error}", call.address));
         io.write_all(&request).await.map_err(lost)?;
         io.flush().await.map_err(lost)?;
         if kind == MessageType::Oneway {
@@ -81,9 +81,9 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
                 Ok(message) => return Ok(Some(message.payload)),
                 Err(Error::Incomplete) if io.read_buf(&mut buffer).await.map_err(lost)? > 0 => {}
                 Err(Error::Incomplete) => {
-                    return Err(Failure::failed(format!("{} ended the connection without an answer", call.address)));
+                    return Err(Failure::failed(format!("{} closed the connection without a response", call.address)));
                 }
-                Err(error) => return Err(Failure::failed(format!("the answer is no Thrift: {error}"))),
+                Err(error) => return Err(Failure::failed(format!("the response is not valid Thrift: {error}"))),
             }
         }
     };
@@ -101,7 +101,7 @@ fn arguments(idl: &Idl, method: &Method<'_>, json: &[String]) -> Result<Tree, Fa
     let text = match given.as_slice() {
         [] => "{}",
         [text] => text.as_str(),
-        _ => return Err(Failure::invalid("a call has one object of arguments: give --json once")),
+        _ => return Err(Failure::invalid("a call takes one JSON object of arguments; pass --json only once")),
     };
     let json = serde_json::from_str(text).map_err(|error| Failure::invalid(format!("--json is not JSON: {error}")))?;
     idl.to_struct(&method.arguments(), &json, "--json").map_err(Failure::invalid)
@@ -112,7 +112,7 @@ fn arguments(idl: &Idl, method: &Method<'_>, json: &[String]) -> Result<Tree, Fa
 /// # Errors
 /// The exception that it, or somebody on the way, has thrown.
 fn result(idl: &Idl, method: &Method<'_>, answer: &bytes::Bytes) -> Result<Value, Failure> {
-    let unreadable = |error: Error| Failure::failed(format!("the answer is not readable: {error}"));
+    let unreadable = |error: Error| Failure::failed(format!("cannot decode the response: {error}"));
     let (head, body) = Head::split(answer).map_err(unreadable)?;
     if head.kind == MessageType::Exception {
         return Err(Failure::thrown(&Exception::read(head.protocol, &body).map_err(unreadable)?.message));
@@ -125,19 +125,20 @@ fn result(idl: &Idl, method: &Method<'_>, answer: &bytes::Bytes) -> Result<Value
         return idl.to_json(method.result(), value).map_err(Failure::failed);
     }
     let throws = method.throws();
-    let thrown = throws.all.iter().find(|field| field.id == i32::from(*id));
+    let thrown = throws.all.iter().find(|field| field.id == *id);
     let (name, value) = match thrown {
         Some(field) => (field.name.as_str(), idl.to_json(throws.typed(field), value).map_err(Failure::failed)?),
-        None => ("an exception that the IDL does not name", json::plain(value)),
+        None => ("an exception that the IDL does not declare", json::plain(value)),
     };
-    Err(Failure::failed(format!("{} threw {name}: {value}", method.function.name.as_str())))
+    Err(Failure::failed(format!("{} threw {name}: {value}", method.function.name)))
 }
 
 async fn connect(call: &ThriftCall, tls: &Tls) -> Result<Box<dyn Io>, Failure> {
     let address = &call.address;
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-    let unreachable =
-        |error| Failure::unreachable(format!("{address}: {error}; is it the Thrift port of a node (thrift.listen)?"));
+    let unreachable = |error| {
+        Failure::unreachable(format!("{address}: {error}; check that this is a node's Thrift port (thrift.listen)"))
+    };
     let stream = host.connect_to(address).await.map_err(unreachable)?.io;
     if !tls.is_set() {
         return Ok(stream);

@@ -62,17 +62,14 @@ fn wrong_arguments_are_told_by_their_place() {
     let idl = idl();
     let method = idl.method("Cart", "get").expect("it is there");
     for (json, wanted) in [
-        ("[]", "--json is []: write an object"),
-        ("{\"usr\": 1}", "--json has \"usr\", but get takes user, like"),
-        ("{\"user\": 1}", "--json.user is 1: write text"),
-        ("{\"like\": {}}", "--json.like lacks \"name\", which Item requires"),
-        (
-            "{\"like\": {\"name\": \"n\", \"size\": \"BIG\"}}",
-            "--json.like.size is \"BIG\": write one of SMALL, LARGE, HUGE",
-        ),
-        ("{\"like\": {\"name\": \"n\", \"parts\": [3]}}", "--json.like.parts[0] is 3: write an object"),
-        ("{\"like\": {\"name\": \"n\", \"notes\": {\"x\": \"\"}}}", "write a whole number of 32 bits"),
-        ("{\"like\": {\"name\": \"n\", \"id\": \"1-2\"}}", "write a UUID"),
+        ("[]", "--json: expected an object, found []"),
+        ("{\"usr\": 1}", "--json: unknown field \"usr\"; get accepts user, like"),
+        ("{\"user\": 1}", "--json.user: expected a string, found 1"),
+        ("{\"like\": {}}", "--json.like: missing field \"name\", which Item requires"),
+        ("{\"like\": {\"name\": \"n\", \"size\": \"BIG\"}}", "--json.like.size: expected one of SMALL, LARGE, HUGE"),
+        ("{\"like\": {\"name\": \"n\", \"parts\": [3]}}", "--json.like.parts[0]: expected an object, found 3"),
+        ("{\"like\": {\"name\": \"n\", \"notes\": {\"x\": \"\"}}}", "expected a 32-bit integer"),
+        ("{\"like\": {\"name\": \"n\", \"id\": \"1-2\"}}", "expected a UUID"),
         ("{", "--json is not JSON"),
     ] {
         let failure = arguments(&idl, &method, &[json.to_owned()]).expect_err(json);
@@ -98,6 +95,29 @@ fn an_idl_is_a_schema_of_events() {
     assert_eq!(refused, "parts[0].name: it is no string");
     let unknown = idl().describe("Gone").expect_err("it is in another file");
     assert!(unknown.contains("has no struct \"Gone\"; it has Item"), "{unknown}");
+}
+
+fn read(text: &[u8]) -> Result<Idl, String> {
+    let folder = tempfile::tempdir().expect("a folder");
+    std::fs::write(folder.path().join("old.thrift"), text).expect("written");
+    Idl::read(&folder.path().join("old.thrift"))
+}
+
+#[test]
+fn reads_files_written_for_older_thrift_versions() {
+    let idl = read(b"// Latin-1: \xe4\ntypedef string uuid\nservice Old { void put(uuid id, i16 count) }")
+        .expect("valid IDL");
+    let method = idl.method("Old", "put").expect("it is defined");
+    let tree = arguments(&idl, &method, &[json!({"id": "a", "count": 2}).to_string()]).expect("valid arguments");
+    assert_eq!(tree, Tree::Struct(vec![(-1, Tree::Bytes("a".into())), (-2, Tree::I16(2))]));
+}
+
+#[test]
+fn rejects_invalid_files() {
+    let error = read(b"struct Item {\n  1 i32 id }").err().expect("a syntax error");
+    assert!(error.ends_with("old.thrift:2:5: expected `:`, found `i32`"), "{error}");
+    let idl = read(b"typedef list<Tree> Tree struct Item { 1: Tree tree }").expect("valid syntax");
+    assert!(idl.describe("Item").expect_err("endless nesting").contains("recursive typedef"));
 }
 
 #[test]

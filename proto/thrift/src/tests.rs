@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pilota_thrift_parser::{Enum, Field, File, FileParser, FileSource, Item, Ty};
 use weft_proto::v1;
+use weft_thrift_idl::{Document, Field, Type};
 use weft_thrift_wire::{Kind, Limits, Protocol, Tree};
 
 use crate::handler::{HANDLE, handle_arguments, handle_result};
@@ -11,38 +11,31 @@ use crate::records::{EventContext, all};
 use crate::service::methods;
 use crate::value::{Form, Value};
 
-fn idl() -> File {
-    FileParser::new(FileSource::new(crate::IDL)).parse().expect("an IDL")
-}
-
-fn enums(file: &File) -> BTreeMap<String, &Enum> {
-    let enums = file.items.iter().filter_map(|item| if let Item::Enum(found) = item { Some(found) } else { None });
-    enums.map(|found| (found.name.to_string(), found)).collect()
+fn idl() -> Document {
+    weft_thrift_idl::parse(crate::IDL).expect("an IDL")
 }
 
 /// A type as `Value::idl` has it.
-fn shown(file: &File, ty: &Ty) -> String {
+fn shown(file: &Document, ty: &Type) -> String {
     let text = match ty {
-        Ty::Void => "void",
-        Ty::Bool => "bool",
-        Ty::I32 => "i32",
-        Ty::I64 => "i64",
-        Ty::Double => "double",
-        Ty::String => "string",
-        Ty::Binary => "binary",
-        Ty::List { value, .. } => return format!("list<{}>", shown(file, &value.0)),
-        Ty::Map { key, value, .. } => return format!("map<{}, {}>", shown(file, &key.0), shown(file, &value.0)),
-        Ty::Path(path) => {
-            let name: String = path.segments.iter().map(|part| part.as_str()).collect();
-            return if enums(file).contains_key(&name) { "enum".to_owned() } else { name };
-        }
+        Type::Void => "void",
+        Type::Bool => "bool",
+        Type::I32 => "i32",
+        Type::I64 => "i64",
+        Type::Double => "double",
+        Type::String => "string",
+        Type::Binary => "binary",
+        Type::List(element) => return format!("list<{}>", shown(file, element)),
+        Type::Map(key, value) => return format!("map<{}, {}>", shown(file, key), shown(file, value)),
+        Type::Named(name) if file.enums.iter().any(|found| found.name == *name) => "enum",
+        Type::Named(name) => name,
         other => panic!("weft.thrift has no {other:?} so far"),
     };
     text.to_owned()
 }
 
-fn fields<'a>(file: &File, fields: &'a [Field]) -> Vec<(i16, &'a str, String)> {
-    let one = |field: &'a Field| (field.id as i16, field.name.as_str(), shown(file, &field.ty.0));
+fn fields<'a>(file: &Document, fields: &'a [Field]) -> Vec<(i16, &'a str, String)> {
+    let one = |field: &'a Field| (field.id, field.name.as_str(), shown(file, &field.ty));
     fields.iter().map(one).collect()
 }
 
@@ -50,14 +43,10 @@ fn fields<'a>(file: &File, fields: &'a [Field]) -> Vec<(i16, &'a str, String)> {
 fn structs_have_the_fields_of_the_file() {
     let (file, ours) = (idl(), all());
     let mut known = BTreeSet::new();
-    for item in &file.items {
-        let (name, of_file) = match item {
-            Item::Struct(found) => (found.name.as_str(), fields(&file, &found.fields)),
-            // It has the fields of a failure, which is the same message.
-            Item::Exception(found) if found.name.as_str() == "WeftError" => ("Failure", fields(&file, &found.fields)),
-            Item::Exception(found) => (found.name.as_str(), fields(&file, &found.fields)),
-            _ => continue,
-        };
+    for defined in &file.structs {
+        // The exception has the fields of a failure, which is the same message.
+        let name = if defined.name == "WeftError" { "Failure" } else { &defined.name };
+        let of_file = fields(&file, &defined.fields);
         let found = ours.iter().find(|(ours, _)| *ours == name);
         assert_eq!(found.map(|(_, fields)| fields), Some(&of_file), "{name}");
         known.insert(name);
@@ -68,10 +57,9 @@ fn structs_have_the_fields_of_the_file() {
 #[test]
 fn the_service_has_the_methods_of_the_file() {
     let (file, ours) = (idl(), methods());
-    let services = file.items.iter().filter_map(|item| if let Item::Service(it) = item { Some(it) } else { None });
-    let services: BTreeMap<&str, _> = services.map(|service| (service.name.as_str(), service)).collect();
+    let services: BTreeMap<&str, _> = file.services.iter().map(|service| (service.name.as_str(), service)).collect();
     let handle = &services["EventHandler"].functions[0];
-    assert_eq!((handle.name.as_str(), shown(&file, &handle.result_type.0).as_str()), (HANDLE, "HandleResult"));
+    assert_eq!((handle.name.as_str(), shown(&file, &handle.result).as_str()), (HANDLE, "HandleResult"));
     let (event, context) = ((1, "event", "Event".to_owned()), (2, "context", "EventContext".to_owned()));
     assert_eq!(fields(&file, &handle.arguments), [event, context]);
     assert_eq!(fields(&file, &handle.throws), [(1, "again", "TryAgain".to_owned())]);
@@ -80,7 +68,7 @@ fn the_service_has_the_methods_of_the_file() {
     for (function, (name, arguments, result)) in weft.functions.iter().zip(ours) {
         assert_eq!(function.name.as_str(), name);
         assert_eq!(fields(&file, &function.arguments), arguments, "{name}");
-        assert_eq!(shown(&file, &function.result_type.0), result, "{name}");
+        assert_eq!(shown(&file, &function.result), result, "{name}");
         let throws: Vec<_> = fields(&file, &function.throws);
         let declared = vec![(1, "error", "WeftError".to_owned())];
         assert_eq!(throws, if name == "ping" { Vec::new() } else { declared }, "{name}");
@@ -105,12 +93,11 @@ fn enums_have_the_numbers_of_weft_v1() {
         ("Verdict", "VERDICT", |number| name(number, v1::Verdict::as_str_name)),
         ("HandlerState", "HANDLER_STATE", |number| name(number, v1::HandlerState::as_str_name)),
     ];
-    let enums = enums(&file);
-    for (name, found) in &enums {
+    for found in &file.enums {
+        let name = &found.name;
         let (_, prefix, of) = of_v1.iter().find(|(known, ..)| known == name).expect(name);
         for value in &found.values {
-            let number = value.value.as_ref().expect("each has its number").0 as i32;
-            assert_eq!(of(number), Some(format!("{prefix}_{}", value.name.as_str()).as_str()), "{name}");
+            assert_eq!(of(value.number), Some(format!("{prefix}_{}", value.name).as_str()), "{name}");
         }
         assert_eq!(of(found.values.len() as i32 + 1), None, "{name} lacks one of weft.v1");
     }
