@@ -1,7 +1,7 @@
-//! Weft's own API over HTTP: one row for each route.
+//! The HTTP routes of Weft's own API.
 //!
-//! Things have paths, as `/v1/topics/{name}`: GET reads them, POST makes one of a collection, PATCH changes what the body
-//! names, DELETE deletes. What is neither of these is a verb behind a colon, and POST, as `/v1/schedules/{name}:fire`.
+//! Each resource has a path, such as `/v1/topics/{name}`. GET reads, POST creates, PATCH updates the fields in the body,
+//! and DELETE deletes. Other operations use POST with a verb after a colon, such as `/v1/schedules/{name}:fire`.
 
 use crate::api::Route;
 
@@ -27,7 +27,7 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/producers", "Events/OpenProducer"),
     Route::get("/v1/groups", "Topics/ListGroups"),
     Route::get("/v1/topics/{topic}/groups", "Topics/ListGroups")
-        .named("ListGroupsOfTopic", "The groups of a topic, by name."),
+        .named("ListGroupsOfTopic", "Lists the consumer groups of a topic, by name."),
     Route::post("/v1/topics/{topic}/groups", "Topics/CreateGroup"),
     Route::get("/v1/topics/{topic}/groups/{group}", "Topics/DescribeGroup"),
     Route::patch("/v1/topics/{topic}/groups/{group}", "Topics/ConfigureGroup").of_field("settings"),
@@ -47,18 +47,18 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/schedules/{name}:pause", "Schedules/PauseSchedule").fixed("paused", "true"),
     Route::post("/v1/schedules/{name}:resume", "Schedules/PauseSchedule")
         .fixed("paused", "false")
-        .named("ResumeSchedule", "Has a schedule go on. What would have fired meanwhile does not."),
+        .named("ResumeSchedule", "Resumes a paused schedule. Missed ticks are skipped."),
     Route::post("/v1/schedules/{name}:fire", "Schedules/FireSchedule"),
     Route::get("/v1/services", "Services/ListServices"),
     Route::get("/v1/services/{service}", "Services/DescribeService"),
     Route::patch("/v1/services/{service}", "Services/ConfigureService"),
     Route::get("/v1/services/{service}/instances", "Services/DescribeService")
-        .named("ListInstances", "The instances of a service, with their health."),
+        .named("ListInstances", "Lists the instances of a service, with their health."),
     Route::post("/v1/services/{service}/instances", "Services/RegisterInstance"),
     Route::delete("/v1/services/{service}/instances/{address}", "Services/DeregisterInstance"),
     Route::post("/v1/instances/{instance}:renew", "Services/RenewInstance"),
     Route::delete("/v1/instances/{instance}", "Services/DeregisterInstance")
-        .named("DeregisterInstanceById", "Takes an instance out, by its id."),
+        .named("DeregisterInstanceById", "Deregisters an instance by its ID."),
     Route::get("/v1/roles", "Access/ListRoles"),
     Route::put("/v1/roles/{name}", "Access/SetRole"),
     Route::delete("/v1/roles/{name}", "Access/DeleteRole"),
@@ -79,7 +79,7 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/cluster/members/{node}:drain", "Cluster/DrainNode"),
     Route::post("/v1/cluster/members/{node}:undrain", "Cluster/DrainNode")
         .fixed("undo", "true")
-        .named("UndrainNode", "Has a drained node take its share again."),
+        .named("UndrainNode", "Cancels the drain of a node."),
     Route::delete("/v1/cluster/members/{node}", "Cluster/RemoveNode"),
     Route::get("/v1/cluster/shards", "Cluster/ListShards"),
     Route::post("/v1/cluster/shards/{shard}:transfer", "Cluster/TransferShard"),
@@ -124,24 +124,24 @@ mod tests {
     fn the_page_has_every_route() {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("good descriptors");
         let api = Api::new(&pool, PACKAGE, ROUTES).expect("all methods and fields are there");
-        let mut table = "| request | method | |\n|---|---|---|\n".to_owned();
+        let mut table = "| Request | Method | Description |\n|---|---|---|\n".to_owned();
         for route in ROUTES {
             let is_it =
                 |operation: &&Operation| (operation.route.path, operation.route.method) == (route.path, route.method);
             let operation = api.operations().find(is_it).expect("it is there");
             table += &format!("| `{} {}` | `{}` | {} |\n", route.method, route.path, route.rpc, operation.summary());
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/json-api.md");
-        let page = std::fs::read_to_string(path).expect("docs/json-api.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/json-api.md");
+        let page = std::fs::read_to_string(path).expect("docs/reference/json-api.md");
         let start =
-            page.find("| request | method").or_else(|| page.find("## Requests")).expect("a place for the table");
+            page.find("| Request | Method").or_else(|| page.find("## Requests")).expect("a place for the table");
         let end = page.find("## Requests").expect("what follows the table");
         let wanted = format!("{}{table}\n{}", &page[..start], &page[end..]);
         if std::env::var_os("WEFT_BLESS").is_some() {
-            std::fs::write(path, &wanted).expect("write docs/json-api.md");
+            std::fs::write(path, &wanted).expect("write docs/reference/json-api.md");
         }
-        let page = std::fs::read_to_string(path).expect("docs/json-api.md");
-        assert_eq!(page, wanted, "WEFT_BLESS=1 cargo test -p weft-transcode writes it anew");
+        let page = std::fs::read_to_string(path).expect("docs/reference/json-api.md");
+        assert_eq!(page, wanted, "WEFT_BLESS=1 cargo test -p weft-transcode regenerates it");
     }
 
     #[test]

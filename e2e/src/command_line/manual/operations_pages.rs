@@ -1,5 +1,101 @@
 //! Test setup for the pages on services, deployment, security and operations.
 
-use super::Page;
+use super::{INSTALLED, KUBERNETES, PLAIN, Page, ROOT, S3};
 
-pub(super) const PAGES: &[Page] = &[];
+/// The gRPC service that `weft dev` starts stands in for the one in the examples.
+const GREETER: (&str, &str) = ("shop.Cart", "weft.demo.v1.Greeter");
+const BUILDS: &str = "builds Weft; covered by `cargo xtask proof`";
+
+pub(super) const PAGES: &[Page] = &[
+    Page { name: "services/discovery", stands_for: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
+    Page { name: "services/load-balancing", stands_for: &[("/Get", "/Greet"), GREETER], ..PLAIN },
+    Page {
+        name: "services/grpc",
+        before: r#"cp "$REPOSITORY"/proto/proto/weft/demo/v1/*.proto cart.proto"#,
+        stands_for: &[("/Get", "/Greet"), (r#"{"id""#, r#"{"name""#), GREETER],
+        ..PLAIN
+    },
+    Page {
+        name: "services/http",
+        stands_for: &[
+            ("--address 10.0.0.7:8080", "--address $SERVER"),
+            ("10.0.0.7:8080", "'$SERVER'"),
+            ("10.0.0.8:8080", "$SERVER"),
+            ("10.0.0.9:8080", "$SERVER"),
+        ],
+        ..PLAIN
+    },
+    Page {
+        name: "services/thrift",
+        before: r"weft topic create orders; printf '\x80\x01\0\x01\0\0\0\x03get\0\0\0\x01\0' > captured.bin",
+        stands_for: &[("10.0.0.7:9090", "$SERVER")],
+        left_out: &[("weft thrift call", "needs a Thrift server")],
+        ..PLAIN
+    },
+    Page {
+        name: "deploy/install",
+        before: INSTALLED,
+        stands_for: &[("/etc/weft", "etc")],
+        left_out: &[
+            ("cargo install", "builds Weft in release mode"),
+            ("cargo xtask image", BUILDS),
+            ("sysctl", ROOT),
+            ("apt install", ROOT),
+            ("install -m", ROOT),
+            ("systemctl", ROOT),
+            ("docker compose", "needs Docker"),
+        ],
+        ..PLAIN
+    },
+    Page { name: "deploy/kubernetes", left_out: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
+    Page {
+        name: "security/tls",
+        flags: &["--tls"],
+        before: "weft ca ensure n1 --dir ca --out certificates; export CURL_CA_BUNDLE=$(echo weft-dev-*/clients/ca.pem)",
+        stands_for: &[
+            ("weft.example.com:7400", "$NODE"),
+            ("clients-ca/ca.pem", "$CURL_CA_BUNDLE"),
+            ("localhost:7403", "https://$ADMIN"),
+        ],
+        ..PLAIN
+    },
+    Page {
+        name: "security/authentication",
+        flags: &["--access"],
+        stands_for: &[("weft_...", "$(cat weft-dev-*/admin.token)")],
+        refused: &["topic delete"],
+        ..PLAIN
+    },
+    Page {
+        name: "security/authorization",
+        flags: &["--access"],
+        before: "export WEFT_TOKEN=$(cat weft-dev-*/admin.token)",
+        ..PLAIN
+    },
+    Page { name: "security/namespaces", ..PLAIN },
+    Page { name: "operations/scaling", ..PLAIN },
+    Page {
+        name: "operations/backup",
+        before: "weft topic create orders\nweft publish orders --data tea",
+        stands_for: &[("/backup/weft", "$HOME/backups")],
+        left_out: &[
+            ("into a new cluster", "needs a second cluster; covered by `e2e backup`"),
+            ("AWS_", S3),
+            ("s3://", S3),
+        ],
+        ..PLAIN
+    },
+    Page {
+        name: "operations/quorum-loss",
+        left_out: &[("weft recover", "needs a cluster that has lost its quorum")],
+        ..PLAIN
+    },
+    Page { name: "operations/monitoring", stands_for: &[("weft top", "weft top --once --interval 1s")], ..PLAIN },
+    Page {
+        name: "operations/console",
+        left_out: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)],
+        ..PLAIN
+    },
+    Page { name: "operations/troubleshooting", before: "weft topic create orders", ..PLAIN },
+    Page { name: "reference/json-api", refused: &["\"many\""], endless: &["members:watch"], ..PLAIN },
+];
