@@ -1,12 +1,12 @@
-# Weft and nothing else: no shell, no libraries. `cargo xtask image` builds it from the folder that it prepares, the same bytes
-# each time; with Docker: docker build --file deploy/Dockerfile target/image
+# A minimal image, without a shell or libraries. `cargo xtask image` prepares the build context and builds the image
+# reproducibly. To build that context with Docker: docker build --file deploy/Dockerfile target/image
 FROM scratch
 LABEL org.opencontainers.image.title="weft" \
       org.opencontainers.image.description="Service mesh and event bus in one binary" \
       org.opencontainers.image.licenses="Apache-2.0"
-# The binary, and the certificate authorities that the web trusts.
+# The binary and the public root certificates.
 COPY root/ /
-# What the user below may write, if nothing is mounted there. The root folder may be read-only.
+# Directories that the user below can write to if nothing is mounted there. The root file system can be read-only.
 COPY --chown=65532:65532 own/ /var/lib/weft/
 COPY --chown=65532:65532 own/ /etc/weft/
 ENV PATH=/usr/bin

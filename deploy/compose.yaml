@@ -1,7 +1,7 @@
-# Three nodes on one machine, in containers: `cargo xtask image`, then `docker compose --file deploy/compose.yaml up --wait`.
-# Clients connect to 127.0.0.1:7400, 7410 or 7420. `down --volumes` removes the cluster with its data.
+# A three-node cluster on one machine. Run `cargo xtask image`, then `docker compose --file deploy/compose.yaml up --wait`.
+# Clients connect to 127.0.0.1:7400, 7410 or 7420. `down --volumes` deletes the cluster and its data.
 #
-# On machines of their own each node is the same: the image, a volume, certificates, seeds. See docs/install.md.
+# To run containers on separate machines, see docs/deploy/install.md.
 name: weft
 
 x-node: &node
@@ -10,7 +10,7 @@ x-node: &node
     certificates:
       condition: service_completed_successfully
   restart: unless-stopped
-  # A node hands over and ends what is under way before it stops: node.stop_timeout, and a checkpoint.
+  # Must cover a graceful shutdown: node.stop_timeout and the final checkpoint.
   stop_grace_period: 60s
   read_only: true
   cap_drop: [ALL]
@@ -25,15 +25,15 @@ x-node: &node
     start_period: 60s
 
 x-settings: &settings
-  # Every key of weft.toml is a variable: node.seeds is WEFT_NODE__SEEDS.
+  # Every key of weft.toml can be set as an environment variable: node.seeds is WEFT_NODE__SEEDS.
   WEFT_NODE__SEEDS: n1:7401,n2:7401,n3:7401
   WEFT_RAFT__BOOTSTRAP_EXPECT: "3"
   WEFT_TLS__CA: /etc/weft/ca.pem
-  # Nodes have neither TLS for clients nor access control: below, their ports are published for this machine alone.
+  # The nodes have no client TLS or access control, so their ports are published on loopback only.
   WEFT_API__INSECURE: "true"
 
 services:
-  # Makes a CA and a certificate for each node, once; the CA's key stays in a volume that no node has.
+  # Generates a CA and the node certificates on first start. The CA key stays in a volume that no node mounts.
   certificates:
     image: ${WEFT_IMAGE:-weft:latest}
     command: [ca, ensure, n1, n2, n3, --dir, /var/lib/weft, --out, /etc/weft]

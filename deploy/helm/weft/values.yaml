@@ -1,15 +1,15 @@
-# What can be set, with its default. values.schema.json checks it; docs/kubernetes.md explains it.
+# Default values. values.schema.json validates them, and docs/deploy/kubernetes.md is the guide.
 
-# How many nodes. With fewer, the last ones hand over all that they hold before they end.
+# Number of nodes. When you lower it, the last pods move their data to the others before they exit.
 replicas: 3
 
-# How many empty nodes found the cluster together. 0: as many as there are at the installation; upgrades keep that. Where
-# a tool renders the chart without the cluster's API (Argo CD, `helm template`), name it.
+# Number of nodes that bootstrap the cluster. 0 uses `replicas` at install time, and keeps that number across upgrades.
+# Set it explicitly if a tool renders the chart without cluster access (Argo CD, `helm template`).
 founders: 0
 
 image:
   repository: weft
-  # Empty: the chart's appVersion.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -17,62 +17,64 @@ imagePullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
 
-# Any key of the node's configuration (deploy/weft.toml has them all), for example
+# Node configuration; deploy/weft.toml lists every key. For example:
 #   config:
 #     raft: {forget_after: 30m}
 #     log: {format: json}
-# With `kubernetes: {services: true}` the chart lets nodes read Services and EndpointSlices: those of all namespaces, or of those
-# that `namespaces: "shop,bank"` names.
+# If the pod network's MTU is below 1480, set `link: {mtu: 1200}`, or the cluster will not form.
+# `kubernetes: {services: true}` lets the nodes read Services and EndpointSlices in all namespaces, or only in those listed
+# in `namespaces: "shop,bank"`.
 config: {}
 
-# The zone of a node. Empty: the label topology.kubernetes.io/zone of the machine it runs on, which Kubernetes tells pods
-# from 1.35 on. Before that, and where machines have no such label, all nodes are in the zone `default`.
+# Zone of all nodes. If empty, each node uses its machine's label topology.kubernetes.io/zone, which Kubernetes exposes to
+# pods from 1.35. On older versions, or without that label, the zone is `default`.
 zone: ""
 
 certificates:
-  # A Secret of type kubernetes.io/tls with the certificate and key of the CA that signs the nodes' certificates. Empty:
-  # the chart makes a CA once and keeps it, also when the release is uninstalled.
+  # Name of a kubernetes.io/tls Secret with the CA that signs the node certificates. If empty, the chart generates a CA once
+  # and keeps it, even after an uninstall.
   caSecret: ""
-  # Lets cert-manager make that CA's certificate.
+  # Use cert-manager to issue the CA certificate.
   certManager:
     enabled: false
-    # Who signs it: an Issuer or ClusterIssuer, {name: ..., kind: ...}. Empty: it signs itself.
+    # The Issuer or ClusterIssuer that signs the CA, as {name: ..., kind: ...}. If empty, the CA is self-signed.
     issuerRef: {}
-  # How long a node's certificate is good. It gets a new one with each new pod.
+  # Validity of node certificates, in days. Every new pod gets a new certificate.
   nodeDays: 3650
 
-# TLS on the ports for clients and operators: docs/kubernetes.md says which names the certificate must have.
+# TLS on the client and admin ports. docs/deploy/kubernetes.md lists the names that the certificate needs.
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes them. What changes in it is used within minutes. Empty: these
-  # ports speak without TLS.
+  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. Nodes load changes within minutes.
+  # If empty, these ports use plaintext.
   secretName: ""
-  # Serve who speaks without TLS as well, while clients move.
+  # Also accept plaintext connections, while you migrate clients to TLS.
   plain: false
 
-# Who may do what: docs/access.md.
+# Access control; see docs/security/authentication.md.
 access:
-  # Clients show a token or a certificate, and may do what their roles allow.
+  # Require clients to authenticate, and restrict them to the permissions of their roles.
   enforce: false
-  # A Secret with an administrator's token under the key `token`, as `weft token generate` makes it. Empty: the chart makes one once
-  # and keeps it, also when the release is uninstalled.
+  # Name of a Secret whose key `token` holds an admin token from `weft token generate`. If empty, the chart generates a token
+  # once and keeps it, even after an uninstall.
   tokenSecret: ""
 
-# Copies of all that the cluster holds, again and again: docs/backup.md.
+# Scheduled backups; see docs/operations/backup.md.
 backup:
-  # Where they go: s3://BUCKET/PREFIX. Empty: there are none.
+  # Backup location, as s3://BUCKET/PREFIX. If empty, backups are disabled.
   to: ""
-  # When, as cron has it.
+  # Backup schedule, in cron syntax.
   schedule: "0 2 * * *"
-  # A Secret with the variables of the S3 store: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for another than Amazon's
-  # AWS_ENDPOINT_URL. Empty: the machine has keys of its own.
+  # Name of a Secret with the S3 environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for stores
+  # other than AWS, AWS_ENDPOINT_URL. The job does not use the machine's credentials by default.
   secretName: ""
 
+# The persistent volume of each node.
 storage:
   size: 20Gi
-  # Empty: the cluster's default.
+  # Defaults to the cluster's default StorageClass.
   className: ""
 
-# What the default configuration needs: its budgets of bytes together are below 3 GiB.
+# Sized for the default configuration, whose memory limits add up to less than 3 GiB.
 resources:
   requests:
     cpu: 500m
@@ -80,40 +82,40 @@ resources:
   limits:
     memory: 4Gi
 
-# How long a node may take to hand over its leaderships and finish what clients have under way, in seconds.
+# Seconds that a stopping node has to transfer its leaderships and finish requests in flight.
 stopSeconds: 30
-# How long a node that does not come back, because there are fewer replicas, may take to hand over what it holds, in seconds. What
-# is on its volume then stays there.
+# Seconds that a node has to move its data when you scale down. Data that has not moved by then stays on its volume.
+# A hung pod is also killed only after this time.
 drainSeconds: 86400
-# How long a node may take to read its disk when it starts, in seconds.
+# Seconds that a starting node has to read its disk.
 startSeconds: 600
 
-# Only pods from this ordinal on get a new version: 2 of 3 nodes stay as they are with `2`. 0: all.
+# Update only pods with this ordinal or higher. With three nodes, 2 updates one pod and 0 updates all.
 updatePartition: 0
 
-# Where clients connect.
+# The Service that clients connect to.
 service:
   type: ClusterIP
   annotations: {}
 
-# The door for Thrift clients: one more port of the pods and of both Services, for those whom the NetworkPolicy lets in as clients.
+# The Thrift listener. Adds a port to the pods and both Services, open to networkPolicy.clients.
 thrift:
   enabled: false
   port: 7402
 
-# Pods that may be away at once by a planned eviction (a machine that is drained).
+# Number of pods that voluntary evictions, such as a machine drain, may take down at once.
 maxUnavailable: 1
 
-# Rules of who may connect. Nodes to each other, always; the kubelet's probes need no rule.
+# Ingress rules. Nodes can always reach each other, and kubelet probes need no rule.
 networkPolicy:
   enabled: true
-  # Peers (as in a NetworkPolicy) that may connect as clients: at first all pods of the release's namespace. Empty: nobody but nodes.
+  # NetworkPolicy peers that may connect as clients. Defaults to all pods in the release's namespace. If empty, only nodes may.
   clients:
     - podSelector: {}
-  # Peers that may read metrics and the state of nodes. Empty: nobody.
+  # NetworkPolicy peers that may reach the admin port (metrics and console). If empty, none may.
   operators: []
 
-# For the Prometheus operator.
+# Resources for the Prometheus Operator and the Grafana dashboard sidecar.
 metrics:
   serviceMonitor:
     enabled: false

@@ -1,5 +1,5 @@
-# Alerts for Prometheus: name this file under `rule_files`. They are about the job `weft`; the Helm chart puts the pods of its
-# release in its place.
+# Prometheus alert rules. List this file under `rule_files`. The rules select the job `weft`; the Helm chart replaces that
+# selector with the pods of its release.
 groups:
   - name: weft
     rules:
@@ -7,80 +7,80 @@ groups:
         expr: max(weft_cluster_registry_led{job="weft"}) == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "no topics, groups or services can be made: `weft cluster status` says what is missing"}
+        annotations: {summary: "The registry has no leader, so topics, groups and services cannot be created. Run `weft cluster status`."}
       - alert: WeftShardsWithoutOwner
         expr: max(weft_cluster_shards{job="weft"} - weft_cluster_shards_owned{job="weft"}) > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $value }} shards have no owner: their partitions take and give no events"}
+        annotations: {summary: "{{ $value }} shards have no leader, so their partitions are unavailable."}
       - alert: WeftNoFurtherFailure
         expr: >-
           max(weft_cluster_nodes{job="weft"}) > 2 and
           (min(weft_cluster_registry_failures_max{job="weft"}) == 0 or min(weft_cluster_shards_failures_max{job="weft"}) == 0)
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "the next node that fails stops a part of the cluster: `weft check` says why"}
+        annotations: {summary: "One more node failure would make part of the cluster unavailable. Run `weft check`."}
       - alert: WeftShardsUnderreplicated
         expr: max(weft_cluster_shards_underreplicated{job="weft"}) > 0
         for: 30m
         labels: {severity: warning}
-        annotations: {summary: "{{ $value }} shards have too few good replicas"}
+        annotations: {summary: "{{ $value }} shards have too few healthy replicas."}
       - alert: WeftNodeAway
         expr: max by (peer) (weft_link_verdict{job="weft"}) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.peer }} cannot be reached by other nodes"}
+        annotations: {summary: "{{ $labels.peer }} is unreachable from other nodes."}
       - alert: WeftDiskNearlyFull
         expr: weft_storage_full{job="weft"} > 0 or weft_raft_paused_groups{job="weft"} > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} refuses publishes: make room on its volume"}
+        annotations: {summary: "{{ $labels.instance }} is rejecting publishes because its disk is nearly full. Free space; do not restart it."}
       - alert: WeftDiskRots
         expr: increase(weft_storage_segments_damaged_total{job="weft"}[1h]) > 0 or weft_raft_fenced_groups{job="weft"} > 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} found damage on its volume; it heals by itself, the disk may not"}
+        annotations: {summary: "{{ $labels.instance }} found corrupt data. Weft rebuilds the replicas automatically; inspect the disk."}
       - alert: WeftClientsPushedBack
         expr: rate(weft_events_overloaded_total{job="weft"}[5m]) > 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} refuses publishes for lack of room"}
+        annotations: {summary: "{{ $labels.instance }} is overloaded and rejecting publishes."}
       - alert: WeftGroupLags
         expr: max by (topic, group) (weft_shard_group_oldest_seconds{job="weft"}) > 600
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.group }} has not handled events of {{ $labels.topic }} that are older than 10 minutes"}
+        annotations: {summary: "Group {{ $labels.group }} is more than 10 minutes behind on topic {{ $labels.topic }}."}
       - alert: WeftEventsParked
         expr: sum by (topic, group) (increase(weft_shard_group_parked_total{job="weft"}[10m])) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.group }} gives up events of {{ $labels.topic }}: `weft group parked show` lists them"}
+        annotations: {summary: "Group {{ $labels.group }} is dead-lettering events of topic {{ $labels.topic }}. Run `weft group parked list`."}
       - alert: WeftServiceFails
         expr: >-
           sum by (service) (rate(weft_calls_seconds_count{job="weft", code!~"OK|CANCELLED|HTTP_4XX|NOT_FOUND|INVALID_ARGUMENT"}[5m]))
           / sum by (service) (rate(weft_calls_seconds_count{job="weft"}[5m])) > 0.05
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.service }} fail"}
+        annotations: {summary: "{{ $value | humanizePercentage }} of calls to {{ $labels.service }} are failing."}
       - alert: WeftNodeRefused
         expr: increase(weft_link_refused_total{job="weft"}[10m]) > 0
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} and a peer refuse each other: another CA, name or cluster"}
+        annotations: {summary: "{{ $labels.instance }} and a peer reject each other because of a CA, name or cluster mismatch."}
       - alert: WeftCertificateEnds
         expr: weft_link_certificate_days_left{job="weft"} < 30
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} needs a new certificate; in Kubernetes, delete its pod"}
+        annotations: {summary: "The node certificate of {{ $labels.instance }} expires within 30 days. On Kubernetes, delete the pod to renew it."}
       - alert: WeftPortCertificateEnds
-        # A port without TLS says 0.
+        # A port without TLS reports 0.
         expr: (weft_api_certificate_days_left{job="weft"} != 0) < 14 or weft_api_certificate_refused{job="weft"} > 0
         for: 15m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} needs a good certificate for clients"}
+        annotations: {summary: "The client port certificate of {{ $labels.instance }} expires within 14 days, or its files are invalid."}
       - alert: WeftClockWrong
         expr: increase(weft_link_clock_refused_total{job="weft"}[10m]) > 0
         labels: {severity: warning}
-        annotations: {summary: "the clock of {{ $labels.instance }} is wrong"}
+        annotations: {summary: "The clock of {{ $labels.instance }} differs from its peers' clocks. Check NTP."}
       - alert: WeftVersionsMixed
         expr: count(count by (version) (weft_build_info{job="weft"})) > 1
         for: 1d
         labels: {severity: warning}
-        annotations: {summary: "nodes run {{ $value }} versions for more than a day: end the upgrade"}
+        annotations: {summary: "Nodes have been running {{ $value }} different versions for more than a day. Complete the upgrade."}

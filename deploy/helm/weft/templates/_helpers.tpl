@@ -9,7 +9,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The headless Service: how nodes find each other, and the pods' DNS domain. */}}
+{{/* Name of the headless Service, used for peer discovery and as the pods' DNS domain. */}}
 {{- define "weft.nodes" -}}
 {{ include "weft.fullname" . }}-nodes
 {{- end -}}
@@ -34,12 +34,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{ default (printf "%s-ca" (include "weft.fullname" .)) .Values.certificates.caSecret }}
 {{- end -}}
 
-{{/* Where commands in pods find a node that is ready: by a name that the certificate has. */}}
+{{/* Address of the client Service, for CLI commands in pods. With TLS it uses a name that the certificate lists. */}}
 {{- define "weft.host" -}}
 {{ if .Values.tls.secretName }}https://{{ include "weft.fullname" . }}.{{ .Release.Namespace }}.svc{{ else }}{{ include "weft.fullname" . }}{{ end }}
 {{- end -}}
 
-{{/* What they need for that. */}}
+{{/* TLS environment variables for CLI commands in pods. */}}
 {{- define "weft.clientVariables" -}}
 - {name: WEFT_TLS_CA, value: /ports/ca.crt}
 - {name: WEFT_TLS_CERT, value: /ports/tls.crt}
@@ -66,7 +66,7 @@ secret:
     - {key: token, path: token}
 {{- end -}}
 
-{{/* The volumes of a pod whose command asks nodes: what it needs for TLS and access control. */}}
+{{/* Volumes that a client pod needs for TLS and access control. */}}
 {{- define "weft.clientVolumes" -}}
 {{- if or .Values.tls.secretName .Values.access.enforce -}}
 volumes:
@@ -79,7 +79,7 @@ volumes:
 {{- end -}}
 {{- end -}}
 
-{{/* The same for its container. */}}
+{{/* Mounts for those volumes. */}}
 {{- define "weft.clientMeans" -}}
 {{- if or .Values.tls.secretName .Values.access.enforce -}}
 env:
@@ -99,28 +99,28 @@ volumeMounts:
 {{- end -}}
 {{- end -}}
 
-{{/* The founders are a part of each pod: another number would restart them all, so the first one stays. */}}
+{{/* The bootstrap count is part of the pod template. Changing it would restart every pod, so the first value is kept. */}}
 {{- define "weft.founders" -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "weft.fullname" .) -}}
 {{- $kept := dig "metadata" "annotations" "weft.dev/founders" "" $running -}}
 {{- if and .Release.IsInstall (gt (int .Values.founders) (int .Values.replicas)) -}}
-{{- fail "founders is more than replicas: the nodes would wait for others for ever. It counts only at the founding, so lower it" -}}
+{{- fail "founders exceeds replicas, so the cluster would never bootstrap: lower founders (it has no effect after bootstrap)" -}}
 {{- end -}}
 {{- if .Values.founders -}}{{ int .Values.founders }}
 {{- else -}}{{ default (int .Values.replicas) $kept }}
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses a key of `config` that the chart's ports, volumes and probes rely on. */}}
+{{/* Rejects `config` keys that the chart's ports, volumes and probes rely on. */}}
 {{- define "weft.checkKey" -}}
 {{- $instead := dict "node.zone" "zone" "node.stop_timeout" "stopSeconds" "raft.bootstrap_expect" "founders" "tls.ca" "certificates" "tls.cert" "certificates" "tls.key" "certificates" -}}
 {{- if .Values.access.enforce -}}
 {{- $instead = merge $instead (dict "access.mode" "access.enforce" "access.admin_token_file" "access") -}}
 {{- end -}}
 {{- if hasKey $instead .key -}}
-{{- fail (printf "config.%s is set by the chart: leave it out, and use the value %s" .key (get $instead .key)) -}}
+{{- fail (printf "config.%s is set by the chart: remove it and use the value %s" .key (get $instead .key)) -}}
 {{- else if has .key (list "node.name" "node.dir" "node.listen" "node.peer_listen" "node.admin_listen" "node.advertise" "node.seeds") -}}
-{{- fail (printf "config.%s is set by the chart, whose names, ports and volumes rely on it: leave it out" .key) -}}
+{{- fail (printf "config.%s is set by the chart, whose names, ports and volumes rely on it: remove it" .key) -}}
 {{- end -}}
 {{- end -}}
 

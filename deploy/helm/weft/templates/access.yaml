@@ -5,7 +5,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "weft.labels" . | nindent 4 }}
 ---
-# A pod that is told to end asks whether it is to come back.
+# A terminating pod reads its StatefulSet to tell a restart from a scale-down.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -27,7 +27,7 @@ subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
 {{- $asked := default dict .Values.config.kubernetes }}
 {{- if $asked.services }}
-{{- /* One role for all namespaces, or one in each that is named. */}}
+{{- /* One ClusterRole for all namespaces, or one Role in each listed namespace. */}}
 {{- $namespaces := splitList "," (default "" $asked.namespaces) }}
 {{- range $namespace := $namespaces }}
 {{- $where := trim $namespace }}

@@ -2,7 +2,7 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  # Kubernetes takes 52 characters.
+  # CronJob names are limited to 52 characters.
   name: {{ include "weft.fullname" . | trunc 45 | trimSuffix "-" }}-backup
   labels: {{- include "weft.labels" . | nindent 4 }}
 spec:
@@ -12,7 +12,7 @@ spec:
   failedJobsHistoryLimit: 3
   jobTemplate:
     spec:
-      # One that breaks off goes on where it was.
+      # A retry resumes the interrupted backup.
       backoffLimit: 3
       template:
         metadata:

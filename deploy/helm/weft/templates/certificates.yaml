@@ -1,5 +1,5 @@
 {{- if and .Values.certificates.certManager.enabled .Values.certificates.caSecret }}
-{{- fail "certificates: name a caSecret or enable certManager, not both" }}
+{{- fail "certificates: set caSecret or enable certManager, not both" }}
 {{- end }}
 {{- $secret := include "weft.caSecret" . }}
 {{- if .Values.certificates.certManager.enabled }}
@@ -29,7 +29,7 @@ spec:
   privateKey:
     algorithm: Ed25519
     encoding: PKCS8
-    # A new key would part old pods from new ones.
+    # With a new key, old and new pods would reject each other.
     rotationPolicy: Never
   issuerRef: {{- toYaml $issuer | nindent 4 }}
 {{- else if not .Values.certificates.caSecret }}
@@ -43,7 +43,7 @@ metadata:
     # Volumes outlive the release, and their nodes need the same CA again.
     helm.sh/resource-policy: keep
 type: kubernetes.io/tls
-# Each rendering without the cluster's API makes another CA. That one is refused, rather than part new pods from old ones.
+# Rendering without cluster access generates a new CA each time. Immutability stops it from replacing the one in use.
 immutable: true
 data:
   {{- if $kept }}

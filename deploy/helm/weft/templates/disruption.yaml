@@ -1,5 +1,5 @@
 {{- if and (gt (int .Values.maxUnavailable) 1) (ge (mul 2 (int .Values.maxUnavailable)) (int .Values.replicas)) }}
-{{- fail "maxUnavailable lets half of the nodes go at once, and a majority has to stay: lower it" }}
+{{- fail "maxUnavailable would allow evicting half of the nodes, but a majority must stay up: lower it" }}
 {{- end }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

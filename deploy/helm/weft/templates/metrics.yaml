@@ -8,7 +8,7 @@ metadata:
     {{- include "weft.labels" $ | nindent 4 }}
     {{- with .labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  # The client Service has no admin port, so each node is there once.
+  # The client Service has no admin port, so each node is scraped once.
   selector:
     matchLabels: {{- include "weft.selector" $ | nindent 6 }}
   endpoints:
@@ -44,7 +44,7 @@ spec:
 {{- with .Values.metrics.dashboards }}
 {{- if .enabled }}
 ---
-# Grafana's sidecar looks for the label.
+# Grafana's sidecar discovers dashboards by label.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -7,7 +7,7 @@ metadata:
 spec:
   podSelector:
     matchLabels: {{- include "weft.selector" . | nindent 6 }}
-  # What nodes themselves connect to is not restricted: instances of services may be anywhere.
+  # Egress is not restricted, because service instances can be anywhere.
   policyTypes: [Ingress]
   ingress:
     - ports:
@@ -21,7 +21,7 @@ spec:
         {{- if .Values.thrift.enabled }}
         - {port: thrift, protocol: TCP}
         {{- end }}
-      # Nodes that go for good ask others; so do `helm test` and backups. A rule without any peer would let everybody in.
+      # Draining nodes, `helm test` and backups are clients too. A rule without peers would admit everyone.
       from:
         - podSelector:
             matchLabels: {{- include "weft.selector" . | nindent 14 }}

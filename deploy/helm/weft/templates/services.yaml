@@ -1,4 +1,4 @@
-# How nodes find each other, and each pod's DNS name.
+# Headless Service for peer discovery and the pods' DNS names.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,7 +6,7 @@ metadata:
   labels: {{- include "weft.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # Nodes must meet before they can be ready.
+  # Nodes must reach each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {{- include "weft.selector" . | nindent 4 }}
   ports:
@@ -17,7 +17,7 @@ spec:
     {{- end }}
     - {name: admin, port: 7403, targetPort: admin}
 ---
-# Where clients connect: any node that is ready.
+# Client Service: routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:

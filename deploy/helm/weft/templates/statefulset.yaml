@@ -10,13 +10,13 @@ metadata:
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ include "weft.nodes" . }}
-  # Founding takes all nodes at once, and after a power cut a majority must come back together.
+  # Bootstrapping needs all nodes at once, and after a power failure a majority must restart together.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
       partition: {{ int .Values.updatePartition }}
-  # Volumes outlive both: what is on them may be the last copy.
+  # Keep volumes after deletion and scale-down: they may hold the last replica of a shard.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -32,10 +32,10 @@ spec:
       {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      # Variables of a Service called `weft` would look like the node's own.
+      # The environment variables of a Service named `weft` would be read as node configuration.
       enableServiceLinks: false
       securityContext: {{- include "weft.podSecurity" . | nindent 8 }}
-      # A node that comes back ends within seconds. One that does not hands over what it holds first.
+      # A restarting node exits within seconds. A node that is scaled away must first move its data.
       terminationGracePeriodSeconds: {{ add (int .Values.drainSeconds) (int .Values.stopSeconds) 20 }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -64,7 +64,7 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       initContainers:
-        # The CA's key is in this container only, never in a running node.
+        # Only this container mounts the CA key; the running node never sees it.
         - name: certificate
           image: {{ include "weft.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -95,13 +95,13 @@ spec:
             - name: WEFT_NODE__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
-            # Probes and Prometheus come from outside the pod; the NetworkPolicy says who else may.
+            # Probes and Prometheus connect from outside the pod. The NetworkPolicy restricts access.
             - {name: WEFT_NODE__ADMIN_LISTEN, value: "0.0.0.0:7403"}
-            # A pod has another address after each restart, but keeps its name.
+            # A pod's address changes when it is replaced, but its name does not.
             - {name: WEFT_NODE__ADVERTISE, value: "$(POD_NAME).{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7400"}
             - {name: WEFT_NODE__SEEDS, value: "{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7401"}
             - {name: WEFT_NODE__STOP_TIMEOUT, value: "{{ int .Values.stopSeconds }}s"}
-            # A node that was removed because there are fewer replicas leaves a volume that another of its name may have.
+            # Empty the volume on scale-down, so that a later pod with the same name can reuse it.
             - {name: WEFT_NODE__ERASE_WHEN_REMOVED, value: "true"}
             - {name: WEFT_RAFT__BOOTSTRAP_EXPECT, value: {{ include "weft.founders" . | quote }}}
             - {name: WEFT_TLS__CA, value: /etc/weft/ca.pem}
@@ -109,7 +109,7 @@ spec:
             - {name: WEFT_TLS__KEY, value: /certificate/$(POD_NAME).key}
             {{- if .Values.thrift.enabled }}
             {{- if hasKey (default dict .Values.config.thrift) "listen" }}
-            {{- fail "thrift.enabled and config.thrift.listen both say where Thrift clients connect: leave out the second, and set thrift.port" }}
+            {{- fail "thrift.enabled and config.thrift.listen conflict: remove config.thrift.listen and set thrift.port" }}
             {{- end }}
             - {name: WEFT_THRIFT__LISTEN, value: "0.0.0.0:{{ int .Values.thrift.port }}"}
             {{- end }}
@@ -119,21 +119,21 @@ spec:
             - {name: WEFT_{{ $door }}__TLS__KEY, value: /ports/tls.key}
             - {name: WEFT_{{ $door }}__TLS__PLAIN, value: {{ $.Values.tls.plain | quote }}}
             {{- end }}
-            # For commands in the pod: they believe and show what the ports do.
+            # CLI commands in the pod use the same CA and certificate as the ports.
             - {name: WEFT_SERVER, value: "https://localhost:7400"}
             {{- include "weft.clientVariables" . | nindent 12 }}
             {{- end }}
             {{- if .Values.access.enforce }}
             - {name: WEFT_ACCESS__MODE, value: enforce}
             - {name: WEFT_ACCESS__ADMIN_TOKEN_FILE, value: /token/token}
-            # For commands in the pod: one that ends for good hands over its node's shards by them.
+            # For CLI commands in the pod, including the pre-stop hook that drains the node.
             - {name: WEFT_TOKEN_FILE, value: /token/token}
             {{- end }}
             {{- if not (or (and .Values.tls.secretName .Values.access.enforce) (hasKey (default dict .Values.config.api) "insecure")) }}
             {{- if not .Values.networkPolicy.enabled }}
-            {{- fail "networkPolicy.enabled is false, and clients need not show who they are within TLS: everybody would be let in. Set tls.secretName and access.enforce, or say config.api.insecure=true if your network keeps others out" }}
+            {{- fail "networkPolicy.enabled is false and TLS or access control is off, so the cluster would be unprotected. Set tls.secretName and access.enforce, or set config.api.insecure=true on a trusted network" }}
             {{- end }}
-            # Without both, the NetworkPolicy is what keeps others out.
+            # Without both TLS and access control, the cluster relies on the NetworkPolicy.
             - {name: WEFT_API__INSECURE, value: "true"}
             {{- end }}
             {{- range $section, $keys := .Values.config }}
@@ -150,7 +150,7 @@ spec:
             - {name: thrift, containerPort: {{ int .Values.thrift.port }}}
             {{- end }}
             - {name: admin, containerPort: 7403}
-          # The disk is read before the door opens. Probes are answered without TLS in any case.
+          # The node reads its disk before it opens the port. Probes never need TLS.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 1
@@ -167,8 +167,8 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # Balancers get the time to learn that the pod goes. If the StatefulSet has no place for it any more, however that came
-            # about, its node is drained and removed. Then SIGTERM has it finish what clients have under way.
+            # Gives load balancers time to remove the pod. If the StatefulSet was scaled below this pod, the hook also drains and
+            # removes the node. SIGTERM then starts the graceful shutdown.
             preStop:
               exec:
                 command: [weft, --server, "{{ include "weft.host" . }}:7400,{{ $own }}:7400", pre-stop]

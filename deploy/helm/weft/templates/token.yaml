@@ -7,10 +7,10 @@ metadata:
   name: {{ $secret }}
   labels: {{- include "weft.labels" . | nindent 4 }}
   annotations:
-    # Volumes outlive the release, and their nodes still know this token.
+    # Volumes outlive the release, and their data still refers to this token.
     helm.sh/resource-policy: keep
 type: Opaque
-# Each rendering without the cluster's API makes another token. That one is refused, rather than taken from who has it.
+# Rendering without cluster access generates a new token each time. Immutability stops it from replacing the one in use.
 immutable: true
 data:
   {{- if $kept }}
