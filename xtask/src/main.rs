@@ -1,6 +1,7 @@
 //! `cargo xtask`: one command for every check of the workspace, which only starts other programs, and for its releases.
 
 mod bans;
+mod install;
 mod release;
 mod stages;
 mod walls;
@@ -47,6 +48,8 @@ enum Command {
     },
     /// All that users are given: a static binary, its symbols, a Debian package, an SBOM, checksums; in target/dist.
     Release,
+    /// Installs the last commit with `cargo install --git`, runs it, and builds a separate project against its Rust SDK.
+    InstallCheck,
     /// The container image, by buildah or podman.
     Image {
         /// Its name.
@@ -67,6 +70,7 @@ fn main() -> Result<()> {
         Command::E2e { rest } => stages::e2e(&rest),
         Command::Bench { rest } => stages::bench(&rest),
         Command::Fuzz { seconds } => stages::fuzz(seconds),
+        Command::InstallCheck => install::check(),
         Command::Release => release::release(),
         Command::Image { tag } => release::image(&tag).map(drop),
         Command::Hooks => stages::hooks(),
