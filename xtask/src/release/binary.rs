@@ -12,6 +12,9 @@ use crate::stages::{cargo, output, root, run, target_folder};
 /// The binary may have so many bytes.
 const BYTES_MAX: u64 = 40_000_000;
 
+/// The Cargo profile. It is not called `dist`, because Cargo would then build into the output directory `target/dist`.
+pub(super) const PROFILE: &str = "distribution";
+
 /// The platform that is built for: this machine's, with glibc.
 pub(super) fn target() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
@@ -25,7 +28,8 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let mut arguments = vec![
         "rustc",
         "--timings",
-        "--release",
+        "--profile",
+        PROFILE,
         "--locked",
         "--package",
         "weft-cli",
@@ -38,11 +42,6 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
         &target,
         "--config",
         &flags,
-        // A fifth of the code is there twice or never called: that is seen only where all of it is looked at together.
-        "--config",
-        "profile.release.lto=\"fat\"",
-        "--config",
-        "profile.release.codegen-units=1",
         "--",
         &resolver,
     ];
@@ -53,7 +52,7 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let began = Instant::now();
     cargo(&arguments)?;
     super::timings::print(began.elapsed());
-    let built = target_folder().join(&target).join("release/weft");
+    let built = target_folder().join(&target).join(PROFILE).join("weft");
     let (binary, symbols) = (dist.join("weft"), dist.join("weft.debug"));
     // Whoever sees an address in a trace finds its line with the second file; debuggers find that by themselves.
     run(Command::new("objcopy").arg("--only-keep-debug").arg(&built).arg(&symbols))?;

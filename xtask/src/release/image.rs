@@ -44,7 +44,7 @@ pub(crate) fn build_twice() -> Result<()> {
     let can_build = BUILDERS.into_iter().any(is_there);
     let once = || -> Result<String> { if can_build { build("weft:twice") } else { digest(&prepare()?) } };
     let first = once()?;
-    cargo(&["clean", "--release", "--package", "weft-cli", "--target", &binary::target()])?;
+    cargo(&["clean", "--profile", binary::PROFILE, "--package", "weft-cli", "--target", &binary::target()])?;
     let second = once()?;
     ensure!(first == second, "two builds of one commit are different: {first} and {second}");
     Ok(())
