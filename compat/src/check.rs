@@ -1,0 +1,103 @@
+//! Checks a binary, and the sources in this repository, against every recorded release.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+
+use crate::facts::{Facts, require_all};
+use crate::node::{Node, Sandbox};
+use crate::release::{self, Release, repository};
+use crate::scenario::{self, Scenario};
+use crate::{block_on, configuration, descriptors, endpoints, flags, large_frames, observe, peer, sdk_programs};
+
+/// The name and the result of each part of the check.
+type Results = Vec<(&'static str, Result<()>)>;
+
+/// Prints one line per release and part. Returns whether all passed.
+pub(crate) fn run(binary: &Path) -> Result<bool> {
+    let releases = Release::all()?;
+    ensure!(!releases.is_empty(), "compat/releases is empty");
+    scenario::serve_mock_instance()?;
+    let mut failed = 0;
+    let mut passed = 0;
+    std::thread::scope(|scope| {
+        // The parts mostly wait for nodes, so they run concurrently.
+        let groups = [check_interfaces, check_stored_data, check_running_node];
+        let threads: Vec<_> = releases
+            .iter()
+            .flat_map(|release| groups.map(|group| (release.0, scope.spawn(move || group(binary, *release)))))
+            .collect();
+        for (number, thread) in threads {
+            let results = thread.join().unwrap_or_else(|_| Err(anyhow!("the check panicked")));
+            for (part, result) in results.unwrap_or_else(|error| vec![("setup", Err(error))]) {
+                match result {
+                    Ok(()) => {
+                        passed += 1;
+                        println!("ok     release {number}: {part}");
+                    }
+                    Err(error) => {
+                        failed += 1;
+                        println!("FAILED release {number}: {part}: {error:#}");
+                    }
+                }
+            }
+        }
+    });
+    println!("compatibility with {} releases: {passed} parts ok, {failed} broken", releases.len());
+    Ok(failed == 0)
+}
+
+fn compare(release: Release, file: &str, observed: Result<Facts>) -> Result<()> {
+    require_all(&release.read_facts(file)?, &observed?)
+}
+
+fn check_interfaces(binary: &Path, release: Release) -> Result<Results> {
+    let sandbox = Sandbox::new(binary)?;
+    let accepted = release.read_facts(release::FLAGS)?.into_iter().filter(|line| flags::accepts(&sandbox, line));
+    let released_descriptors = descriptors::facts(&fs::read(release.path(release::DESCRIPTORS))?)?;
+    let current_descriptors = descriptors::facts(&descriptors::compile(&repository())?)?;
+    let peer_messages = release.read_facts(release::PEER_MESSAGES)?;
+    let mut results = vec![
+        ("commands and flags", compare(release, release::FLAGS, Ok(accepted.collect()))),
+        ("configuration file", configuration::check_file(&sandbox, &release.path(release::CONFIGURATION))),
+        ("configuration keys", configuration::check_keys(&sandbox, &release.read_facts(release::KEYS)?)),
+        ("protobuf descriptors", require_all(&released_descriptors, &current_descriptors)),
+        ("peer messages", peer::check_decoding(&peer_messages)),
+        ("gossip", peer::check_gossip(&sandbox, &peer_messages)),
+    ];
+    // Release 1 has no `fuzz/golden`.
+    if release.0 > 1 {
+        results.push(("golden bytes", compare(release, release::GOLDEN_BYTES, peer::golden_bytes(&repository()))));
+    }
+    Ok(results)
+}
+
+fn check_stored_data(binary: &Path, release: Release) -> Result<Results> {
+    let scenario = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
+    let opened = observe::opened_data(binary, release, &scenario);
+    let mut results = vec![("data directory", compare(release, release::DATA_EXPECTED, opened))];
+    if release.has_backup() {
+        let restored = observe::restored_backup(binary, release, &scenario);
+        results.push(("backup", compare(release, release::BACKUP_EXPECTED, restored)));
+    }
+    Ok(results)
+}
+
+fn check_running_node(binary: &Path, release: Release) -> Result<Results> {
+    let scenario = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
+    let sandbox = Sandbox::new(binary)?;
+    let node = Node::start(&sandbox)?;
+    let server = &node.client_address;
+    let sdk_program = async { sdk_programs::run(release.0, server).await.map_err(|error| anyhow!("{error}")) };
+    let mut results = vec![
+        ("JSON fields", compare(release, release::JSON_FIELDS, observe::scenario_fields(&node, &scenario))),
+        ("routes", compare(release, release::ROUTES, endpoints::routes(&node))),
+        ("metrics", compare(release, release::METRICS, endpoints::metrics(&node))),
+        ("SDK program", block_on(sdk_program)),
+    ];
+    if release.0 == 1 {
+        results.push(("large frames", block_on(large_frames::check(server))));
+    }
+    Ok(results)
+}

@@ -1,0 +1,44 @@
+//! The commands and flags of the CLI.
+
+use anyhow::Result;
+
+use crate::facts::Facts;
+use crate::node::Sandbox;
+
+/// Lists every command, and every flag of each, from the help output. Flags that the root command has are listed once.
+pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
+    let mut facts = Facts::new();
+    let mut commands = vec!["weft".to_owned()];
+    while let Some(command) = commands.pop() {
+        let help = sandbox.run(sandbox.command().args(command.split(' ').skip(1)).arg("-h"))?;
+        let mut heading = "";
+        for line in help.lines().filter(|line| !line.is_empty()) {
+            let entry = line.trim_start();
+            match line.len() - entry.len() {
+                0 => heading = line,
+                2 | 6 if entry.starts_with('-') && heading.ends_with(':') && !heading.starts_with("Example") => {
+                    let flags = entry.split(' ').take_while(|word| word.starts_with('-'));
+                    for flag in flags.filter_map(|flag| flag.split([',', '[', '=', '.']).next()) {
+                        if !facts.contains(&format!("weft {flag}")) {
+                            facts.insert(format!("{command} {flag}"));
+                        }
+                    }
+                }
+                2 if !heading.starts_with("Example") && heading != "Arguments:" => {
+                    let name = entry.split_once("  ").map(|(name, _)| name).filter(|name| !name.contains(' '));
+                    commands.extend(name.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
+                }
+                _ => {}
+            }
+        }
+        facts.insert(command);
+    }
+    Ok(facts)
+}
+
+/// Whether the CLI parses a line of the list. Deprecated aliases are accepted but hidden from the help output.
+pub(crate) fn accepts(sandbox: &Sandbox, line: &str) -> bool {
+    // The flag may take the first `--help` as its value. The command never runs.
+    let result = sandbox.run(sandbox.command().args(line.split(' ').skip(1)).args(["--help", "--help"]));
+    result.is_ok() || result.is_err_and(|error| error.to_string().contains("value"))
+}
