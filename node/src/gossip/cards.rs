@@ -15,7 +15,7 @@ const PACKET_CARDS_MAX: usize = 64;
 /// Entries of a digest.
 const DIGEST_MAX: usize = 3_000;
 
-/// What a node says of itself.
+/// What a node says of itself. The encoding is positional: see `card_encoding` before changing a field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Card {
     pub(super) node: NodeId,
@@ -161,7 +161,7 @@ mod tests {
         let encoded = postcard::to_stdvec(&cards.packets().concat()).expect("it encodes");
         let digest = postcard::to_stdvec(&cards.digest()).expect("it encodes");
         weft_fuzz::run(&[encoded, digest], |input| {
-            if let Ok(theirs) = postcard::from_bytes::<Vec<Card>>(input) {
+            if let Ok(theirs) = crate::gossip::card_encoding::decode_cards(input) {
                 for card in theirs {
                     cards.insert(card);
                 }

@@ -17,6 +17,7 @@ use weft_cluster::view::Member;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 
+mod card_encoding;
 mod cards;
 mod config;
 mod random;

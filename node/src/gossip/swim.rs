@@ -15,6 +15,7 @@ use weft_cluster::ids::NodeId;
 use weft_cluster::membership::{self, Identity, PACKET_BYTES_MAX, Standing};
 use weft_cluster::view::{Member, MemberState};
 
+use super::card_encoding::{FENCED_SINCE_PROTOCOL, Release1Card, decode_card, decode_cards, is_readable_by_release_1};
 use super::cards::{Age, Card, Cards};
 use super::random::Random;
 use super::{GossipConfig, Members, Metrics};
@@ -54,12 +55,21 @@ impl Invalidates for Key {
 }
 
 /// Takes cards that travel with SWIM's packets.
-#[derive(Clone, Default)]
-struct Shelf(Arc<Mutex<Cards>>);
+#[derive(Clone)]
+struct Shelf {
+    cards: Arc<Mutex<Cards>>,
+    links: Links,
+}
 
 impl Shelf {
     fn cards(&self) -> MutexGuard<'_, Cards> {
-        self.0.lock()
+        self.cards.lock()
+    }
+
+    /// The addresses of linked peers that run release 1.
+    fn release_1_peers(&self) -> BTreeSet<SocketAddr> {
+        let peers = self.links.peers().into_iter().filter(|peer| peer.protocol < FENCED_SINCE_PROTOCOL);
+        peers.map(|peer| peer.peer_address).collect()
     }
 }
 
@@ -68,9 +78,12 @@ impl BroadcastHandler<Identity> for Shelf {
     type Error = postcard::Error;
 
     fn receive_item(&mut self, data: &[u8], _from: Option<&Identity>) -> Result<Option<Key>, postcard::Error> {
-        let card: Card = postcard::from_bytes(data)?;
+        let card = decode_card(data)?;
         let key = Key(card.node, (card.generation, card.revision));
-        Ok(self.cards().insert(card).then_some(key))
+        let is_readable = is_readable_by_release_1(&card);
+        let is_new = self.cards().insert(card);
+        // A broadcast has one encoding for all receivers. A card that some would misread spreads by direct packets and digests only.
+        Ok((is_new && (is_readable || self.release_1_peers().is_empty())).then_some(key))
     }
 }
 
@@ -122,7 +135,7 @@ impl Swim {
             replicas_fenced: 0,
             leaving: false,
         };
-        let shelf = Shelf::default();
+        let shelf = Shelf { cards: Arc::default(), links: links.clone() };
         let settings = membership::config(&config.timing());
         let foca = Foca::with_custom_broadcast(identity, settings, rng, PostcardCodec, shelf.clone());
         let mut swim = Swim {
@@ -237,7 +250,7 @@ impl Swim {
     }
 
     fn on_cards(&mut self, body: &[u8]) -> bool {
-        let Ok(cards) = postcard::from_bytes::<Vec<Card>>(body) else { return false };
+        let Ok(cards) = decode_cards(body) else { return false };
         for card in cards {
             self.spread(&card);
         }
@@ -248,7 +261,7 @@ impl Swim {
         let Ok(digest) = postcard::from_bytes::<Vec<(NodeId, Age)>>(body) else { return false };
         let (lacks, newer) = self.shelf.cards().compare(&digest);
         for cards in lacks {
-            self.send(from, KIND_CARDS, &cards);
+            self.send_cards(&[from], &cards);
         }
         if newer && answer {
             let digest = self.shelf.cards().digest();
@@ -293,9 +306,7 @@ impl Swim {
         if self.left {
             return;
         }
-        for address in self.up_addresses() {
-            self.send(address, KIND_CARDS, &vec![card.clone()]);
-        }
+        self.send_cards(&self.up_addresses(), &[card]);
     }
 
     fn leave(&mut self) {
@@ -338,6 +349,18 @@ impl Swim {
         }
     }
 
+    /// Sends cards to each address, in the layout that the peer there reads.
+    fn send_cards(&self, addresses: &[SocketAddr], cards: &[Card]) {
+        let release_1_peers = self.shelf.release_1_peers();
+        for address in addresses {
+            if release_1_peers.contains(address) {
+                self.send(*address, KIND_CARDS, &cards.iter().cloned().map(Release1Card::from).collect::<Vec<_>>());
+            } else {
+                self.send(*address, KIND_CARDS, &cards);
+            }
+        }
+    }
+
     fn send(&self, to: SocketAddr, kind: u8, body: &impl Serialize) {
         let mut packet = vec![kind];
         packet.extend(postcard::to_stdvec(body).expect("texts and numbers encode"));
@@ -376,8 +399,9 @@ impl Swim {
                 tracing::info!(node = %member.node, address = %member.address, "member up");
                 self.links.learn(member.node, member.address);
                 // Broadcasts are bounded: whoever comes up late would miss what was said before.
-                for cards in self.shelf.cards().packets() {
-                    self.send(member.address, KIND_CARDS, &cards);
+                let packets = self.shelf.cards().packets();
+                for cards in packets {
+                    self.send_cards(&[member.address], &cards);
                 }
             }
             OwnedNotification::MemberDown(member) => {
