@@ -97,4 +97,6 @@ pub struct Config {
 }
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
