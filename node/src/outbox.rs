@@ -204,7 +204,7 @@ impl OutboxRelay {
         };
         let (start, settings) = (StartAt::Earliest as u32, None);
         if self.forward.view().registry.group(TopicId(topic.id), &group.name).is_none() {
-            let create = CreateGroup { topic: topic.id, name: group.name.clone(), start, settings };
+            let create = CreateGroup { topic: topic.id, name: group.name.clone(), start, settings, ack_deadline_ms: 0 };
             self.change(Command::CreateGroup(create)).await?;
         }
         Ok(topic)

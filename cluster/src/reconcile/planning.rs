@@ -56,7 +56,7 @@ pub fn plan_seats(
     // One that is gone before it came to vote would hold up all that come after it.
     let is_made = seats.iter().all(|(replica, node)| group.voters.get(replica) == Some(node) || gone.contains(node))
         && group.replicas.keys().all(|replica| seats.contains_key(replica));
-    if !is_made {
+    if !is_made || state.has_release_1_node() {
         return None;
     }
     let sitter = |node: &NodeRecord| {

@@ -87,6 +87,9 @@ impl State {
             }
             new.put_node(node);
         }
+        if new.has_release_1_node() && new.registry_voters().next().is_none() {
+            new.mark_seats_as_voters();
+        }
         for topic in state.topics {
             let twice = new.topic_by_id(TopicId(topic.id)).is_some();
             if twice || new.topic(names::namespace_or_default(&topic.namespace), &topic.name).is_some() {

@@ -15,7 +15,7 @@ use super::limits::{
     ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
     GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX,
 };
-use super::{State, names};
+use super::{State, migrate_group, names, stored_group_settings};
 use crate::delivery::Config;
 use crate::errors::error;
 use crate::filter::Filter;
@@ -37,7 +37,7 @@ impl State {
             start if start == StartAt::Earliest as u32 || start == StartAt::Now as u32 => start,
             start => return Err(invalid(format!("start is {start}: use 1 (earliest) or 2 (now)"))),
         };
-        let settings = command.settings.clone().unwrap_or_default();
+        let settings = stored_group_settings(command.settings.clone(), command.ack_deadline_ms);
         check_settings(&settings, record)?;
         self.check_parking(
             record,
@@ -55,8 +55,7 @@ impl State {
         let created_ms = self.log_time.0;
         let record =
             GroupRecord { id, topic: topic.0, name, start, created_ms, settings: Some(settings), ..Default::default() };
-        self.put_group(record.clone());
-        Ok(Outcome::Group(record))
+        Ok(Outcome::Group(self.put_group(record)))
     }
 
     /// Changes the settings that the command has. Its shards take them over when they see them.
@@ -70,8 +69,7 @@ impl State {
         check_settings(&settings, record)?;
         let group = GroupRecord { settings: Some(settings), ..group.clone() };
         self.check_parking(record, &group)?;
-        self.put_group(group.clone());
-        Ok(Outcome::Group(group))
+        Ok(Outcome::Group(self.put_group(group)))
     }
 
     /// Refuses a group whose parked events could come back to its topic, parked by the groups of the topics on their way.
@@ -138,11 +136,14 @@ impl State {
         self.next_producer_id - 1
     }
 
-    pub(super) fn put_group(&mut self, group: GroupRecord) {
+    /// Stores a group, and returns its record as stored.
+    pub(super) fn put_group(&mut self, mut group: GroupRecord) -> GroupRecord {
+        migrate_group(&mut group);
         let id = GroupId(group.id);
         self.note_handler(id, group.handler.as_ref());
         self.group_names.entry(TopicId(group.topic)).or_default().insert(group.name.clone(), id);
-        self.groups.insert(id, Arc::new(group));
+        self.groups.insert(id, Arc::new(group.clone()));
+        group
     }
 }
 

@@ -21,7 +21,10 @@ pub const IDS: u32 = 2;
 pub const COMPRESSION: u32 = 2;
 
 /// A command as it is proposed: with the level that knows it.
-pub fn command(command: Command) -> RegistryCommand {
+pub fn command(mut command: Command) -> RegistryCommand {
+    if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
+        *ack_deadline_ms = settings.ack_deadline_ms();
+    }
     RegistryCommand { level: level_of(&command), command: Some(command), id: 0 }
 }
 

@@ -71,6 +71,7 @@ impl State {
         let name = node.name.clone();
         self.put_node(node);
         self.succeeded_by(&name);
+        self.fill_release_1_seats();
         DONE
     }
 
@@ -115,6 +116,9 @@ impl State {
         }
         (node.registry_replica_id, node.registry_votes) = (self.allocate_replica_id(), false);
         self.put_node(node);
+        if self.has_release_1_node() {
+            self.mark_seats_as_voters();
+        }
         DONE
     }
 

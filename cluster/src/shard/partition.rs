@@ -10,6 +10,7 @@ use super::cursor::{CURSOR_RANGES_MAX, Cursor};
 use super::producers::Producers;
 use crate::delivery::{ASIDE_EVENTS_MAX, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
 use crate::ids::{GroupId, Millis, Offset};
+use crate::registry::stored_group_settings;
 use crate::retention::Filling;
 
 /// The largest event of a topic that names no limit.
@@ -196,7 +197,7 @@ impl Partition {
         let start = if now { self.end } else { self.start };
         let new = || Group { cursor: Cursor::at(start.0), ..Group::default() };
         let group = self.groups.entry(GroupId(put.group)).or_insert_with(new);
-        group.settings = put.settings.clone().unwrap_or_default();
+        group.settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
     }
 
     pub(super) fn drop_group(&mut self, group: GroupId) {

@@ -11,6 +11,7 @@ use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
 use super::{Awaited, Cursor, Delayed, Outbox, Partition, Schedules, State};
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
+use crate::registry::{effective_ack_deadline_ms, stored_group_settings};
 use crate::retention::Filling;
 
 /// A stored state breaks a rule that every written state keeps.
@@ -79,6 +80,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition) -> PartitionState 
         group: id.0,
         acked_below: group.cursor.acked_below(),
         acked: group.cursor.ranges().map(|(first, last)| Range { first, last }).collect(),
+        ack_deadline_ms: effective_ack_deadline_ms(&group.settings),
         settings: Some(group.settings.clone()),
         failed: group.failed.iter().map(failed_to_proto).collect(),
         expired: group.expired,
@@ -185,7 +187,7 @@ fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str>
     let failed = state.failed.into_iter().map(failed).collect();
     Ok(Group {
         cursor,
-        settings: state.settings.unwrap_or_default(),
+        settings: stored_group_settings(state.settings, state.ack_deadline_ms),
         failed,
         expired: state.expired,
         missed: state.missed,

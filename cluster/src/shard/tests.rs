@@ -54,7 +54,7 @@ fn put_partition(topic: u32) -> PutPartition {
 
 fn put_group(start: u32) -> PutGroup {
     let settings = GroupSettings { ack_deadline_ms: Some(500), ..GroupSettings::default() };
-    PutGroup { topic: 1, group: GROUP, start, settings: Some(settings) }
+    PutGroup { topic: 1, group: GROUP, start, settings: Some(settings), ack_deadline_ms: 0 }
 }
 
 /// A shard with partition `HOME`, in term 1.

@@ -59,7 +59,13 @@ impl Bindings {
         }
         let record = self.topic(&namespace, &topic).await?;
         let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
-        let create = CreateGroup { topic: record.id, name: group.clone(), start, settings: Some(settings.clone()) };
+        let create = CreateGroup {
+            topic: record.id,
+            name: group.clone(),
+            start,
+            settings: Some(settings.clone()),
+            ack_deadline_ms: 0,
+        };
         let Outcome::Group(known) = self.catalogue.change(caller, Command::CreateGroup(create)).await? else {
             return Err(unexpected());
         };

@@ -210,7 +210,13 @@ mod tests {
         let (catalogue, anybody) = (fake.catalogue(), Caller::anonymous());
         let parking = |name: &str| {
             let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
-            Command::CreateGroup(CreateGroup { topic: 1, name: "g".into(), start: 1, settings: Some(settings) })
+            Command::CreateGroup(CreateGroup {
+                topic: 1,
+                name: "g".into(),
+                start: 1,
+                settings: Some(settings),
+                ack_deadline_ms: 0,
+            })
         };
         let refused = catalogue.change(&anybody, parking("audit")).await.expect_err("its events would be there");
         assert_eq!(refused.code(), ErrorCode::PermissionDenied, "{}", refused.message);

@@ -17,19 +17,22 @@ use weft_batch::Header;
 use weft_cluster::caller::Caller;
 use weft_cluster::forward::BACKOFF;
 use weft_cluster::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
+use weft_cluster::registry::limits::PARTITIONS_MAX;
 use weft_cluster::view::{ClusterView, Owner};
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, deliver_request, deliver_response};
 use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
 
 use super::{Forward, waiting};
 use crate::shard::{self, refusal};
-use crate::wire::checks::SUBSCRIPTION_RANGES_MAX;
+use crate::wire::checks::{ACK_RANGES_MAX, SUBSCRIPTION_RANGES_MAX};
 use weft_link::{Lane, LinkStream};
 
 /// Frames that wait for the subscriber, over all its shards.
 const FRAMES_WAITING_MAX: usize = 64;
 /// What a request that waits for an owner costs beside its ranges, in ranges.
 const REQUEST_RANGES: usize = 8;
+/// The largest cost of one client frame, if each of its ranges goes to another shard.
+const FRAME_RANGES_MAX: u32 = (ACK_RANGES_MAX + PARTITIONS_MAX as usize * REQUEST_RANGES) as u32;
 /// Frames between an owner on this node and the relay.
 const LOCAL_FRAMES_MAX: usize = 16;
 
@@ -161,6 +164,17 @@ impl Deliveries {
         let Some(requests) = &self.legs[shard].requests else { return false };
         let Ok(place) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
         requests.send(Request::Frame { frame, _place: place }).is_ok()
+    }
+
+    /// Whether `request` has capacity for the largest ack, nack or extend that a client can send next.
+    pub(crate) fn has_request_capacity(&self) -> bool {
+        self.ranges.available_permits() >= FRAME_RANGES_MAX as usize
+    }
+
+    /// Resolves when `has_request_capacity` is true.
+    pub(crate) fn request_capacity(&self) -> impl Future<Output = ()> + use<> {
+        let ranges = self.ranges.clone();
+        async move { drop(ranges.acquire_many(FRAME_RANGES_MAX).await) }
     }
 
     /// Lets a shard send more: events (group) or bytes (observer).

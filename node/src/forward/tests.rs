@@ -164,7 +164,8 @@ impl Node {
     }
 
     pub(crate) async fn group(&self, topic: TopicId) -> GroupId {
-        let command = internal::CreateGroup { topic: topic.0, name: "g".into(), start: 1, settings: None };
+        let command =
+            internal::CreateGroup { topic: topic.0, name: "g".into(), start: 1, settings: None, ack_deadline_ms: 0 };
         match self.propose(registry_command::Command::CreateGroup(command)).await {
             registry_outcome::Outcome::Group(group) => GroupId(group.id),
             other => panic!("no group: {other:?}"),

@@ -3,6 +3,7 @@
 
 mod budget;
 mod config;
+mod continued_acks;
 mod credit;
 mod feed;
 pub(crate) mod files;

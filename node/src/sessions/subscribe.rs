@@ -90,6 +90,7 @@ pub(super) async fn serve<E: Failure>(
         let leave_by = leaving.as_ref().map_or(opened_by, |leaving| leaving.by);
         let release_at = subscription.release_at();
         let may_send = opened.is_none() && !subscription.outbox.is_empty();
+        let has_capacity = subscription.deliveries.has_request_capacity();
         tokio::select! {
             biased;
             permit = responses.reserve(), if may_send => {
@@ -97,8 +98,14 @@ pub(super) async fn serve<E: Failure>(
                 let response = subscription.next_response().expect("it is not empty");
                 permit.send(Ok(response));
             }
-            request = requests.next(), if reading && subscription.reads() => match request.transpose()? {
-                Some(request) => subscription.requested(request).map_err(E::of)?,
+            () = subscription.deliveries.request_capacity(), if !has_capacity => {}
+            request = requests.next(), if reading && has_capacity && subscription.reads() => match request.transpose()? {
+                Some(request) => {
+                    if matches!(&request.frame, Some(subscribe_request::Frame::Nack(nack)) if nack.park) {
+                        events.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::of)?;
+                    }
+                    subscription.requested(request).map_err(E::of)?;
+                }
                 None => {
                     reading = false;
                     if subscription.leave() {
@@ -249,7 +256,7 @@ async fn join(
     let name = open.group.clone();
     let filter = (!open.filter.is_empty()).then(|| open.filter.clone());
     let settings = Some(GroupSettings { ack_deadline_ms, filter, ..GroupSettings::default() });
-    let command = CreateGroup { topic: topic.id, name, start, settings };
+    let command = CreateGroup { topic: topic.id, name, start, settings, ack_deadline_ms: 0 };
     match events.propose(caller, registry_command::Command::CreateGroup(command)).await? {
         registry_outcome::Outcome::Group(group) => Ok(group),
         _ => Err(wire::error(ErrorCode::Internal, "the registry's outcome is not a group")),

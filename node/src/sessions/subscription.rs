@@ -14,6 +14,7 @@ use weft_proto::v1::{
 };
 
 use super::Metrics;
+use super::continued_acks::ContinuedAcks;
 use super::credit::Split;
 use super::feed::Feed;
 use super::names::Named;
@@ -62,6 +63,7 @@ pub(super) struct Subscription {
     left: bool,
     acks: BTreeMap<u64, Waiting>,
     acks_sent: u64,
+    continued: ContinuedAcks,
     metrics: Metrics,
     /// Of an observer.
     pub(super) feed: Option<Feed>,
@@ -76,6 +78,8 @@ pub(super) struct Subscription {
 /// An ack frame of the client, in parts at the shards.
 struct Waiting {
     request_id: u64,
+    /// The ack that this frame is a piece of, if any.
+    whole: Option<u64>,
     /// What it takes while it waits.
     bytes: usize,
     /// What each shard was asked, until it answers.
@@ -126,6 +130,7 @@ impl Subscription {
             left: false,
             acks: BTreeMap::new(),
             acks_sent: 0,
+            continued: ContinuedAcks::default(),
             metrics,
             feed: None,
             compressions: Vec::new(),
@@ -318,13 +323,14 @@ impl Subscription {
     /// A frame of the client.
     pub(super) fn requested(&mut self, request: SubscribeRequest) -> Result<(), Error> {
         let invalid = |message: &str| Err(wire::error(ErrorCode::InvalidArgument, message));
+        let whole = self.continued.add(&request)?;
         match request.frame {
             Some(subscribe_request::Frame::Open(_)) => return invalid("`open` comes once"),
             None => return invalid("a frame of the subscription is empty"),
             Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
             Some(subscribe_request::Frame::Ack(frame)) => {
                 checks::ack_result(&frame.result)?;
-                self.ack(frame);
+                self.ack(frame, whole);
             }
             Some(subscribe_request::Frame::Nack(mut frame)) => {
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
@@ -368,10 +374,11 @@ impl Subscription {
         self.split.given(shard, credit);
     }
 
-    fn ack(&mut self, frame: AckFrame) {
+    fn ack(&mut self, frame: AckFrame, whole: Option<u64>) {
         let (shards, unknown) = self.by_shard(frame.ranges);
         let confirm = frame.request_id != 0;
-        let mut waiting = Waiting { request_id: frame.request_id, bytes: 0, parts: BTreeMap::new(), refused: unknown };
+        let mut waiting =
+            Waiting { request_id: frame.request_id, whole, bytes: 0, parts: BTreeMap::new(), refused: unknown };
         self.acks_sent += 1;
         let key = self.acks_sent;
         for (shard, ranges) in shards {
@@ -379,6 +386,7 @@ impl Subscription {
             let part = deliver_request::Frame::Ack(AckFrame {
                 request_id,
                 ranges: ranges.clone(),
+                continued: false,
                 result: frame.result.clone(),
             });
             if self.deliveries.request(shard, part, ranges.len()) {
@@ -403,10 +411,12 @@ impl Subscription {
     /// Answers the client once all parts of its ack are answered.
     fn settle_ack(&mut self, key: u64) {
         if self.acks.get(&key).is_some_and(|waiting| waiting.parts.is_empty())
-            && let Some(Waiting { request_id, bytes, refused, .. }) = self.acks.remove(&key)
+            && let Some(Waiting { request_id, whole, bytes, refused, .. }) = self.acks.remove(&key)
         {
+            self.answers_bytes -= bytes;
+            let Some(refused) = self.continued.settle(whole, refused) else { return };
             let answer = AckAnswer { request_id, refused };
-            self.answers_bytes = self.answers_bytes - bytes + bytes_of(&answer);
+            self.answers_bytes += bytes_of(&answer);
             self.respond(subscribe_response::Frame::Ack(answer));
         }
     }

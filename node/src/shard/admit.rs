@@ -93,7 +93,10 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     }
     let batch = Batch::parse(append.packed.clone()).map_err(bad_batch)?;
     batch.check_body().map_err(bad_batch)?;
-    if !batch.fits(topic.event_bytes_max) {
+    // Release 1 has no allowance for the timestamp: its replicas would reject a batch that the others store.
+    let too_large_for_release_1 =
+        batch.record_bytes_max() > topic.event_bytes_max && view.registry.has_release_1_node();
+    if too_large_for_release_1 || !batch.fits(topic.event_bytes_max) {
         let (bytes, max) = (batch.record_bytes_max(), topic.event_bytes_max);
         let message = format!("an event of {bytes} bytes, topic {} allows {max} (event_bytes_max)", topic.name);
         return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));

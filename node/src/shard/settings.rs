@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use weft_cluster::ids::{GroupId, PartitionId, ScheduleId, ShardId, TopicId};
 use weft_cluster::registry::{self, place_of};
 use weft_cluster::shard::{Partition, State};
-use weft_proto::internal::v1::{DropGroup, DropTopic, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord};
+use weft_proto::internal::v1::{
+    DropGroup, DropTopic, GroupRecord, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord,
+};
 
 /// Settings in one proposal; the rest goes with the next.
 pub(super) const SETTINGS_MAX: usize = 1024;
@@ -77,7 +79,8 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
         let settings = group.settings.clone().unwrap_or_default();
         let has = |partition: &PartitionId| state.partition(*partition)?.group(GroupId(group.id));
         if ours.iter().any(|partition| has(partition).is_none_or(|known| known.settings != settings)) {
-            entry.put_groups.push(PutGroup { topic, group: group.id, start: group.start, settings: Some(settings) });
+            let GroupRecord { id, start, ack_deadline_ms, .. } = *group;
+            entry.put_groups.push(PutGroup { topic, group: id, start, ack_deadline_ms, settings: Some(settings) });
         }
     }
     for schedule in registry.schedules_of(id) {

@@ -15,8 +15,16 @@ use super::checks::{
 
 /// Name, value, and what it limits.
 pub(super) const LIMITS: [(&str, u64, &str); 24] = [
-    ("publish_events_max", PUBLISH_EVENTS_MAX as u64, "events of one `Publish`, or of one frame of a publish stream"),
-    ("ack_ranges_max", ACK_RANGES_MAX as u64, "ranges of one ack, nack or extend"),
+    (
+        "publish_events_max",
+        PUBLISH_EVENTS_MAX as u64,
+        "events in one `Publish`; larger frames of a publish stream are processed in pieces",
+    ),
+    (
+        "ack_ranges_max",
+        ACK_RANGES_MAX as u64,
+        "ranges in one request; larger frames of a gRPC subscription are processed in pieces",
+    ),
     (
         "subscription_ranges_max",
         SUBSCRIPTION_RANGES_MAX as u64,

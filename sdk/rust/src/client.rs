@@ -110,6 +110,12 @@ impl Builder {
         self
     }
 
+    /// The former name of [`Builder::timeout`].
+    #[deprecated(note = "use `timeout`")]
+    pub fn patience(self, patience: Duration) -> Self {
+        self.timeout(patience)
+    }
+
     /// Time between HTTP/2 pings, and how long one may stay unanswered before the connection is given up.
     /// Default 2 s.
     pub fn keep_alive(mut self, interval: Duration) -> Self {

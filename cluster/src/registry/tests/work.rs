@@ -83,7 +83,13 @@ fn when_events_go_may_change() {
 /// A group `g` of a topic that parks into another.
 fn parks(topic: u32, into: &str) -> Command {
     let settings = GroupSettings { dead_letter_topic: Some(into.into()), ..GroupSettings::default() };
-    Command::CreateGroup(CreateGroup { topic, name: "g".into(), start: 0, settings: Some(settings) })
+    Command::CreateGroup(CreateGroup {
+        topic,
+        name: "g".into(),
+        start: 0,
+        settings: Some(settings),
+        ack_deadline_ms: 0,
+    })
 }
 
 #[test]

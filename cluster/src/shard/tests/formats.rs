@@ -59,7 +59,7 @@ fn commands_do_not_change() {
             ..ack(7, &[(1, 2), (4, 4)])
         }],
         put_partitions: vec![PutPartition { topic: 3, partition: 2, event_bytes_max: 100, ..PutPartition::default() }],
-        put_groups: vec![PutGroup { topic: 3, group: 4, start: 1, settings: Some(settings) }],
+        put_groups: vec![PutGroup { topic: 3, group: 4, start: 1, settings: Some(settings), ack_deadline_ms: 0 }],
         drop_topics: vec![DropTopic { topic: 5 }],
         drop_groups: vec![DropGroup { topic: 3, group: 6 }],
         outbox_routes: vec![OutboxRoute { ids: vec![1, 2], topic: 9, partition: 3, restart: true }],
@@ -76,6 +76,7 @@ fn snapshot_manifests_do_not_change() {
     let cursor = CursorState {
         group: 4,
         acked_below: 1_001,
+        ack_deadline_ms: 0,
         acked: vec![Range { first: 1_003, last: 1_004 }],
         settings: Some(GroupSettings { ack_deadline_ms: Some(50), ..GroupSettings::default() }),
         failed: vec![WaitingEvent { offset: 1_001, failures: 2, due_ms: 6_000 }],

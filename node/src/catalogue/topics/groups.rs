@@ -139,7 +139,7 @@ impl Topics {
             let message = format!("topic {topic} has a group {name:?}: it can be configured, and begins where it did");
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
-        let command = CreateGroup { topic: record.id, name, start, settings };
+        let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0 };
         match self.catalogue.change(caller, Command::CreateGroup(command)).await? {
             Outcome::Group(made) => Ok(group(&made, record)),
             _ => Err(unexpected()),
@@ -233,6 +233,7 @@ fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {
         name: record.name.clone(),
         topic: topic.name.clone(),
         start: i32::try_from(record.start).unwrap_or_default(),
+        ack_deadline_ms: record.ack_deadline_ms,
         created_ms: record.created_ms,
         settings: Some(settings(record, topic)),
         handler: handler.unwrap_or_default(),

@@ -12,19 +12,19 @@ use http_body::Frame;
 use prometheus_client::metrics::counter::Counter;
 use tonic::Status;
 
-use super::messages::Messages;
+use super::split::SplitMessages;
 use crate::http2::{Broken, SendBody};
 
 /// A request's body. What is read of it makes room for more.
 pub(super) struct Received {
     stream: RecvStream,
     /// What is gRPC has messages, and counts those that are refused.
-    messages: Option<(Messages, Counter)>,
+    messages: Option<(SplitMessages, Counter)>,
     data_ended: bool,
 }
 
 impl Received {
-    pub(super) fn new(stream: RecvStream, messages: Messages, refused: Counter) -> Received {
+    pub(super) fn new(stream: RecvStream, messages: SplitMessages, refused: Counter) -> Received {
         Received { data_ended: stream.is_end_stream(), stream, messages: Some((messages, refused)) }
     }
 
@@ -41,19 +41,25 @@ impl http_body::Body for Received {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let body = &mut *self;
         while !body.data_ended {
-            match ready!(body.stream.poll_data(cx)) {
-                Some(Ok(data)) => {
-                    // It fails only when the stream is over, and then nobody waits for room.
-                    let _ = body.stream.flow_control().release_capacity(data.len());
-                    if let Some((messages, refused)) = &mut body.messages
-                        && let Err(refusal) = messages.read(&data)
-                    {
+            if let Some((messages, refused)) = &mut body.messages {
+                match messages.next_chunk() {
+                    Ok(Some(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                    Ok(None) => {}
+                    Err(refusal) => {
                         body.data_ended = true;
                         refused.inc();
                         return Poll::Ready(Some(Err(refusal)));
                     }
-                    if !data.is_empty() {
-                        return Poll::Ready(Some(Ok(Frame::data(data))));
+                }
+            }
+            match ready!(body.stream.poll_data(cx)) {
+                Some(Ok(data)) => {
+                    // It fails only when the stream is over, and then nobody waits for room.
+                    let _ = body.stream.flow_control().release_capacity(data.len());
+                    match &mut body.messages {
+                        Some((messages, _)) => messages.push(data),
+                        None if data.is_empty() => {}
+                        None => return Poll::Ready(Some(Ok(Frame::data(data)))),
                     }
                 }
                 Some(Err(error)) => {
@@ -64,7 +70,13 @@ impl http_body::Body for Received {
                         _ => Poll::Ready(Some(Err(Status::from_error(error.into())))),
                     };
                 }
-                None => body.data_ended = true,
+                None => {
+                    body.data_ended = true;
+                    // The decoder reports a truncated message.
+                    if let Some(data) = body.messages.as_mut().and_then(|(messages, _)| messages.take_incomplete()) {
+                        return Poll::Ready(Some(Ok(Frame::data(data))));
+                    }
+                }
             }
         }
         match ready!(body.stream.poll_trailers(cx)) {
@@ -74,7 +86,7 @@ impl http_body::Body for Received {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        self.stream.is_end_stream() && self.messages.as_ref().is_none_or(|(messages, _)| messages.is_empty())
     }
 }
 

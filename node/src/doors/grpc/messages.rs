@@ -11,7 +11,7 @@ use crate::wire::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX}
 use crate::wire::{error, over, status};
 
 /// Bytes of a message's head: whether it is compressed, and its length. Source: the gRPC over HTTP/2 specification.
-const HEAD_BYTES: usize = 5;
+pub(super) const HEAD_BYTES: usize = 5;
 /// A message of so many bytes is paid with its request.
 const SMALL_BYTES: usize = 64 << 10;
 /// Whose messages hold events, and may be as large as `api.message_bytes_max`.
@@ -92,7 +92,24 @@ impl Messages {
     ///
     /// # Errors
     /// `TOO_LARGE`, or `OVERLOADED` when there is no room for them, with the limit.
-    pub(super) fn read(&mut self, mut bytes: &[u8]) -> Result<(), Status> {
+    pub(super) fn read(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        self.scan(bytes, true)
+    }
+
+    /// Like `read`, for the bytes of a message that is split later: only its size is checked.
+    pub(super) fn read_uncounted(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        self.scan(bytes, false)
+    }
+
+    /// Counts the entries of a complete message, without its head.
+    ///
+    /// # Errors
+    /// `TOO_LARGE`, with the limit.
+    pub(super) fn count_entries(&self, message: &[u8]) -> Result<(), Status> {
+        Entries::new(self.entries.rules).read(message).map_err(too_many_entries)
+    }
+
+    fn scan(&mut self, mut bytes: &[u8], counted: bool) -> Result<(), Status> {
         while !bytes.is_empty() {
             if self.left == 0 {
                 self.head[self.head_bytes] = bytes[0];
@@ -112,9 +129,8 @@ impl Messages {
                     "this node has no memory for a large request: send it again later, or to another node",
                 )));
             }
-            if let Err(Rule { limit, max, .. }) = self.entries.read(now) {
-                let message = format!("a message of the request has more entries than {limit} allows: {max}");
-                return Err(status(over(ErrorCode::TooLarge, *limit, *max as u64, message)));
+            if counted {
+                self.entries.read(now).map_err(too_many_entries)?;
             }
             self.left -= now.len();
             bytes = later;
@@ -138,6 +154,11 @@ impl Messages {
         self.held = (self.left > SMALL_BYTES).then(|| self.budget.grant());
         Ok(())
     }
+}
+
+fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {
+    let message = format!("a message of the request has more entries than {limit} allows: {max}");
+    status(over(ErrorCode::TooLarge, *limit, *max as u64, message))
 }
 
 /// Counts the entries of a message's repeated fields as its bytes pass by. Source: the encoding of Protocol Buffers.

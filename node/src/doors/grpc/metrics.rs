@@ -71,6 +71,8 @@ pub(crate) struct Metrics {
     pub messages_refused: Counter,
     /// Answers given up because their client took none of them.
     pub stalled: Counter,
+    /// Subscriptions that were closed because their client did not read.
+    pub slow_consumers: Counter,
     /// HTTP/1.1 connections.
     pub http1_connections: Counter,
     /// Requests that are no gRPC.
@@ -135,6 +137,16 @@ impl Metrics {
             self.stalled.clone(),
         );
         registry.register("weft_api_http1_connections", "HTTP/1.1 connections", self.http1_connections.clone());
+        registry.register(
+            "weft_api_pages",
+            "HTTP/1.1 connections (deprecated: use weft_api_http1_connections_total)",
+            self.http1_connections.clone(),
+        );
+        registry.register(
+            "weft_shard_slow_consumers",
+            "gRPC subscriptions closed because the client read nothing for api.stream_write_timeout",
+            self.slow_consumers.clone(),
+        );
         registry.register("weft_api_http_requests", "HTTP requests that are no gRPC", self.http_requests.clone());
         registry.register(
             "weft_api_windows_short",

@@ -31,6 +31,7 @@ pub(crate) mod schemas;
 pub(crate) mod services;
 mod sniff;
 mod sockets;
+mod split;
 pub(crate) mod topics;
 pub(crate) mod within;
 

@@ -19,6 +19,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use super::Inner;
 use super::body::{self, Received};
 use super::messages::Messages;
+use super::split::{SUBSCRIBE_PATH, SplitMessages};
 use crate::access::Access;
 use crate::http2;
 use crate::http2::Broken;
@@ -74,6 +75,7 @@ pub(super) async fn serve(
     let timeout = http2::grpc_timeout(request.headers());
     let path = request.uri().path().to_owned();
     let messages = Messages::new(&path, door.config.message_bytes_max.as_u64(), &door.budget);
+    let messages = SplitMessages::new(&path, messages);
     let refused = door.metrics.messages_refused.clone();
     let mut request = request.map(|stream| Received::new(stream, messages, refused));
     request.extensions_mut().insert(caller);
@@ -109,6 +111,9 @@ pub(super) async fn serve(
     };
     if outcome == Err(Broken::Stalled) {
         door.metrics.stalled.inc();
+        if path == SUBSCRIBE_PATH {
+            door.metrics.slow_consumers.inc();
+        }
         respond.send_reset(h2::Reason::CANCEL);
     }
 }

@@ -28,7 +28,7 @@ async fn a_group_that_comes_to_keep_an_order_keeps_it_for_what_is_out_too() {
     publish(&node, topic, 1, "k", batches(4, "k")).await;
     let ordered = |order: GroupOrder| Some(GroupSettings { order: Some(order.into()), ..GroupSettings::default() });
     let (name, settings) = ("g".to_owned(), ordered(GroupOrder::None));
-    let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings };
+    let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings, ack_deadline_ms: 0 };
     node.propose(registry_command::Command::CreateGroup(create)).await;
     // It is there already, and stays as it is.
     let group = node.group(topic).await;

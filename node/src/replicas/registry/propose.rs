@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::{error, not_owner};
 use weft_cluster::ids::NodeId;
-use weft_cluster::registry::IDS;
+use weft_cluster::registry::{IDS, migrate_group};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::registry_command::Command;
@@ -69,6 +69,7 @@ pub(super) async fn propose(
     mut command: RegistryCommand,
     deadline: Instant,
 ) -> Result<RegistryOutcome, v1::Error> {
+    command.command.iter().try_for_each(|command| registry.state().check_release_1_applies(command))?;
     let repeatable = repeatable(&command);
     if !repeatable && registry.state().level() >= IDS {
         command.id = registry.next_command_id();
@@ -82,7 +83,13 @@ pub(super) async fn propose(
                     false => Err(refusal),
                 };
             }
-            Try::Done(outcome) => return Ok(outcome),
+            Try::Done(mut outcome) => {
+                // The leader may run release 1.
+                if let Some(Outcome::Group(group)) = &mut outcome.outcome {
+                    migrate_group(group);
+                }
+                return Ok(outcome);
+            }
             Try::Refused(refusal) => return Err(refusal),
             Try::NotTaken => {}
             Try::Unknown => unknown = true,

@@ -213,7 +213,7 @@ impl Consumer {
         let ranges = tokens::ranges(places);
         self.acks += 1;
         let request_id = self.acks;
-        self.frames.send(Request::Ack(AckFrame { request_id, ranges, result })).await;
+        self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
         let answered = async {
             loop {
                 match self.frames.next().await? {

@@ -136,6 +136,12 @@ impl ProducerBuilder {
         self
     }
 
+    /// The former name of [`ProducerBuilder::timeout`].
+    #[deprecated(note = "use `timeout`")]
+    pub fn patience(self, patience: Duration) -> Self {
+        self.timeout(patience)
+    }
+
     /// Asks for the topic and a producer id, and starts.
     ///
     /// # Errors

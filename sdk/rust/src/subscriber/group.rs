@@ -216,7 +216,12 @@ impl State {
             let request_id = self.next_request;
             self.next_request += 1;
             let result = acks.results.values().next().cloned().unwrap_or_default();
-            frames.push(Frame::Ack(AckFrame { request_id, ranges: ranges(acks.places.keys().copied()), result }));
+            frames.push(Frame::Ack(AckFrame {
+                request_id,
+                ranges: ranges(acks.places.keys().copied()),
+                result,
+                continued: false,
+            }));
             self.out.insert(request_id, acks);
         }
         // Credit after acks, so that the owner knows what is handled before it gives out more.

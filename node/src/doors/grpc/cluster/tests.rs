@@ -265,7 +265,7 @@ async fn of_an_event_is_told_what_groups_have_made_of_it() {
     let (name, partitions, event_bytes_max) = ("orders".into(), 1, 1 << 20);
     let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
     door.registry.run(Command::CreateTopic(topic));
-    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None };
+    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };
     door.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
     let told = door.client.list_decisions(why).await.expect("decisions").into_inner().now;

@@ -149,7 +149,10 @@ impl Consumer {
                 checks::ack_result(result.as_bytes())?;
                 let (ranges, room) = self.settle(&tokens)?;
                 *acks += 1;
-                vec![Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into() }), Request::Credit(room)]
+                vec![
+                    Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into(), continued: false }),
+                    Request::Credit(room),
+                ]
             }
             Told::Nack(nack) => {
                 let (ranges, room) = self.settle(&nack.tokens)?;
@@ -206,7 +209,7 @@ mod tests {
         consumer.held.give(place(&delivery));
         // Said twice, it makes room once.
         for (number, room) in [(1, 1), (2, 0)] {
-            let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into() };
+            let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into(), continued: false };
             let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "result": "paid"}}"#));
             assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(room)]));
         }
