@@ -4,10 +4,6 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::registry::Registry;
-use serde::Serialize;
-use tokio::sync::mpsc;
 use weft_batch::codes::reason;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::{Caller, Proof};
@@ -15,6 +11,10 @@ use weft_cluster::ids::Millis;
 use weft_cluster::view::ClusterView;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::sync::mpsc;
 
 /// Notes that wait to be published; what comes beyond them is counted alone.
 const WAITING_MAX: usize = 1_000;

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_host::{Connection, Disk, Host, Open};
+use weft_net::endpoint::{Dialer, Endpoint, Speaks};
 use bytes::Bytes;
 use http::header::{ACCEPT, HOST, USER_AGENT};
 use http::{Request, StatusCode, Uri};
@@ -12,8 +14,6 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::time::timeout;
-use weft_host::{Connection, Disk, Host, Open};
-use weft_net::endpoint::{Dialer, Endpoint, Speaks};
 
 use super::config::JwtConfig;
 

@@ -11,10 +11,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName};
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 use weft_api::error;
 use weft_cluster::access::{self, Token, is_token};
 use weft_cluster::caller::{Caller, Proof};
@@ -24,6 +20,10 @@ use weft_cluster::view::ClusterView;
 use weft_host::Disk;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 pub use audit::{Audit, Note, is_refusal};
 use config::JwtConfig;

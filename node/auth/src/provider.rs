@@ -6,6 +6,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_api::error;
+use weft_batch::shown_url;
+use weft_cluster::caller::{Caller, Proof};
+use weft_cluster::ids::Millis;
+use weft_host::{Host, Tasks};
+use weft_proto::v1::{Error, ErrorCode};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -13,12 +19,6 @@ use prometheus_client::registry::Registry;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-use weft_api::error;
-use weft_batch::shown_url;
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::ids::Millis;
-use weft_host::{Host, Tasks};
-use weft_proto::v1::{Error, ErrorCode};
 
 use super::config::JwtConfig;
 use super::jwks::{self, Key};

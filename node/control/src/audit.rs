@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::registry::Registry;
-use tokio::sync::mpsc::Receiver;
-use tokio::time::sleep;
 use weft_auth::Note;
 use weft_broker::sessions::Sessions;
 use weft_cluster::caller::Caller;
@@ -13,6 +9,10 @@ use weft_cluster::registry::limits::EVENT_BYTES_MAX;
 use weft_proto::internal::v1::CreateTopic;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, PublishRequest, Retry, publish_result};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc::Receiver;
+use tokio::time::sleep;
 
 use crate::metadata::Catalogue;
 

@@ -19,6 +19,7 @@ mod metrics;
 mod reject;
 mod request;
 mod sniff;
+mod split;
 mod throttle;
 mod websocket;
 

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use prometheus_client::metrics::counter::Counter;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::registry::Service;
 use weft_cluster::route::{self, Budget, Candidate, Latency};
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
+use prometheus_client::metrics::counter::Counter;
 
 use super::callers::{Called, Callers};
 use super::config::CallsConfig;

@@ -6,10 +6,10 @@ use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::time::Duration;
 
+use weft_proto::v1::ErrorCode;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
-use weft_proto::v1::ErrorCode;
 
 use super::failure::Failure;
 use super::protocol::Protocol;

@@ -2,8 +2,8 @@
 
 use std::future::pending;
 
-use bytes::{Bytes, BytesMut};
 use weft_proto::v1::ErrorCode;
+use bytes::{Bytes, BytesMut};
 
 use super::body::{Client, Part, Source, Target};
 use super::{Call, Calls, Failure, Protocol};

@@ -1,7 +1,7 @@
 //! A call, as far as anything is decided by it.
 
-use tokio::time::Instant;
 use weft_cluster::caller::{ANONYMOUS, Caller, Trace};
+use tokio::time::Instant;
 
 /// Whom a call is for, and what its client allows. Its head and its body go beside it.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
-use futures::FutureExt;
-use futures::future::Shared;
 use weft_host::BoxFuture;
 use weft_proto::v1::Error;
+use futures::FutureExt;
+use futures::future::Shared;
 
 type Index = Result<u64, Error>;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 use weft_cluster::errors::over;
 use weft_net::endpoint::Endpoint;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::Counted;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use super::Shared;
 use super::failure::Failure;

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::InstanceId;
 use weft_link::Parts;
@@ -12,6 +9,9 @@ use weft_proto::internal::v1::{
     CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, call_answer, call_frame,
     call_open,
 };
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 use super::failure::{Failed, Failure};
 use super::protocol::{Fields, Head};

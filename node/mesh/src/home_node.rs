@@ -5,9 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_host::{BoxFuture, Stage};
@@ -15,6 +12,9 @@ use weft_link::{Lane, LinkStream, Parts};
 use weft_proto::internal::v1::{CallHead, InstanceRecord, call_answer};
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::{Counted, Kind, Span};
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use super::body::{Client, Opening, Part, Source, Target};
 use super::failure::Failure;

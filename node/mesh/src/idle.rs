@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use weft_net::endpoint::Endpoint;
+use tokio::time::Instant;
 
 use super::CallsConfig;
 

@@ -37,11 +37,6 @@ mod tests;
 mod thrift;
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::gauge::Gauge;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 use weft_auth::Audit;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::quota::Rates;
@@ -56,6 +51,11 @@ use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_telemetry::decisions::Decisions;
 use weft_telemetry::{Counted, Telemetry, Tracer};
+use prometheus_client::metrics::gauge::Gauge;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;

@@ -9,11 +9,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use weft_link::{FrameReceiver, FrameSender, LinkStream, Parts};
+use weft_proto::internal::v1::{CallFrame, call_frame};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore};
-use weft_link::{FrameReceiver, FrameSender, LinkStream, Parts};
-use weft_proto::internal::v1::{CallFrame, call_frame};
 
 use super::body::{Client, Part, Source, Target};
 use super::failure::Failure;

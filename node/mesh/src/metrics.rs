@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use weft_cluster::errors::reason;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::{Labels, OTHER};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use weft_cluster::errors::reason;
-use weft_proto::v1::ErrorCode;
-use weft_telemetry::{Labels, OTHER};
 
 use super::failure::Failure;
 use super::outcome::OK;

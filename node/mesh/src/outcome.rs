@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
 use weft_cluster::errors::reason;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::Span;
+use tokio::time::Instant;
 
 use super::balancer::Tally;
 use super::body::{Client, Part, Target};

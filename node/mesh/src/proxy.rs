@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tokio::time::{Instant, timeout_at};
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Proof;
 use weft_cluster::errors::{error, over};
@@ -15,6 +14,7 @@ use weft_cluster::route::{self, Failed as Try};
 use weft_cluster::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Permission, Retry};
 use weft_telemetry::{Counted, Kind, Span};
+use tokio::time::{Instant, timeout_at};
 
 use super::balancer::{Member, Rotation};
 use super::body::{Client, Opening, Source};

@@ -4,15 +4,15 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use bytes::Bytes;
-use prost::Message;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::{CallAnswer, CallWhole, call_answer};
 use weft_proto::v1::ErrorCode;
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::balancer::Member;
 use super::body::{Client, Opening, Part, Source, pass_and_stay};

@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
 use weft_cluster::route;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::DecisionRecord;
 use weft_proto::v1::Balance;
+use tokio::time::Instant;
 
 use super::Router;
 use super::balancer::{Member, Rotation};

@@ -7,10 +7,10 @@ mod line;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::ErrorCode;
+use bytes::Bytes;
 
 use super::body::{Opening, Part, Source};
 use super::buffered::Body;

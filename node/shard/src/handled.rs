@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
-use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::ids::{PartitionId, TopicId};
@@ -12,6 +10,8 @@ use weft_cluster::rejections;
 use weft_cluster::shard::Outcomes;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, HandledTold, Range};
 use weft_proto::v1::{Error, ErrorCode, Handled};
+use prost::Message;
+use tokio::time::Instant;
 
 use super::Shards;
 use super::replica::ShardReplica;

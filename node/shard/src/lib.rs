@@ -34,9 +34,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::sync::mpsc::{Receiver, Sender};
-use tokio::sync::watch;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::reason;
 use weft_cluster::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
@@ -50,6 +47,9 @@ use weft_proto::v1;
 use weft_raft::{AnyMachine, RaftReplica};
 use weft_storage::Storage;
 use weft_telemetry::{Counted, Kind, Telemetry, Tracer};
+use bytes::Bytes;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::watch;
 
 pub use config::ShardConfig;
 pub use dispatch::room_of;

@@ -1,9 +1,9 @@
 //! What the shards of this node count.
 
-use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
-use prometheus_client::registry::Registry;
 use weft_cluster::flow::Timed;
 use weft_cluster::shard::Trimmed;
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
+use prometheus_client::registry::Registry;
 
 use super::state_gauges::Gauges;
 use super::topic_metrics::Named;

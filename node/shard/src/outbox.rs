@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
 use weft_batch::{Batch, BatchError};
 use weft_cluster::ids::{PartitionId, ShardId};
 use weft_cluster::rejections;
 use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
 use weft_proto::v1::Error;
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
 
 use super::Shards;
 use super::queue::{OutboxProgress, Work};

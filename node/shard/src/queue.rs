@@ -7,11 +7,11 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
 use weft_cluster::ids::PartitionId;
 use weft_proto::internal::v1::{AckCommand, Awaited, OutboxRoute, OutboxSent, TimedCommands, TrimPartition};
 use weft_proto::v1::{Error, Receipt};
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
 
 /// What an ack command counts against the limits, in bytes.
 const ACK_BYTES: usize = 256;

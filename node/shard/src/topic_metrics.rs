@@ -5,6 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use weft_cluster::ids::{GroupId, TopicId};
+use weft_cluster::registry::State;
+use weft_proto::v1::GroupFlow;
+use weft_telemetry::{Labels, OTHER};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -12,10 +16,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::registry::State;
-use weft_proto::v1::GroupFlow;
-use weft_telemetry::{Labels, OTHER};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]

@@ -1,8 +1,8 @@
 //! The cluster as this node sees it: what `weft cluster status` says, as metrics.
 
+use weft_proto::v1::ClusterStatus;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_proto::v1::ClusterStatus;
 
 /// The cluster's metrics. Cheap to clone.
 #[derive(Clone, Debug, Default)]

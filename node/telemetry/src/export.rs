@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
-use hyper_util::rt::TokioIo;
-use tokio::sync::mpsc::Receiver;
-use tonic::transport::{Channel, Endpoint};
 use weft_host::{Host, Tasks};
 use weft_proto::opentelemetry::proto::collector::trace::v1::ExportTraceServiceRequest;
 use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_client::TraceServiceClient;
 use weft_proto::opentelemetry::proto::common::v1::InstrumentationScope;
 use weft_proto::opentelemetry::proto::resource::v1::Resource;
 use weft_proto::opentelemetry::proto::trace::v1::{ResourceSpans, ScopeSpans, Span};
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::sync::mpsc::Receiver;
+use tonic::transport::{Channel, Endpoint};
 
 use super::trace::{Metrics, Tracer, text};
 use super::{TelemetryConfig, VERSION};

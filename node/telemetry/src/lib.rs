@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 use std::borrow::Borrow;
 use std::sync::Arc;
 
+use weft_host::BoxFuture;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use weft_host::BoxFuture;
 
 pub use cluster::Cluster;
 pub use config::{LogConfig, LogFormat, TelemetryConfig};

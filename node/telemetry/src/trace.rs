@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::registry::Registry;
-use tokio::sync::mpsc;
-use tokio::time::Instant;
 use weft_cluster::caller::Trace;
 use weft_host::Host;
 use weft_proto::opentelemetry::proto::common::v1::{AnyValue, KeyValue, any_value};
 use weft_proto::opentelemetry::proto::trace::v1::{Span as Record, Status, span::SpanKind, status::StatusCode};
 use weft_proto::v1::Event;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// Spans that wait for their export. More are lost, and counted.
 const WAITING_MAX: usize = 4_096;

@@ -1,27 +1,36 @@
-//! The pages of the manual that have commands: what each needs, and which commands are not run.
+//! Test setup for the README and the pages on getting started, events, clients, upgrades and configuration.
 
-use super::Page;
+use super::{INSTALLED, PLAIN, Page, ROOT, RUNS};
 
-const PLAIN: Page =
-    Page { name: "", flags: &[], before: "", stands_for: &[], refused: &[], endless: &[], left_out: &[], after: "" };
-
-const RUNS: &str = "the check has started it, on other ports";
-const KUBERNETES: &str = "needs Kubernetes, as `e2e kubernetes` has it";
-const ROOT: &str = "changes the machine, as root";
-const S3: &str = "needs an S3 store, as `e2e backup` has it";
-
-/// The configuration as the package installs it, and as the reader has then changed it.
-const INSTALLED: &str = r#"mkdir etc
-weft ca ensure n1 --dir ca --out certificates
-cp certificates/ca.pem etc; cp certificates/n1.pem etc/node.pem; cp certificates/n1.key etc/node.key
-sed "s,/etc/weft,$HOME/etc,; s,/var/lib/weft,$HOME/data," "$REPOSITORY/deploy/weft.toml" > etc/weft.toml
-export WEFT_NODE__NAME=n1 WEFT_NODE__SEEDS='[127.0.0.1:7401]' WEFT_RAFT__BOOTSTRAP_EXPECT=1 WEFT_API__INSECURE=true"#;
+const ORDERS: &str = "weft topic create orders --partitions 4";
+const BILLING: &str = "weft topic create orders; weft group create orders billing";
 
 pub(super) const PAGES: &[Page] = &[
     Page {
-        name: "events",
-        before: r#"for topic in orders reminders reports health news; do weft topic create $topic --partitions 4; done
-weft group create orders billing; weft group create orders kitchen
+        name: "../README",
+        left_out: &[("-- dev", RUNS), ("cargo xtask test", "runs the tests that include this one")],
+        ..PLAIN
+    },
+    Page { name: "start/quick-start", left_out: &[("weft dev", RUNS)], ..PLAIN },
+    Page {
+        name: "events/publishing",
+        // The groups can exist only after the page has created their topic.
+        stands_for: &[("weft publish orders --data 'one", "consume; weft publish orders --data 'one")],
+        before: r"consume() {
+  for group in billing kitchen; do weft group create orders $group; weft subscribe orders --group $group --count 2 & done
+}",
+        ..PLAIN
+    },
+    Page {
+        name: "events/consumer-groups",
+        before: "weft topic create orders --partitions 4; weft publish orders --data tea",
+        stands_for: &[("1042", "0")],
+        after: "weft topic observers orders | grep board",
+        ..PLAIN
+    },
+    Page {
+        name: "events/dead-letters",
+        before: r#"weft topic create orders --partitions 4; weft group create orders billing
 group=localhost:7400/v1/topics/orders/groups/billing
 for reason in 'no such customer' 'no stock'; do
   weft publish orders --key alice --data tea
@@ -29,14 +38,41 @@ for reason in 'no such customer' 'no stock'; do
   curl $group/nack -d "{\"tokens\": [\"$token\"], \"park\": true, \"reason\": \"$reason\"}"
 done
 until weft group parked list orders billing | grep 'no stock' > parked; do meanwhile; done
-parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)
-weft subscribe orders --group billing --count 1 & weft subscribe orders --group kitchen --count 3 &
-ticket=$(weft publish reminders --data later --delay 1h | grep -oE '[0-9]+/[0-9]+' | sed 1q)"#,
-        stands_for: &[("billing 3/17", "billing $parked"), ("reminders 3/17", "reminders $ticket"), ("1042", "0")],
+parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
+        stands_for: &[("3/17", "$parked")],
+        ..PLAIN
+    },
+    Page { name: "events/retention", ..PLAIN },
+    Page {
+        name: "events/schedules",
+        before: r"for topic in reminders reports health news; do weft topic create $topic --partitions 4; done
+ticket=$(weft publish reminders --data later --delay 1h | grep -oE '[0-9]+/[0-9]+' | sed 1q)",
+        stands_for: &[("3/17", "$ticket")],
         ..PLAIN
     },
     Page {
-        name: "files",
+        name: "events/handlers",
+        before: ORDERS,
+        stands_for: &[("shipping.example", "'$SERVER'")],
+        left_out: &[("handlers:finish", "needs the token of an event that a webhook has accepted")],
+        ..PLAIN
+    },
+    Page {
+        name: "events/request-reply",
+        before: r#"weft topic create prices; weft topic create answers; weft group create prices pricing
+reply() {
+  local to=$(weft subscribe prices --group pricing --count 1 --json | field weft-reply-to)
+  curl localhost:7400/v1/replies --json "{\"replyTo\": \"$to\", \"event\": {\"data\": \"NDI=\"}}"
+}
+reply &"#,
+        // The responder can be slow on a busy machine.
+        stands_for: &[("--timeout 2s", "--timeout 60s")],
+        ..PLAIN
+    },
+    Page { name: "events/schemas", refused: &["\"much\""], ..PLAIN },
+    Page { name: "events/formats", before: BILLING, ..PLAIN },
+    Page {
+        name: "events/files",
         before: r#"echo %PDF > report.pdf; head -c 3000000 /dev/urandom > film.mp4
 weft topic create earlier
 file=$(curl -T report.pdf -X POST 'localhost:7400/v1/topics/earlier/files?name=saved.pdf' | field id)
@@ -55,124 +91,40 @@ first=$(broken_off); second=$(broken_off)"#,
             ("31457281", "1048577"),
             ("31457280", "1048576"),
             ("localhost:7410", "$NODE"),
-            // No scanner is there, so the answer comes when the time is over.
+            // No scanner is running, so the request waits until its timeout.
             ("timeout=30s", "timeout=100ms"),
         ],
         after: "cmp saved.pdf report.pdf; cmp other.pdf report.pdf
 for id in $first $second; do curl $NODE/v1/files/$id | cmp - film.mp4; done",
         ..PLAIN
     },
-    Page { name: "start", left_out: &[("weft dev", RUNS)], ..PLAIN },
-    Page { name: "schemas", refused: &["\"much\""], ..PLAIN },
+    Page { name: "events/queueing", before: BILLING, ..PLAIN },
     Page {
-        name: "http",
+        name: "clients/http",
         before: r#"echo '[{"specversion": "1.0", "id": "3", "source": "/shop", "type": "order"}]' > events.json
 meanwhile() { curl $EVENTS -d more; sleep 0.05; }
 token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token; }"#,
-        stands_for: &[(r#"["..."]"#, r#"["'$(token)'"]"#), ("billing.example", "127.0.0.1:9")],
+        stands_for: &[(r#"["..."]"#, r#"["'$(token)'"]"#)],
         endless: &["text/event-stream", "from=latest"],
-        left_out: &[
-            ("weft dev", RUNS),
-            ("handlers:finish", "needs the token that a webhook has accepted an event with"),
-        ],
         ..PLAIN
     },
     Page {
-        name: "json-api",
-        before: "weft topic create reports; weft schedule create nightly --topic reports --every 1h --data go",
-        // Between two of its commands.
-        stands_for: &[
-            ("curl -X PATCH", "weft group create orders billing; curl -X PATCH"),
-            (
-                r#"'{"id": "c7"}' -H 'accept: text/event-stream' 'localhost:7400/v1/call/shop.Cart/Watch"#,
-                r#"'{"from": 1}' -H 'accept: text/event-stream' 'localhost:7400/v1/call/weft.demo.v1.Greeter/CountDown"#,
-            ),
-        ],
-        refused: &["\"many\""],
-        endless: &["members:watch"],
-        ..PLAIN
-    },
-    Page { name: "formats", before: "weft topic create orders\nweft group create orders billing", ..PLAIN },
-    Page { name: "flow", before: "weft topic create orders\nweft group create orders billing", ..PLAIN },
-    Page {
-        name: "services",
-        before: r#"cp "$REPOSITORY"/proto/proto/weft/demo/v1/*.proto cart.proto"#,
-        stands_for: &[
-            (r#"/Get --json '{"id""#, r#"/Greet --json '{"name""#),
-            ("shop.Cart", "weft.demo.v1.Greeter"),
-            ("--address 10.0.0.7:8080", "--address $SERVER"),
-            ("10.0.0.7:8080", "'$SERVER'"),
-            ("10.0.0.8:8080", "$SERVER"),
-            ("10.0.0.9:8080", "$SERVER"),
-        ],
-        ..PLAIN
-    },
-    Page {
-        name: "thrift",
-        before: r"weft topic create orders; printf '\x80\x01\0\x01\0\0\0\x03get\0\0\0\x01\0' > captured.bin",
-        // A node would ask it what it speaks.
-        stands_for: &[("10.0.0.7:9090", "$SERVER --thrift binary,framed")],
-        left_out: &[("weft thrift call", "needs a Thrift server")],
-        ..PLAIN
-    },
-    Page {
-        name: "access",
-        flags: &["--access"],
-        stands_for: &[("weft_...", "$(cat weft-dev-*/admin.token)")],
-        refused: &["topic delete"],
-        ..PLAIN
-    },
-    Page {
-        name: "contexts",
+        name: "clients/cli",
         flags: &["--access", "--tls"],
         before: "unset WEFT_SERVER; cp weft-dev-*/clients/ca.pem .; exec < weft-dev-*/admin.token",
         stands_for: &[("n1.example.com:7400", "$NODE"), ("n2.example.com:7400", "$NODE")],
         ..PLAIN
     },
     Page {
-        name: "tls",
-        flags: &["--tls"],
-        before: "weft ca ensure n1 --dir ca --out certificates; export CURL_CA_BUNDLE=$(echo weft-dev-*/clients/ca.pem)",
-        stands_for: &[
-            ("weft.example.com:7400", "$NODE"),
-            ("clients-ca/ca.pem", "$CURL_CA_BUNDLE"),
-            ("localhost:7403", "https://$ADMIN"),
-        ],
+        name: "clients/migrate-kafka",
+        // The group has skipped the imported event.
+        after: r#"weft subscribe orders --from earliest --until-end --json | grep 1767225600000
+weft publish orders --key customer-7 --data new
+[ "$(weft subscribe orders --group billing --count 1 --raw)" = new ]"#,
         ..PLAIN
     },
-    Page {
-        name: "backup",
-        before: "weft topic create orders\nweft publish orders --data tea",
-        stands_for: &[("/backup/weft", "$HOME/backups")],
-        left_out: &[
-            ("into a new cluster", "needs a second cluster, as `e2e backup` has it"),
-            ("AWS_", S3),
-            ("s3://", S3),
-        ],
-        ..PLAIN
-    },
-    Page {
-        name: "operations",
-        left_out: &[("weft recover", "needs a cluster that has lost its majority"), ("sysctl", ROOT)],
-        ..PLAIN
-    },
-    Page { name: "observability", stands_for: &[("weft top", "weft top --once --interval 1s")], ..PLAIN },
-    Page { name: "troubleshooting", before: "weft topic create orders", ..PLAIN },
-    Page { name: "upgrades", left_out: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
-    Page { name: "configuration", before: INSTALLED, stands_for: &[("/etc/weft", "etc")], ..PLAIN },
-    Page {
-        name: "install",
-        before: INSTALLED,
-        stands_for: &[("/etc/weft", "etc")],
-        left_out: &[
-            ("apt install", ROOT),
-            ("install -m", ROOT),
-            ("systemctl", ROOT),
-            ("cargo xtask image", "`cargo xtask proof` does that"),
-            ("docker compose", "needs Docker"),
-        ],
-        ..PLAIN
-    },
-    Page { name: "console", left_out: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)], ..PLAIN },
-    Page { name: "kubernetes", left_out: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
+    Page { name: "clients/migrate-nats", ..PLAIN },
+    Page { name: "clients/migrate-envoy-linkerd", stands_for: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
+    Page { name: "operations/upgrades", left_out: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
+    Page { name: "reference/configuration", before: INSTALLED, stands_for: &[("/etc/weft", "etc")], ..PLAIN },
 ];

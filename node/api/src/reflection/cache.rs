@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::view::ClusterView;
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::Permission;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -13,11 +18,6 @@ use prost_reflect::ServiceDescriptor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::view::ClusterView;
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::Permission;
 
 use super::{Grpc, Undescribed, describe};
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod budget;
 mod config;
+mod continued_acks;
 mod credit;
 mod decompress;
 mod feed;

@@ -2,10 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message;
-use tokio::time::Instant;
-use tonic::{Code, Status};
 use weft_batch::is_webhook;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
@@ -17,6 +13,10 @@ use weft_mesh::{Call, Calls, Failure, Http2, Thrift, Unanswered};
 use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 use weft_telemetry::{Kind, Span, Tracer, trace_of};
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::token::Token;
 use super::{Reply, Spec, Webhooks, thrift};

@@ -17,11 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
@@ -39,6 +34,11 @@ use weft_proto::v1::{
     Error, ErrorCode, FinishEventRequest, HandleResponse, OffsetRange, Permission, ReplyEvent, Verdict,
 };
 use weft_shard::Shards;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub use call::{Invoke, through};
 pub use config::HandlersConfig;

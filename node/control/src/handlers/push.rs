@@ -7,13 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_batch::{handler_name, is_webhook, shown_url};
 use weft_cluster::Backoff;
@@ -28,6 +21,13 @@ use weft_proto::v1::{
 };
 use weft_shard::room_of;
 use weft_telemetry::Counted;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::call::{self, Unheard};
 use super::concurrency::Callee;

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use prost::Message;
 use weft_batch::{Limits, Packer};
 use weft_broker::forward::testing::{Node, node};
 use weft_cluster::registry::HANDLE;
@@ -13,6 +11,8 @@ use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BindHandler, ConfigureService, CreateGroup, InstanceRecord, PushEvent, PutInstance};
 use weft_proto::v1::{Ack, Balance, Event, HandleBatchResponse, HandlerState};
+use bytes::Bytes;
+use prost::Message;
 
 use super::call::{Invocation, Unheard};
 use super::*;

@@ -1,13 +1,13 @@
 //! Handlers that are Thrift services: the same events and answers as `weft.thrift` has them.
 
-use prost::Message;
-use tokio::time::timeout_at;
 use weft_cluster::caller::Caller;
 use weft_mesh::{Call, Calls, Failure, Thrift, ThriftRequest};
 use weft_proto::internal::v1::PushEvent;
 use weft_proto::v1::{Event, HandleResponse};
 use weft_thrift::{EventContext, HANDLE, handle_arguments, handle_result};
 use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
+use prost::Message;
+use tokio::time::timeout_at;
 
 use super::call::{Invocation, Unheard, key_of, lost};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
 use weft_cluster::Backoff;
+use tokio::time::{Instant, sleep_until};
 
 use super::Ask;
 

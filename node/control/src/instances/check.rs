@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use weft_cluster::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
+use weft_cluster::registry::names::{self, HTTP, THRIFT};
+use weft_host::Io;
+use weft_net::endpoint::{Dialer, Endpoint, Speaks};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::health_check::Kind;
 use bytes::Bytes;
 use http::uri::InvalidUri;
 use http_body_util::Empty;
@@ -11,12 +17,6 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use weft_cluster::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
-use weft_cluster::registry::names::{self, HTTP, THRIFT};
-use weft_host::Io;
-use weft_net::endpoint::{Dialer, Endpoint, Speaks};
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::health_check::Kind;
 
 use super::thrift;
 

@@ -1,8 +1,8 @@
 //! What a home node counts.
 
+use weft_cluster::home::Counts;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
-use weft_cluster::home::Counts;
 
 /// Metrics of the instances whose home this node is. Cheap to clone.
 #[derive(Clone, Default)]

@@ -16,8 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::home;
@@ -35,6 +33,8 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, RenewLease};
 use weft_proto::v1::{self, ErrorCode};
 use weft_registry::Registry;
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 
 pub use config::InstancesConfig;
 pub use metrics::Metrics;

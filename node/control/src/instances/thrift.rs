@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
 use weft_cluster::registry::names::THRIFT;
 use weft_host::Io;
 use weft_net::endpoint::{Dialer, Endpoint, Speaks, thrift};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{Error, Exception, Head, Limits, MessageType, Messages, Protocol};
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// A method that no service has: each answers that it does not know it.
 const NO_METHOD: &str = "weftDetect";

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
 use weft_cluster::home::{Effect, Home, Homes, Input};
 use weft_cluster::ids::{InstanceId, Millis, NodeId};
 use weft_cluster::registry::State;
@@ -14,6 +12,8 @@ use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, RemoveInstance};
 use weft_proto::v1::ErrorCode;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Instances, check};
 

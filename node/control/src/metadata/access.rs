@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use weft_cluster::access::{On, Token, without_secrets};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::ADMIN;
@@ -12,6 +10,8 @@ use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};
 use weft_proto::v1::{self, ErrorCode, Permission};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::{Catalogue, unexpected};
 

@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::Stream;
-use futures::stream;
-use tokio::sync::watch;
 use weft_cluster::access;
 use weft_cluster::caller::Caller;
 use weft_cluster::decisions::EventPlace;
@@ -16,6 +13,9 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLevel};
 use weft_proto::v1::{self, ErrorCode};
 use weft_replicas::Replicas;
+use futures::Stream;
+use futures::stream;
+use tokio::sync::watch;
 
 use super::topics::Topics;
 use super::{Catalogue, unexpected};

@@ -13,7 +13,6 @@ pub mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::{Audit, is_refusal};
 use weft_cluster::access::{self as rules, On};
@@ -26,6 +25,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome};
 use weft_proto::v1::{self, ErrorCode, Permission};
 use weft_registry::Registry;
+use tokio::sync::watch;
 
 /// How long a change of the registry may take, failover included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -209,7 +209,13 @@ mod tests {
         let (catalogue, anybody) = (fake.catalogue(), Caller::anonymous());
         let parking = |name: &str| {
             let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
-            Command::CreateGroup(CreateGroup { topic: 1, name: "g".into(), start: 1, settings: Some(settings) })
+            Command::CreateGroup(CreateGroup {
+                topic: 1,
+                name: "g".into(),
+                start: 1,
+                settings: Some(settings),
+                ack_deadline_ms: 0,
+            })
         };
         let refused = catalogue.change(&anybody, parking("audit")).await.expect_err("its events would be there");
         assert_eq!(refused.code(), ErrorCode::PermissionDenied, "{}", refused.message);

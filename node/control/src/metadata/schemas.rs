@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
 use weft_api::{checks, error};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
@@ -14,6 +13,7 @@ use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSch
 use weft_proto::v1::check_schema_request::What;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{self, Compatibility, ErrorCode, ProtobufSchema, SchemaDefinition, ThriftSchema};
+use tokio::sync::Mutex;
 
 use super::topics::unknown_topic;
 use super::{Catalogue, unexpected};

@@ -5,7 +5,6 @@ mod descriptors;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use weft_api::{checks, error};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
@@ -17,6 +16,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureService, InstanceRecord, PutInstance};
 use weft_proto::v1::{self, ErrorCode, Permission};
+use bytes::Bytes;
 
 use super::{Catalogue, unexpected};
 use crate::instances::Instances;

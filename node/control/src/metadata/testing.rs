@@ -4,10 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint, Server};
 use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Epoch, Generation, LogPosition, NodeId, ShardId};
@@ -20,6 +16,10 @@ use weft_proto::internal::v1::{
     Bootstrap, NodeRecord, PlanShards, PlannedShard, RegistryCommand, RegistryEntry, RegistryOutcome,
 };
 use weft_proto::v1::{self, ErrorCode};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint, Server};
 
 use super::{Backend, Catalogue};
 

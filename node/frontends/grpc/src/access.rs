@@ -1,10 +1,10 @@
 //! The door `weft.v1.Access`.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::access as room;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

@@ -3,11 +3,6 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::Stream;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TryRecvError;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
 use weft_broker::sessions::{RESPONSES_WAITING_MAX, Sessions};
 use weft_host::{BoxFuture, Subtask, Tasks};
 use weft_net::http2;
@@ -16,6 +11,11 @@ use weft_proto::v1::{
     PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
     events_server,
 };
+use futures::Stream;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
 /// The service; wrap it in an `EventsServer`.
 #[derive(Clone)]

@@ -1,10 +1,10 @@
 //! The door `weft.v1.Handlers`: which services the events of groups are pushed to.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::handlers as room;
 use weft_proto::v1;
 use weft_proto::v1::handlers_server::{self, HandlersServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use weft_cluster::ids::NodeId;
+use weft_cluster::view::ClusterView;
+use weft_listener::builtin;
+use weft_proto::v1::ErrorCode;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -9,10 +13,6 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::ClusterView;
-use weft_listener::builtin;
-use weft_proto::v1::ErrorCode;
 
 /// The metadata key that names the namespace of a user's service; "default" without it.
 pub(super) const NAMESPACE: &str = "weft-namespace";

@@ -1,15 +1,15 @@
 //! gRPC requests that come from within this node: what other doors translate to gRPC is answered here as clients' requests are,
 //! without a connection.
 
-use http::Request;
-use tonic::body::Body;
-use tonic::service::Routes;
-use tower::{Service, service_fn};
 use weft_api::reflection::Grpc;
 use weft_auth::Access;
 use weft_cluster::caller::Caller;
 use weft_listener::builtin;
 use weft_net::http2;
+use http::Request;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tower::{Service, service_fn};
 
 use super::proxy::Proxy;
 

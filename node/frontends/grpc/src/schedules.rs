@@ -1,10 +1,10 @@
 //! The door `weft.v1.Schedules`: schedules, and the tickets of delayed events.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::schedules as room;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

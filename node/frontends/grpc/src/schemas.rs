@@ -1,10 +1,10 @@
 //! The door `weft.v1.Schemas`.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::schemas as room;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

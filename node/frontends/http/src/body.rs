@@ -3,14 +3,14 @@
 use std::error::Error as _;
 use std::io;
 
+use weft_api::{Problem, over};
+use weft_net::budget::{Budget, Grant};
+use weft_proto::v1::ErrorCode;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use weft_api::{Problem, over};
-use weft_net::budget::{Budget, Grant};
-use weft_proto::v1::ErrorCode;
 
 /// A body, and what it holds of the node's memory.
 pub struct Whole {

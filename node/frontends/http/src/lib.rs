@@ -13,9 +13,6 @@ mod request;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::routing::{get, post};
-use tokio_util::sync::CancellationToken;
 use weft_api::reflection::{Grpc, Kept};
 use weft_broker::files::Files;
 use weft_broker::sessions::Sessions;
@@ -23,6 +20,9 @@ use weft_broker::sessions::polled::{Opener, SharedConsumers};
 use weft_host::Tasks;
 use weft_mesh::{Calls, Http};
 use weft_net::budget::Budget;
+use axum::Router;
+use axum::routing::{get, post};
+use tokio_util::sync::CancellationToken;
 
 use events::Events;
 use files::Transfers;

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::{FromRequestParts, Path};
-use http::header::{CONTENT_ENCODING, HeaderName};
-use http::request::Parts;
-use http::{HeaderMap, StatusCode};
 use weft_api::{Problem, error};
 use weft_broker::sessions::polled::{Group, Named};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::{namespace_or_default, shown};
 use weft_proto::v1::ErrorCode;
+use axum::extract::{FromRequestParts, Path};
+use http::header::{CONTENT_ENCODING, HeaderName};
+use http::request::Parts;
+use http::{HeaderMap, StatusCode};
 
 /// The parts of a request that handlers look at.
 pub(super) struct Asked {

@@ -2,13 +2,13 @@
 
 use std::future::pending;
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::AsyncReadExt;
 use weft_api::over;
 use weft_host::Io;
 use weft_mesh::{Client, Failure, Part, Source, Target, Thrift, ThriftAnswer};
 use weft_net::budget::Grant;
 use weft_proto::v1::{Error, ErrorCode};
+use bytes::{Bytes, BytesMut};
+use tokio::io::AsyncReadExt;
 
 /// Bytes that are read of what comes behind a call, while it is open.
 pub(super) const AHEAD_BYTES_MAX: usize = 64 << 10;

@@ -5,10 +5,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 use weft_api::{error, reason};
 use weft_cluster::caller::Caller;
 use weft_cluster::connections;
@@ -22,6 +18,10 @@ use weft_telemetry::Counted;
 use weft_thrift_wire::{
     self as wire, Envelope, Head, Header, Message, MessageType, Messages, Opening, Protocol, Transport,
 };
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::Inner;
 use super::api;

@@ -15,16 +15,16 @@ mod tests;
 
 use std::sync::Arc;
 
-use prometheus_client::registry::Registry;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
 use weft_auth::Access;
 use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
 use weft_mesh::{Calls, Thrift};
 use weft_net::budget::Budget;
 use weft_thrift_wire::Limits;
 use weft_tls::ServerTls;
+use prometheus_client::registry::Registry;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 pub use api::Api;
 pub use config::ThriftConfig;

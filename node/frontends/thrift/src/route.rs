@@ -3,7 +3,6 @@
 use std::num::ParseIntError;
 use std::time::Duration;
 
-use tokio::time::Instant;
 use weft_api::error;
 use weft_auth::TOKEN;
 use weft_cluster::caller::{Caller, Trace};
@@ -13,6 +12,7 @@ use weft_mesh::{Call, ThriftRequest};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 use weft_thrift_wire::{Envelope, Head, Header, MessageType};
+use tokio::time::Instant;
 
 /// The service that is Weft's own API.
 const OWN: &str = "Weft";

@@ -11,10 +11,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
-use tokio_rustls::TlsConnector;
-use tokio_util::sync::CancellationToken;
 use weft_auth::Access;
 use weft_cluster::ids::NodeId;
 use weft_host::disk::OsDisk;
@@ -28,6 +24,10 @@ use weft_thrift_wire::{
     Envelope, Error, Exception, Head, Header, Http, Limits, Message, MessageType, Messages, Protocol, Transport,
 };
 use weft_tls::{HTTP1, ServerTls, ServerTlsConfig};
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 
 use super::metrics::Ending;
 use super::{Door, ThriftConfig};

@@ -5,12 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use weft_host::BoxFuture;
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
-use weft_host::BoxFuture;
 
 use crate::{Client, Failure, Part, Protocol, Source, Target};
 

@@ -8,6 +8,9 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use weft_host::BoxFuture;
+use weft_net::endpoint::Wire;
+use weft_telemetry::Counted;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, TRANSFER_ENCODING};
 use http::{Request, Response};
@@ -16,9 +19,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
-use weft_host::BoxFuture;
-use weft_net::endpoint::Wire;
-use weft_telemetry::Counted;
 
 use super::pool::Http;
 use super::request_body::Sent;

@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_proto::v1::ErrorCode;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::Body;
 use tokio::time::{Instant, timeout};
-use weft_proto::v1::ErrorCode;
 
 use super::bodies::Given;
 use super::connection::Answer;

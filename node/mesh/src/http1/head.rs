@@ -1,8 +1,8 @@
 //! Heads of HTTP requests as links carry them. Answers have the same as those of gRPC.
 
-use http::{Method, Uri};
 use weft_cluster::caller::Trace;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
+use http::{Method, Uri};
 
 use crate::protocol::{Fields, Head};
 

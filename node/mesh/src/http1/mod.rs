@@ -12,12 +12,12 @@ pub mod testing;
 mod tests;
 mod upgrade;
 
-use http::header::HOST;
-use http::{HeaderMap, HeaderName, Uri};
 use weft_cluster::errors::error;
 use weft_cluster::registry::HttpKey;
 use weft_cluster::route;
 use weft_proto::v1::{Error, ErrorCode};
+use http::header::HOST;
+use http::{HeaderMap, HeaderName, Uri};
 
 pub use head::Request;
 pub use pool::Http;

@@ -4,12 +4,12 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, Response};
-use tokio::time::{Instant, timeout};
 use weft_cluster::ids::InstanceId;
 use weft_net::endpoint::{Endpoint, Speaks, Wire};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_telemetry::Counted;
+use http::{HeaderMap, Response};
+use tokio::time::{Instant, timeout};
 
 use super::connection::{Connection, Lease};
 use super::exchange;

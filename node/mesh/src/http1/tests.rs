@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::InstanceId;
+use weft_proto::internal::v1::{CallHead, InstanceRecord};
+use weft_proto::v1::ErrorCode;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, StatusCode};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
-use weft_proto::internal::v1::{CallHead, InstanceRecord};
-use weft_proto::v1::ErrorCode;
 
 use super::exchange::frame;
 use super::testing::serve;

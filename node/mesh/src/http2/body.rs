@@ -3,10 +3,10 @@
 use std::future::{Future, pending, poll_fn};
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
-use h2::RecvStream;
 use weft_net::budget::Budget;
 use weft_net::http2::{Broken, SendBody};
+use bytes::Bytes;
+use h2::RecvStream;
 
 use super::pool::Http2;
 use super::read_ahead::Ahead;

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use h2::client::SendRequest;
 use weft_host::{Connection, Io};
 use weft_net::endpoint::{Endpoint, Speaks};
 use weft_net::http2::{IoStats, Traffic, WriteBuffer};
+use bytes::Bytes;
+use h2::client::SendRequest;
 
 use crate::config::HEADER_BYTES_MOST;
 use crate::{CallsConfig, Shared};

@@ -9,6 +9,10 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use weft_cluster::keepalive::{Effect, Input, Keepalive};
+use weft_host::{Stage, YieldOnce};
+use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
+use weft_telemetry::Counted;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
@@ -16,10 +20,6 @@ use h2::client::SendRequest;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::keepalive::{Effect, Input, Keepalive};
-use weft_host::{Stage, YieldOnce};
-use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
-use weft_telemetry::Counted;
 
 /// With fewer calls a connection does at once what it is woken for.
 const GATHERED_CALLS_MIN: usize = 4;

@@ -3,10 +3,10 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use http::Response;
-use tokio::time::Instant;
 use weft_net::http2::SendBody;
 use weft_proto::v1::ErrorCode;
+use http::Response;
+use tokio::time::Instant;
 
 use super::body::H2Source;
 use super::pool::{Http2, Lease};

@@ -1,7 +1,7 @@
 //! What it means that an HTTP/2 stream broke.
 
-use h2::Reason;
 use weft_proto::v1::ErrorCode;
+use h2::Reason;
 
 use crate::failure::Failure;
 

@@ -1,12 +1,12 @@
 //! Heads and trailers of HTTP as links carry them.
 
-use http::uri::Scheme;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use tonic::Code;
 use weft_cluster::caller::Trace;
 use weft_cluster::route;
 use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::TRACEPARENT;
+use http::uri::Scheme;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use tonic::Code;
 
 use crate::outcome::OK;
 use crate::protocol::{Fields, Head};

@@ -13,8 +13,8 @@ mod request;
 mod response;
 pub(super) mod unary;
 
-use h2::RecvStream;
 use weft_net::http2::hops;
+use h2::RecvStream;
 
 use super::config::HOPS_MOST;
 use super::{Calls, Http2};

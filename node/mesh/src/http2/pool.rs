@@ -5,12 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use h2::client::SendRequest;
-use http::{HeaderMap, Request, Response};
-use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
-use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
-use tokio::time::Instant;
 use weft_cluster::errors::over;
 use weft_cluster::ids::InstanceId;
 use weft_cluster::keepalive::Keepalive;
@@ -21,6 +15,12 @@ use weft_net::http2::{SendBody, SendWindow};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::Counted;
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{HeaderMap, Request, Response};
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
+use tokio::time::Instant;
 
 use super::connection::{self, Connection};
 use super::connections::Connections;

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
 use weft_net::budget::{Budget, Grant};
+use bytes::{Bytes, BytesMut};
 
 use crate::failure::Failure;
 

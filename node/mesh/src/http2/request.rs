@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use http::uri::Scheme;
-use http::{Method, Request, Uri};
 use weft_net::endpoint::Endpoint;
 use weft_net::http2::timeout;
+use http::uri::Scheme;
+use http::{Method, Request, Uri};
 
 /// The head as an instance gets it: that of the client, with what is `left` of its deadline.
 pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: &Endpoint) -> Request<()> {

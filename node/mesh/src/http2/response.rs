@@ -6,11 +6,11 @@
 //!
 //! Source: the gRPC over HTTP/2 specification, "Responses", "Custom-Metadata" and "Errors".
 
+use weft_api::status;
+use weft_net::http2::headers::list_bytes;
 use h2::Reason;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-use weft_api::status;
-use weft_net::http2::headers::list_bytes;
 
 use prometheus_client::metrics::counter::Counter;
 use tonic::{Code, Status};

@@ -1,13 +1,13 @@
 //! Unary gRPC calls that the node itself makes: one message there, one back.
 
+use weft_net::http2::hops;
+use weft_proto::v1::ErrorCode;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::Request;
 use http::header::{CONTENT_TYPE, TE};
 use prost::Message;
 use tokio::time::timeout_at;
 use tonic::{Code, Status};
-use weft_net::http2::hops;
-use weft_proto::v1::ErrorCode;
 
 use crate::protocol::Head;
 use crate::{Call, Calls, Failure, Http2, Whole};

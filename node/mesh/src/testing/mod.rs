@@ -10,10 +10,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use bytesize::ByteSize;
-use prost::Message;
-use tokio::sync::watch;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::registry::{State, names};
 use weft_cluster::view::ClusterView;
@@ -28,6 +24,10 @@ use weft_proto::internal::v1::{
 use weft_telemetry::Telemetry;
 use weft_telemetry::decisions::{Decisions, DecisionsConfig};
 use weft_tls::Authority;
+use bytes::Bytes;
+use bytesize::ByteSize;
+use prost::Message;
+use tokio::sync::watch;
 
 pub use net::{MemoryNet, SILENT, address};
 

@@ -5,12 +5,12 @@ use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufStream};
-use tokio::time::Instant;
 use weft_host::Io;
 use weft_net::endpoint::{Endpoint, Speaks};
 use weft_proto::internal::v1::{CallHeader, InstanceRecord};
+use bytes::Bytes;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufStream};
+use tokio::time::Instant;
 
 use crate::body::{Client, Opening, Part, Source};
 use crate::buffered::Body;

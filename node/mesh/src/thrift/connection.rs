@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::Instant;
 use weft_host::Io;
 use weft_net::budget::{Budget, Grant};
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::Counted;
 use weft_thrift_wire::{Error, Message, Messages};
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::idle::Age;

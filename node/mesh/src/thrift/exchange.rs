@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::time::Instant;
 use weft_cluster::errors::{error, over};
 use weft_net::budget::Grant;
 use weft_net::endpoint::thrift;
 use weft_proto::v1::ErrorCode;
 use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, Transport, translate};
+use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::connection::{BYTES_MAX, Gathered, unreadable};
 use super::head::{Answer, Request};

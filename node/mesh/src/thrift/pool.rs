@@ -4,14 +4,14 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout};
 use weft_cluster::ids::InstanceId;
 use weft_net::budget::Budget;
 use weft_net::endpoint::{Endpoint, Speaks, thrift};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
 use weft_thrift_wire::{Limits, Messages, Transport};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::exchange;

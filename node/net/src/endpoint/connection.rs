@@ -4,10 +4,10 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use weft_host::{Io, Tasks};
 use hyper::rt::Executor;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use weft_host::{Io, Tasks};
 
 /// An open connection, and what lasts as long as it does.
 pub struct Wire<T = ()> {

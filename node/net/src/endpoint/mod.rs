@@ -11,12 +11,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
 use weft_cluster::registry::names;
 use weft_host::{Connection, Host, Io};
 use weft_proto::internal::v1::InstanceRecord;
+use rustls::RootCertStore;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
 
 pub use connection::{Spawner, Wire};
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
 use weft_cluster::registry::names;
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The header's name.
 pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");

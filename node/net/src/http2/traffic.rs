@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
+use weft_host::Io;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use weft_host::Io;
 
 use super::frames::{self, Frames, HEAD_BYTES, STREAM_MAX};
 use super::write_buffer::WriteBuffer;

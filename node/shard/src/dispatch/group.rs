@@ -5,11 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{BoxFuture, OptionFuture};
-use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::Instant;
 use weft_cluster::delivery::{
     self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, RefusedBecause,
     RefusedRange,
@@ -22,6 +17,11 @@ use weft_cluster::shard::{Failed, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 use weft_telemetry::Counted;
+use bytes::Bytes;
+use futures::future::{BoxFuture, OptionFuture};
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::super::replica::{Reader, ShardReplica};
 use super::events::Events;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use weft_cluster::decisions::{Question, merged};
 use weft_cluster::ids::NodeId;
 use weft_cluster::view::ClusterView;
@@ -11,6 +10,7 @@ use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
 use weft_proto::v1::{Error, ListDecisionsRequest, ListDecisionsResponse};
+use futures::future::join_all;
 
 use super::Decisions;
 

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
-use tokio::sync::watch;
 use weft_cluster::decisions::{History, of_members, of_view};
 use weft_cluster::ids::{NodeId, RaftGroup};
 use weft_cluster::view::{ClusterView, Member};
 use weft_host::Host;
 use weft_link::{OnVerdict, Peer, Verdict};
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
 
 pub use ask::explain;
 pub use config::DecisionsConfig;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use weft_cluster::registry::Webhook;
+use weft_host::{BoxFuture, Connection, Host};
+use weft_net::endpoint::{Dialer, Endpoint, Speaks, Wire};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use weft_cluster::registry::Webhook;
-use weft_host::{BoxFuture, Connection, Host};
-use weft_net::endpoint::{Dialer, Endpoint, Speaks, Wire};
 
 use crate::handlers::HandlersConfig;
 

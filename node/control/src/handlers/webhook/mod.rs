@@ -12,13 +12,6 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioTimer;
-use tokio::time::{Instant, timeout_at};
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::{self, Webhook};
 use weft_host::{Host, Tasks};
@@ -27,6 +20,13 @@ use weft_proto::internal::v1::BindHandler;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::HandleResponse;
 use weft_registry::Registry;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioTimer;
+use tokio::time::{Instant, timeout_at};
 
 use super::call::{Invocation, Unheard};
 use super::token::Token;

@@ -4,6 +4,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use weft_broker::forward::testing::{Node, node};
+use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
+use weft_proto::v1::{Event, Verdict};
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
@@ -15,11 +20,6 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
-use weft_broker::forward::testing::{Node, node};
-use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
-use weft_host::testing::MemoryDisk;
-use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
-use weft_proto::v1::{Event, Verdict};
 
 use super::*;
 

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
-use tokio_rustls::server::TlsStream;
-use tonic::transport::Server;
-use tonic_health::ServingStatus;
 use weft_host::Host;
 use weft_host::production::Production;
 use weft_host::testing::{MemoryDisk, TestHost};
 use weft_net::endpoint::testing::acceptor;
 use weft_proto::v1::HealthCheck;
 use weft_tls::Authority;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio_rustls::server::TlsStream;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
 
 use super::*;
 

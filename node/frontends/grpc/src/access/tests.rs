@@ -5,10 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use weft_api::from_status;
 use weft_broker::forward::testing::{Node, guarded_node};
 use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
@@ -19,6 +15,10 @@ use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;
 use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, SubscribeOpen, SubscribeRequest, subscribe_request};
+use futures::StreamExt;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 

@@ -1,8 +1,5 @@
 //! The door `weft.v1.Cluster`: who is in the cluster, and where things are.
 
-use futures::stream::{BoxStream, StreamExt};
-use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::ShardId;
 use weft_cluster::operate;
@@ -10,6 +7,9 @@ use weft_control::metadata::cluster as room;
 use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::VERSION;
+use futures::stream::{BoxStream, StreamExt};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

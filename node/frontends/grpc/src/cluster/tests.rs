@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Epoch, NodeId, PartitionId};
@@ -23,6 +22,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{ErrorCode, Retry};
+use tonic::transport::Channel;
 
 use super::*;
 
@@ -265,7 +265,7 @@ async fn of_an_event_is_told_what_groups_have_made_of_it() {
     let (name, partitions, event_bytes_max) = ("orders".into(), 1, 1 << 20);
     let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
     door.registry.run(Command::CreateTopic(topic));
-    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None };
+    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };
     door.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
     let told = door.client.list_decisions(why).await.expect("decisions").into_inner().now;

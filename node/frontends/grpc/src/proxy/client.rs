@@ -2,14 +2,14 @@
 
 use std::future::poll_fn;
 
+use weft_mesh::{Client, Failure, Http2, Part, Target};
+use weft_net::http2::SendBody;
+use weft_proto::v1::Error;
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
-use weft_mesh::{Client, Failure, Http2, Part, Target};
-use weft_net::http2::SendBody;
-use weft_proto::v1::Error;
 
 /// The client of a call.
 pub(super) enum H2Client {

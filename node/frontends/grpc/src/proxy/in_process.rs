@@ -1,10 +1,10 @@
 //! Calls that come from within this node: their ends are HTTP bodies, not streams of a connection.
 
+use weft_cluster::caller::Caller;
+use weft_mesh::{Client, Failure, Given, Http2, Part, Taker, Target};
 use http::{HeaderMap, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
-use weft_mesh::{Client, Failure, Given, Http2, Part, Taker, Target};
 
 use super::Proxy;
 

@@ -11,14 +11,14 @@ mod tests;
 
 use std::pin::{Pin, pin};
 
+use weft_cluster::caller::Caller;
+use weft_mesh::{Calls, Client, Failure, Http2, Source};
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use tokio::time::Instant;
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
-use weft_mesh::{Calls, Client, Failure, Http2, Source};
 
 use client::H2Client;
 pub use reflection::{Question, ask};

@@ -1,8 +1,5 @@
 //! Reads the head of a client's request.
 
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderMap, HeaderName, Method, Request};
-use tokio::time::Instant;
 use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names;
@@ -10,6 +7,9 @@ use weft_cluster::route;
 use weft_mesh::Call;
 use weft_net::http2::{hops, timeout};
 use weft_proto::v1::{Error, ErrorCode};
+use http::header::{CONTENT_TYPE, HOST};
+use http::{HeaderMap, HeaderName, Method, Request};
+use tokio::time::Instant;
 
 /// The namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use weft_api::{error, from_status};
+use weft_cluster::caller::Caller;
+use weft_mesh::{Call, Calls, Failure, Http2, Unanswered};
+use weft_proto::v1::{Error, ErrorCode};
 use h2::Reason;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
-use weft_api::{error, from_status};
-use weft_cluster::caller::Caller;
-use weft_mesh::{Call, Calls, Failure, Http2, Unanswered};
-use weft_proto::v1::{Error, ErrorCode};
 
 /// Instances serve the one or the other; they are the same on the wire.
 const VERSIONS: [&str; 2] = ["v1", "v1alpha"];

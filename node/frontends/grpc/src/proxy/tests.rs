@@ -14,11 +14,11 @@ mod unread;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::HeaderValue;
 use weft_mesh::CallsConfig;
 use weft_mesh::testing::{MemoryNet, Node, authority, pair, record, view};
 use weft_proto::v1::ErrorCode;
+use bytes::Bytes;
+use http::HeaderValue;
 
 use fixture::{Instance, ProxyFixture, call, put, receive, request};
 

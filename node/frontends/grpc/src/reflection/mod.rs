@@ -6,6 +6,13 @@ mod descriptors;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::Service;
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_net::http2;
+use weft_proto::v1::{ErrorCode, Permission};
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
@@ -22,13 +29,6 @@ use tonic_reflection::pb::v1::{
 use tonic_reflection::pb::v1alpha;
 use tonic_reflection::pb::v1alpha::server_reflection_server as alpha_server;
 use tonic_reflection::pb::v1alpha::server_reflection_server::ServerReflectionServer as AlphaServer;
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::Service;
-use weft_cluster::view::ClusterView;
-use weft_host::BoxFuture;
-use weft_net::http2;
-use weft_proto::v1::{ErrorCode, Permission};
 
 use self::descriptors::Descriptors;
 use super::health;

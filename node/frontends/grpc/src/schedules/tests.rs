@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_broker::forward::testing::{Node, node};
 use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
@@ -14,6 +12,8 @@ use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;
 use weft_proto::v1::schedules_client::SchedulesClient;
 use weft_proto::v1::{Ack, Cron, ErrorCode, Event, Schedule, TicketState, publish_result};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use super::*;
 

@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_batch::{Compression, HEADER_BYTES, Header, Limits, Packer};
 use weft_broker::forward::testing::{Node, node};
@@ -21,6 +18,9 @@ use weft_proto::v1::{
     Ack, Compatibility, Error, ErrorCode, Event, PublishBatch, PublishEvents, PublishOpen, PublishStreamRequest,
     SchemaDefinition, publish_answer, publish_result,
 };
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use super::*;
 

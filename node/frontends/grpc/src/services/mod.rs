@@ -1,11 +1,11 @@
 //! The door `weft.v1.Services`: instances of users' services come and go, and what there is.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::InstanceId;
 use weft_control::metadata::services as room;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

@@ -1,10 +1,10 @@
 //! The door `weft.v1.Topics`: topics and their groups.
 
-use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::topics as room;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
+use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 

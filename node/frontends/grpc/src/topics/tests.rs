@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tonic::transport::Channel;
 use weft_api::{error, from_status};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::PartitionId;
@@ -17,6 +16,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{ErrorCode, Retry};
+use tonic::transport::Channel;
 
 use super::*;
 
@@ -135,7 +135,7 @@ async fn topics_are_created_listed_described_and_deleted() {
     let listed = door.client.list_topics(all).await.expect("of all namespaces").into_inner();
     assert_eq!(listed.topics.len(), 2);
 
-    let create = CreateGroup { topic: 2, name: "g".into(), start: 1, settings: None };
+    let create = CreateGroup { topic: 2, name: "g".into(), start: 1, settings: None, ack_deadline_ms: 0 };
     door.registry.run(Command::CreateGroup(create));
     let describe = v1::DescribeTopicRequest { name: "alerts".into(), namespace: String::new() };
     let described = door.client.describe_topic(describe.clone()).await.expect("described").into_inner();

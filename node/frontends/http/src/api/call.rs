@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use weft_api::reflection::Grpc;
+use weft_api::{Problem, error};
+use weft_net::http2::timeout;
+use weft_proto::v1::ErrorCode;
+use weft_transcode::{read, read_all};
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue};
@@ -9,11 +14,6 @@ use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::ServiceExt;
-use weft_api::reflection::Grpc;
-use weft_api::{Problem, error};
-use weft_net::http2::timeout;
-use weft_proto::v1::ErrorCode;
-use weft_transcode::{read, read_all};
 
 use super::errors::Refusal;
 use super::invoke::{Beside, invoke};

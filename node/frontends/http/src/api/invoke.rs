@@ -1,5 +1,8 @@
 //! One gRPC call whose messages are known by their descriptors, with what an HTTP request brings for it.
 
+use weft_api::reflection::Dynamic;
+use weft_cluster::caller::Caller;
+use weft_net::http2::headers::OF_CONNECTION;
 use axum::extract::Request;
 use futures::stream;
 use http::header::{self, HeaderName};
@@ -8,9 +11,6 @@ use http::{Extensions, HeaderMap};
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
-use weft_api::reflection::Dynamic;
-use weft_cluster::caller::Caller;
-use weft_net::http2::headers::OF_CONNECTION;
 
 use super::Node;
 

@@ -8,6 +8,10 @@ mod grpc_web;
 mod invoke;
 mod response;
 
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
+use weft_telemetry::VERSION;
+use weft_transcode::{Missing, document, weft};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -15,10 +19,6 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, StatusCode};
 use prost_reflect::DescriptorPool;
 use serde_json::Value;
-use weft_api::Problem;
-use weft_cluster::registry::names::shown;
-use weft_telemetry::VERSION;
-use weft_transcode::{Missing, document, weft};
 
 pub(super) use call::call;
 

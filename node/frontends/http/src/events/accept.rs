@@ -1,12 +1,12 @@
 //! The format in which a client wants the data of events: the parameter `accept`, or else the header, or else what its group says.
 
-use http::header::ACCEPT;
 use weft_api::Problem;
 use weft_broker::sessions::Sessions;
 use weft_broker::sessions::polled::Named;
 use weft_formats::cloudevents::{JSON, JSON_BATCH};
 use weft_formats::convert::Accept;
 use weft_proto::v1::Event;
+use http::header::ACCEPT;
 
 use super::Events;
 use super::observe::SERVER_SENT;

@@ -4,6 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_api::{Problem, checks};
+use weft_broker::sessions::polled::{Group, Named, Settle, event, read_tokens, write_token};
+use weft_cluster::registry::names::shown;
+use weft_formats::cloudevents::{self, Delivered};
+use weft_proto::v1::subscribe_request::Frame;
+use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::Response;
@@ -12,12 +18,6 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use weft_api::{Problem, checks};
-use weft_broker::sessions::polled::{Group, Named, Settle, event, read_tokens, write_token};
-use weft_cluster::registry::names::shown;
-use weft_formats::cloudevents::{self, Delivered};
-use weft_proto::v1::subscribe_request::Frame;
-use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 
 use super::accept::Accepted;
 use super::{Events, json_bytes};

@@ -10,6 +10,10 @@ mod start;
 mod tests;
 mod websocket;
 
+use weft_api::Problem;
+use weft_broker::sessions::Sessions;
+use weft_broker::sessions::polled::SharedConsumers;
+use weft_net::budget::Budget;
 use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -18,10 +22,6 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
-use weft_api::Problem;
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::SharedConsumers;
-use weft_net::budget::Budget;
 
 pub(super) use start::LAST_EVENT_ID;
 

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use weft_api::Problem;
+use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Named, Observer, Seen, event};
+use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
+use weft_net::budget::Grant;
+use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -12,11 +17,6 @@ use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue}
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_api::Problem;
-use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Named, Observer, Seen, event};
-use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
-use weft_net::budget::Grant;
-use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 
 use super::Events;
 use super::accept::Accepted;

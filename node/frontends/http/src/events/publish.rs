@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use weft_api::checks::PUBLISH_EVENTS_MAX;
+use weft_api::{Problem, error, over};
+use weft_broker::sessions::polled::Named;
+use weft_cluster::registry::names::shown;
+use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
+use weft_proto::v1::{Ack, ErrorCode, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -10,12 +16,6 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};
-use weft_api::checks::PUBLISH_EVENTS_MAX;
-use weft_api::{Problem, error, over};
-use weft_broker::sessions::polled::Named;
-use weft_cluster::registry::names::shown;
-use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
-use weft_proto::v1::{Ack, ErrorCode, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
 use super::{Events, json_of};
 use crate::request::{Asked, invalid};

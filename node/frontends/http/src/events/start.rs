@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
-use http::header::HeaderName;
 use weft_api::Problem;
 use weft_broker::sessions::polled::Named;
 use weft_cluster::registry::names::shown;
 use weft_proto::v1::{StartAt, SubscribeOpen};
+use http::header::HeaderName;
 
 use crate::request::{Asked, invalid};
 

@@ -5,6 +5,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_broker::forward::testing::{Node, node};
+use weft_broker::sessions::polled::Opener;
+use weft_broker::sessions::{EventsConfig, Inboxes};
+use weft_cluster::caller::{Caller, Trace};
+use weft_control::metadata::Catalogue;
+use weft_control::metadata::schemas::Schemas;
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::CreateGroup;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
@@ -19,16 +29,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::polled::Opener;
-use weft_broker::sessions::{EventsConfig, Inboxes};
-use weft_cluster::caller::{Caller, Trace};
-use weft_control::metadata::Catalogue;
-use weft_control::metadata::schemas::Schemas;
-use weft_host::testing::MemoryDisk;
-use weft_proto::internal::v1::CreateGroup;
-use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
 
 use super::*;
 
@@ -333,7 +333,7 @@ async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
     let catalogue = Catalogue::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
     let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
-    let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings };
+    let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ack_deadline_ms: 0 };
     catalogue.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
     for (query, kind, member, data) in [
         ("", "application/cbor", "data_base64", json!("oWFhAQ==")),

@@ -3,6 +3,8 @@
 use std::io;
 use std::ops::Range;
 
+use weft_api::Problem;
+use weft_broker::files::File;
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -11,8 +13,6 @@ use http::header::{
     IF_NONE_MATCH, IF_RANGE, RANGE, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use weft_api::Problem;
-use weft_broker::files::File;
 
 use super::range::{Wanted, wanted};
 use super::{Transfers, disposition, id};

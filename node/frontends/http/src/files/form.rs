@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
+use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
+use weft_api::{Problem, over};
+use weft_broker::files::{Handling, Upload};
+use weft_proto::v1::ErrorCode;
 use axum::BoxError;
 use axum::body::Body;
 use axum::response::Response;
@@ -19,10 +23,6 @@ use http::StatusCode;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use multer::{Field, Multipart};
 use serde_json::{Value, json};
-use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
-use weft_api::{Problem, over};
-use weft_broker::files::{Handling, Upload};
-use weft_proto::v1::ErrorCode;
 
 use super::upload::{about, json_of, stored};
 use super::{Transfers, disposition};

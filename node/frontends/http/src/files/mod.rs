@@ -9,13 +9,13 @@ mod tests;
 mod tus;
 mod upload;
 
-use axum::Router;
-use axum::routing::{get, post};
-use http::header::{CONTENT_DISPOSITION, HeaderName, LOCATION};
 use weft_api::Problem;
 use weft_broker::files::{CHUNK_BYTES, Files, Id};
 use weft_cluster::registry::names::shown;
 use weft_net::budget::{Budget, Grant};
+use axum::Router;
+use axum::routing::{get, post};
+use http::header::{CONTENT_DISPOSITION, HeaderName, LOCATION};
 
 use super::body::reserve;
 use super::page;

@@ -5,6 +5,10 @@
 use std::io;
 use std::time::Duration;
 
+use weft_broker::forward::testing::{Node, node};
+use weft_broker::sessions::polled::{Opener, SharedConsumers};
+use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_host::testing::MemoryDisk;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
@@ -16,10 +20,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::polled::{Opener, SharedConsumers};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
-use weft_host::testing::MemoryDisk;
 
 use super::*;
 use crate::events::{self, Events};

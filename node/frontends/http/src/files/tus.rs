@@ -3,11 +3,11 @@
 //!
 //! Sources: <https://tus.io/protocols/resumable-upload>; draft-ietf-httpbis-resumable-upload.
 
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use weft_api::Problem;
-use weft_cluster::registry::names::shown;
 
 use crate::request::{Asked, invalid};
 

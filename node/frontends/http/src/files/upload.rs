@@ -1,5 +1,8 @@
 //! Uploads: `POST /v1/topics/{topic}/files` begins one, and `PATCH /v1/uploads/{id}` goes on with it, at any node.
 
+use weft_api::Problem;
+use weft_broker::files::{About, File, Handling, Resumed, Seen, Upload, cleaned};
+use weft_proto::v1::Receipt;
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -8,9 +11,6 @@ use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue
 use http::{Method, StatusCode};
 use http_body::Body as _;
 use serde_json::{Value, json};
-use weft_api::Problem;
-use weft_broker::files::{About, File, Handling, Resumed, Seen, Upload, cleaned};
-use weft_proto::v1::Receipt;
 
 use super::tus::{self, Announced};
 use super::{Transfers, disposition, form, id};

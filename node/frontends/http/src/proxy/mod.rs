@@ -9,6 +9,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names;
+use weft_host::{BoxFuture, Tasks};
+use weft_mesh::{Call, Calls, Failure, Found, Given, HTTP_TIMEOUT, Http, Taker};
+use weft_net::http2::hops;
+use weft_proto::v1::{Error, ErrorCode};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -18,13 +25,6 @@ use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tower::{Service, ServiceExt};
-use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names;
-use weft_host::{BoxFuture, Tasks};
-use weft_mesh::{Call, Calls, Failure, Found, Given, HTTP_TIMEOUT, Http, Taker};
-use weft_net::http2::hops;
-use weft_proto::v1::{Error, ErrorCode};
 
 /// What the client calls itself.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");

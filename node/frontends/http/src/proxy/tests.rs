@@ -2,6 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+use weft_mesh::Http;
+use weft_mesh::http1_testing::serve;
+use weft_mesh::testing::{Node, pair};
 use axum::Router;
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -10,9 +13,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tower::ServiceExt;
-use weft_mesh::Http;
-use weft_mesh::http1_testing::serve;
-use weft_mesh::testing::{Node, pair};
 
 use super::Proxy;
 

@@ -1,5 +1,7 @@
 //! The client's end of a WebSocket, or of another protocol that begins as HTTP: its connection, once the instance has agreed.
 
+use weft_host::Tasks;
+use weft_mesh::Answering;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -12,8 +14,6 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, ReadHalf};
 use tokio::sync::oneshot;
 use tokio_util::io::ReaderStream;
-use weft_host::Tasks;
-use weft_mesh::Answering;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 << 10;

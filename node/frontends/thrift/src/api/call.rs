@@ -1,16 +1,16 @@
 //! Calls of gRPC services by name: they go the way of all calls with JSON.
 
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{Error, ErrorCode};
+use weft_thrift::CallResult;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use http::Request;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tower::ServiceExt;
-use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names::shown;
-use weft_proto::v1::{Error, ErrorCode};
-use weft_thrift::CallResult;
 
 use super::names::{Named, Names};
 

@@ -8,8 +8,6 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
-use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
 use weft_api::{error, over};
 use weft_broker::sessions::Sessions;
 use weft_broker::sessions::polled::Opener;
@@ -24,6 +22,8 @@ use weft_mesh::{Failure, Target, ThriftAnswer};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift::{Failure as Wrong, Form, serve, thrown};
 use weft_thrift_wire::{Head, Limits, MessageType, Tree};
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
 
 use super::client::Waiting;
 use super::connection::Served;

@@ -2,8 +2,6 @@
 
 use std::convert::Infallible;
 
-use bytes::Bytes;
-use tokio_util::sync::CancellationToken;
 use weft_api::{checks, error};
 use weft_batch::service_and_method;
 use weft_cluster::caller::Caller;
@@ -15,6 +13,8 @@ use weft_thrift::{
     CallResult, Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule,
     ScheduleDescription, TopicDescription, Weft,
 };
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
 
 use super::names::{Group, Named, Names};
 use super::subscriptions::Subscriptions;

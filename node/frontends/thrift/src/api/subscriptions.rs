@@ -4,10 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::select_all;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
 use weft_api::{error, over};
 use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Consumer, Observer, Seen, event, read_tokens, write_token};
@@ -15,6 +11,10 @@ use weft_cluster::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, Error, ErrorCode, StartAt, SubscribeOpen};
 use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};
+use bytes::Bytes;
+use futures::future::select_all;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::Api;
 use super::names::{Group, Named};

@@ -5,10 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::response::{IntoResponse, Response};
-use http::{StatusCode, Uri};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use weft_api::{Problem, over};
 use weft_auth::Access;
 use weft_broker::forward::testing::{Node, node};
@@ -33,6 +29,10 @@ use weft_thrift::{
     CallResult, Delivery, Form, Instance, ObserveRequest, Observed, PollRequest, PublishResult, TopicDescription, Value,
 };
 use weft_thrift_wire::{Envelope, Head, Header, Http, Limits, MessageType, Protocol, Transport, Tree};
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, Uri};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::Api;
 use crate::tests::{Client, call, exception};

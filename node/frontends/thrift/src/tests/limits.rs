@@ -1,8 +1,8 @@
 //! The limits of the door, in virtual time.
 
+use weft_mesh::testing::THRIFT_BYTES_MAX;
 use bytesize::ByteSize;
 use tokio::time::{Instant, sleep, timeout};
-use weft_mesh::testing::THRIFT_BYTES_MAX;
 
 use super::*;
 

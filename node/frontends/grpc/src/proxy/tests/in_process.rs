@@ -1,8 +1,8 @@
 //! Calls that other doors make in a node.
 
+use weft_cluster::caller::Caller;
 use http_body_util::{BodyExt, Full};
 use tonic::body::Body;
-use weft_cluster::caller::Caller;
 
 use super::*;
 use crate::proxy::Proxy;

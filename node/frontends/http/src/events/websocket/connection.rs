@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use weft_api::Problem;
+use weft_net::budget::Grant;
+use weft_proto::v1::Error;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use bytes::Bytes;
@@ -10,9 +13,6 @@ use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use http::StatusCode;
 use tokio::time::{Instant, timeout};
-use weft_api::Problem;
-use weft_net::budget::Grant;
-use weft_proto::v1::Error;
 
 use crate::body::reserve;
 

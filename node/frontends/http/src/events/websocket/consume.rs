@@ -3,11 +3,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::extract::State as With;
-use axum::response::Response;
-use serde::Deserialize;
-use serde_json::json;
-use tokio::time::{sleep, sleep_until};
 use weft_api::{Problem, checks, error};
 use weft_broker::sessions::polled::{Frames, Group, Place, Requests, Responses, place, ranges, read_tokens};
 use weft_proto::v1::subscribe_request::Frame as Request;
@@ -15,6 +10,11 @@ use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{
     AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
 };
+use axum::extract::State as With;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::{sleep, sleep_until};
 
 use super::connection::{self, End, In, Out, Upgrade};
 use super::unacked::Held;
@@ -149,7 +149,10 @@ impl Consumer {
                 checks::ack_result(result.as_bytes())?;
                 let (ranges, room) = self.settle(&tokens)?;
                 *acks += 1;
-                vec![Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into() }), Request::Credit(room)]
+                vec![
+                    Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into(), continued: false }),
+                    Request::Credit(room),
+                ]
             }
             Told::Nack(nack) => {
                 let (ranges, room) = self.settle(&nack.tokens)?;
@@ -206,7 +209,7 @@ mod tests {
         consumer.held.give(place(&delivery));
         // Said twice, it makes room once.
         for (number, room) in [(1, 1), (2, 0)] {
-            let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into() };
+            let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into(), continued: false };
             let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "result": "paid"}}"#));
             assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(room)]));
         }

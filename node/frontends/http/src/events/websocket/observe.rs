@@ -2,13 +2,13 @@
 
 use std::convert::Infallible;
 
-use axum::extract::State as With;
-use axum::response::Response;
-use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
 use weft_broker::sessions::polled::{Named, Observer};
 use weft_formats::cloudevents;
 use weft_proto::v1::StartAt;
+use axum::extract::State as With;
+use axum::response::Response;
+use tokio_util::sync::CancellationToken;
 
 use super::connection::{self, End, In, Out, Upgrade};
 use crate::events::Events;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use weft_broker::sessions::polled::Place;
+use tokio::time::Instant;
 
 /// They are with the client until it settles them or their ack deadline passes: each that is there no more makes room for another.
 pub(super) struct Held {
