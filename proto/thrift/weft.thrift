@@ -1,12 +1,13 @@
-// Weft's own API for Thrift clients: events, groups, services, schedules and the state of the cluster. docs/thrift.md says how
-// to connect.
+// Weft's API for Thrift clients: events, consumer groups, services, schedules and cluster status.
+// docs/services/thrift.md describes how to connect.
 //
-// A name is one of the namespace `default`, or NAMESPACE/NAME: `orders`, `shop/orders`. What is left out, 0 or empty has its
-// default. Times are milliseconds since 1970. Words, limits and defaults are those of the gRPC API (weft.v1).
+// A name refers to the namespace `default` unless it is written as NAMESPACE/NAME: `orders`, `shop/orders`. Fields that
+// are omitted, 0 or empty take their defaults. Timestamps are Unix time in milliseconds. Terms, limits and defaults are
+// the same as in the gRPC API (weft.v1).
 
 namespace * weft
 
-/** What went wrong. docs/errors.md says more of each. */
+/** The reason a call failed. docs/reference/errors.md describes each code. */
 enum ErrorCode {
   INVALID_ARGUMENT = 1,
   UNKNOWN_TOPIC = 2,
@@ -41,28 +42,28 @@ enum ErrorCode {
   PERMISSION_DENIED = 31,
 }
 
-/** Whether the same call may be made again. */
+/** Whether a failed call may be retried. */
 enum Retry {
-  /** It will fail again. */
+  /** Do not retry: the same call will fail again. */
   NEVER = 1,
-  /** It may: the first has not taken effect. */
+  /** Safe to retry: the call did not take effect. */
   SAME = 2,
-  /** Only if it does no harm twice: what became of the first is unknown. */
+  /** The outcome is unknown. Retry only if the call is idempotent. */
   IF_IDEMPOTENT = 3,
 }
 
-/** What every call here throws when it fails. */
+/** The exception that the methods of the Weft service throw on failure. */
 exception WeftError {
   1: ErrorCode code,
-  /** One sentence for a person. */
+  /** A human-readable sentence. */
   2: string message,
   3: Retry retry_rule,
-  /** With TOO_LARGE and OVERLOADED: the limit that was hit, and its value. */
+  /** With TOO_LARGE and OVERLOADED, the name of the limit that was reached. `limit_max` is its value. */
   4: string limit,
   5: i64 limit_max,
 }
 
-/** The same, of one event among many. */
+/** The error for one event of a batch. It has the same fields as WeftError. */
 struct Failure {
   1: ErrorCode code,
   2: string message,
@@ -71,9 +72,9 @@ struct Failure {
   5: i64 limit_max,
 }
 
-/** One event. The attributes are those of CloudEvents. */
+/** An event, with the attributes defined by CloudEvents. */
 struct Event {
-  /** Events with the same key are delivered in order. Empty: they have none. */
+  /** Events with the same key are delivered in order. Events with an empty key are unordered. */
   1: binary key,
   /** The payload. */
   2: binary data,
@@ -82,33 +83,33 @@ struct Event {
   5: string type,
   6: string subject,
   7: string datacontenttype,
-  /** When it happened. 0: when it was published. */
+  /** When the event occurred. Defaults to the time of publishing. */
   8: i64 time_ms,
   9: map<string, string> headers,
-  /** Groups skip it once so many seconds have passed. 0: never. */
+  /** Time to live in seconds, after which groups skip the event. 0 means no expiry. */
   10: i32 ttl_s,
-  /** It is delivered at this time, at most 400 days ahead. 0: now. */
+  /** Delays delivery until this time, at most 400 days ahead. 0 means no delay. */
   11: i64 deliver_at_ms,
 }
 
-/** When a publish is answered. */
+/** The acknowledgement level, which determines when a publish returns. */
 enum Ack {
-  /** The owner has it in memory. It can be lost; the receipt has no offset. */
+  /** The owner (shard leader) has the event in memory. It can still be lost, and the receipt has no offset. */
   ACCEPTED = 1,
-  /** The default: it is on the disks of a majority of its replicas. */
+  /** The event is fsynced on a majority of its replicas. This is the default. */
   COMMITTED = 2,
-  /** Groups have handled it. */
+  /** Consumer groups have handled the event. */
   HANDLED = 3,
 }
 
 struct PublishRequest {
   1: string topic,
-  /** 1 to 1,000. */
+  /** 1 to 1,000 events. */
   2: list<Event> events,
   3: Ack ack,
-  /** With HANDLED: the groups that are waited for. None: all that there are. */
+  /** With HANDLED, the groups to wait for. If empty, the publish waits for all groups of the topic. */
   4: list<string> groups,
-  /** With HANDLED: how long, 1 to 3,600,000. 0: 30,000. */
+  /** With HANDLED, how long to wait: 1 to 3,600,000 ms. Defaults to 30,000. */
   5: i32 handled_timeout_ms,
 }
 
@@ -119,34 +120,34 @@ enum HandledAs {
   DELETED = 4,
 }
 
-/** What a group has come to with an event. */
+/** The outcome of an event in one consumer group. */
 struct Handled {
   1: string group,
   2: HandledAs outcome,
-  /** What the consumer has said with its ack. */
+  /** The result that the consumer attached to its ack. */
   3: binary result,
-  /** With PARKED: why. */
+  /** With PARKED, why the event was moved to the dead-letter topic. */
   4: string reason,
 }
 
-/** Where an event is. */
+/** A publish acknowledgement, which reports where the event is stored. */
 struct Receipt {
   1: i32 partition,
-  /** Absent with ACCEPTED, and for events that wait for their time. */
+  /** Absent with ACCEPTED and for delayed events. */
   2: optional i64 offset,
-  /** What has been reached. With HANDLED it may be COMMITTED: groups took too long. */
+  /** The level reached. A HANDLED publish reports COMMITTED if the groups timed out. */
   3: Ack ack,
-  /** The nodes known to have it on their disks. */
+  /** The nodes known to have fsynced the event. */
   4: list<string> fsynced_nodes,
-  /** Its id was stored before: this is the receipt first given. */
+  /** True if an event with the same ID was already stored. This is then the original receipt. */
   5: bool duplicate,
-  /** It waits for its time: for describeTicket and cancelTicket. */
+  /** The ID of a delayed event, for describeTicket and cancelTicket. */
   6: optional i64 ticket,
-  /** With HANDLED. */
+  /** With HANDLED, the outcome in each group. */
   7: list<Handled> handled,
 }
 
-/** One of the two. */
+/** Exactly one of the two fields is set. */
 struct PublishResult {
   1: optional Receipt receipt,
   2: optional Failure failure,
@@ -155,97 +156,105 @@ struct PublishResult {
 enum StartAt {
   EARLIEST = 1,
   NOW = 2,
-  /** Observers: at `offsets`. */
+  /** Observers only: starts at `offsets`. */
   OFFSET = 3,
-  /** Observers: at the last `last` events of each partition. */
+  /** Observers only: starts with the last `last` events of each partition. */
   LAST = 4,
-  /** Observers: at the first event that was stored at `time_ms` or later. */
+  /** Observers only: starts at the first event stored at or after `time_ms`. */
   TIME = 5,
 }
 
-/** An event that was delivered. */
+/** A delivered event. */
 struct Delivery {
   1: Event event,
   2: i32 partition,
   3: i64 offset,
-  /** Counts the deliveries to the group, from 1. */
+  /** The number of deliveries to the group, starting at 1. */
   4: i32 attempt,
-  /** Names it for ack, nack, park and extend. Empty for observers. */
+  /** Identifies the delivery in ack, nack, park and extend. Empty for observers. */
   5: string token,
 }
 
 struct PollRequest {
   1: string topic,
-  /** It is created if it is new. */
+  /** The consumer group, which is created if it does not exist. */
   2: string group,
-  /** 1 to 10,000. 0: 100. */
+  /** Maximum number of events to return: 1 to 10,000. Defaults to 100. */
   3: i32 events_max,
-  /** How long the first event is waited for, 1 to 600,000. 0: 1,000. */
+  /** How long to wait for the first event: 1 to 600,000 ms. Defaults to 1,000. */
   4: i32 wait_ms,
-  /** Where a group that is new begins: EARLIEST, the default, or NOW. */
+  /** The initial position of a new group: EARLIEST (the default) or NOW. */
   5: StartAt start,
-  /** Of a group that is new: which events it wants, as `type = order.placed`. */
+  /** The filter of a new group, such as `type = order.placed`. */
   6: string filter,
 }
 
 struct ObserveRequest {
   1: string topic,
-  /** Where to go on, by partition: the `offsets` of the last answer. Only these partitions are observed. */
+  /**
+   * The offset to resume from in each partition: `offsets` of the previous response. Only these partitions are
+   * read. */
   2: map<i32, i64> offsets,
-  /** Without offsets: where to begin, in all partitions. Default: NOW. */
+  /** The start position in all partitions, if `offsets` is empty. Defaults to NOW. */
   3: StartAt start,
   4: i64 last,
   5: i64 time_ms,
-  /** 1 to 10,000. 0: 100. */
+  /** Maximum number of events to return: 1 to 10,000. Defaults to 100. */
   6: i32 events_max,
-  /** How long the first event is waited for, 1 to 600,000. 0: 1,000. */
+  /** How long to wait for the first event: 1 to 600,000 ms. Defaults to 1,000. */
   7: i32 wait_ms,
   8: string filter,
 }
 
 struct Observed {
   1: list<Delivery> events,
-  /** For the next call, on whatever connection. */
+  /** The offsets to pass to the next call, on any connection. */
   2: map<i32, i64> offsets,
 }
 
-/** When events go: once any of these lets them. What is absent, or 0, never does. */
+/**
+ * A retention policy. An event is deleted as soon as any one rule allows it. A rule that is absent or 0 is
+ * disabled. */
 struct Retention {
-  /** After so many milliseconds. */
+  /** Maximum age of an event, in milliseconds. */
   1: optional i64 age_ms,
-  /** When their partition holds more bytes. */
+  /** Maximum size of a partition, in bytes. */
   2: optional i64 partition_bytes,
-  /** Once all groups have handled them. */
+  /** Deletes events once all groups have handled them. */
   3: optional bool acked,
-  /** Once a newer event of the same key is there: of each key the newest stays. */
+  /** Enables log compaction, which keeps the newest event of each key. */
   4: optional bool compacted,
-  /** Compaction leaves events alone that are younger, in milliseconds. */
+  /** Minimum age of an event before compaction may delete it, in milliseconds. */
   5: optional i64 compact_after_ms,
-  /** How long events of type weft.tombstone stay, which say that a key is gone, in milliseconds. Absent: a day. */
+  /**
+   * How long to keep tombstones (events of type weft.tombstone, which delete a key), in milliseconds. Defaults to
+   * one day. */
   6: optional i64 tombstones_ms,
 }
 
 struct Topic {
   1: string name,
-  /** 1 to 1,024, for good. 0: 8. */
+  /** Number of partitions: 1 to 1,024. Defaults to 8 and cannot be changed later. */
   2: i32 partitions,
-  /** The largest event, up to 8 MiB. 0: 1 MiB. */
+  /** Maximum size of an event in bytes: at most 8 MiB. Defaults to 1 MiB. */
   3: i32 event_bytes_max,
-  /** For how long an event with the same id is not stored again, up to a day. 0: ids mean nothing. */
+  /**
+   * Deduplication window, within which an event with the same ID is not stored again: at most one day. 0 disables
+   * deduplication. */
   4: i32 dedup_window_ms,
-  /** Weft says when; not looked at in createTopic. */
+  /** Creation time. Set by Weft and ignored by createTopic. */
   5: i64 created_ms,
-  /** Absent: all events stay. */
+  /** If absent, events are kept forever. */
   6: optional Retention retention,
 }
 
 struct Partition {
   1: i32 partition,
   2: i32 shard,
-  /** The owner's name; empty while there is none. */
+  /** Name of the node that owns (leads) the shard; empty if there is no owner. */
   3: string owner,
   4: list<string> replicas,
-  /** These are absent if the owner did not answer. */
+  /** This field and the following ones are absent if the owner did not respond. */
   5: optional i64 start_offset,
   6: optional i64 end_offset,
   7: optional i64 bytes,
@@ -259,58 +268,58 @@ struct TopicDescription {
 }
 
 enum GroupOrder {
-  /** Events of one key are given out one after the other. */
+  /** Events with the same key are delivered one at a time, in order. */
   KEYED = 1,
-  /** No event waits for another. */
+  /** Events are delivered without waiting for each other. */
   NONE = 2,
 }
 
-/** How the events of a group are given out. In a call, what is absent stays as it is. */
+/** Delivery settings of a consumer group. In a call, absent fields are left unchanged. */
 struct GroupSettings {
   1: optional i32 ack_deadline_ms,
-  /** Failed so often, an event is parked. 0: never. */
+  /** Number of failed deliveries after which an event is parked (moved to the dead-letter topic). 0 means no limit. */
   2: optional i32 max_deliveries,
   3: optional i32 backoff_first_ms,
   4: optional i32 backoff_max_ms,
   5: optional i32 backoff_factor,
   6: optional double backoff_jitter,
-  /** Of each partition. 0: as many as consumers take. */
+  /** Maximum number of unacked events per partition. 0 means no limit. */
   7: optional i32 max_in_flight,
   8: optional GroupOrder order,
   9: optional bool paused,
-  /** In the topic's namespace. */
+  /** The topic that receives parked events, in the same namespace as the group's topic. */
   10: optional string dead_letter_topic,
   11: optional string filter,
-  /** The format of data for handlers, webhooks and consumers over HTTP: "application/json". */
+  /** The data format for handlers, webhooks and HTTP consumers, such as "application/json". */
   12: optional string accept,
 }
 
 struct Group {
   1: string topic,
   2: string name,
-  /** EARLIEST, the default, or NOW; for good. */
+  /** The initial position: EARLIEST (the default) or NOW. This setting cannot be changed later. */
   3: StartAt start,
   4: GroupSettings settings,
-  /** What its events are pushed to, as SERVICE/METHOD; empty: nothing. Set by bindHandler. */
+  /** The handler that events are pushed to, as SERVICE/METHOD; empty if there is none. Set by bindHandler. */
   5: string handler,
   6: i64 created_ms,
 }
 
-/** How far a group is on one partition. */
+/** A group's progress in one partition. */
 struct GroupCursor {
   1: i32 partition,
-  /** All before this offset is acked. */
+  /** All events below this offset are acked. */
   2: i64 acked_below,
-  /** Events that are stored and not acked. */
+  /** Number of stored events that are not acked. */
   3: i64 lag,
   4: i64 end_offset,
-  /** Events that have failed and wait for their next try. */
+  /** Number of failed events awaiting redelivery. */
   5: i64 retrying,
 }
 
 /** A connected consumer. */
 struct GroupMember {
-  /** The node that it is connected to. */
+  /** The node it is connected to. */
   1: string node,
   2: string address,
   3: string principal,
@@ -322,40 +331,46 @@ struct GroupDescription {
   3: list<GroupMember> members,
 }
 
-/** An instance of a service that is to be called through Weft. */
+/** A service instance to register, so that it can be called through Weft. */
 struct Instance {
-  /** "thrift:Cart" for the Thrift service Cart; "shop.Cart" for a gRPC service. */
+  /** "thrift:Cart" for the Thrift service Cart, or "shop.Cart" for a gRPC service. */
   1: string service_name,
-  /** host:port, as the node reaches it. */
+  /** The instance's host:port, as reachable from the node. */
   2: string address,
-  /** It is taken out when it is not renewed for so long, 1,000 to 3,600,000. 0: it stays until it is deregistered. */
+  /**
+   * Lease duration: 1,000 to 3,600,000 ms. The instance is deregistered unless it is renewed within this time. With
+   * 0, it stays until it is deregistered. */
   3: i32 ttl_ms,
-  /** What a Thrift instance speaks, as "compact,unframed" or "binary,http:/cart,multiplexed". Empty: the node finds out. */
+  /**
+   * The protocol and transport of a Thrift instance, such as "compact,unframed" or "binary,http:/cart,multiplexed".
+   * If empty, the node detects them. */
   4: string speaks,
-  /** How the node finds out whether it lives: "tcp", the default, "thrift:METHOD", "http:/PATH", "grpc" or "grpc:SERVICE". */
+  /** The health check: "tcp" (the default), "thrift:METHOD", "http:/PATH", "grpc" or "grpc:SERVICE". */
   5: string check,
-  /** Relative share of calls, 1 to 10,000. 0: 100. */
+  /** Relative share of calls: 1 to 10,000. Defaults to 100. */
   6: i32 weight,
-  /** Where it runs. Empty: the node's zone. */
+  /** The instance's zone. Defaults to the node's zone. */
   7: string zone,
-  /** Shown, not interpreted. */
+  /** Labels that Weft displays but does not interpret. */
   8: map<string, string> metadata,
-  /** Calls go over TLS. The certificate's name is `tls_name`, or the host of `address`. */
+  /**
+   * Whether to connect with TLS. The certificate must be valid for `tls_name` or, by default, the host of
+   * `address`. */
   9: bool tls,
   10: string tls_name,
-  /** PEM. Empty: the node's `calls.tls_ca`. */
+  /** The trusted CA certificates, in PEM. Defaults to the node's `calls.tls_ca`. */
   11: string tls_ca_pem,
 }
 
 struct Registration {
-  /** For renewInstance and deregisterInstance. */
+  /** The instance ID, for renewInstance and deregisterInstance. */
   1: i64 instance,
-  /** The node that checks it. */
+  /** The home node, which health-checks the instance and proxies calls to it. */
   2: string home,
   3: i32 ttl_ms,
-  /** Whether it passed its check: calls go to it from now on. */
+  /** Whether the instance passed its health check. If so, it now receives calls. */
   4: bool healthy,
-  /** Why it did not, or what is wrong all the same. */
+  /** Why the check failed, or a warning about a healthy instance. */
   5: string reason,
 }
 
@@ -377,29 +392,29 @@ struct Service {
   3: i32 instances_healthy,
 }
 
-/** What to do about times at which nobody could publish. */
+/** How a schedule handles ticks that it missed. */
 enum CatchUp {
   NONE = 1,
-  /** The default: the last of them. */
+  /** Publishes only the last missed tick. This is the default. */
   LAST = 2,
-  /** All, up to `catch_up_max`. */
+  /** Publishes all missed ticks, up to `catch_up_max`. */
   ALL = 3,
 }
 
-/** An event that is published at certain times: one of `cron`, `every_ms` and `at_ms`. */
+/** An event that is published at set times. Set one of `cron`, `every_ms` and `at_ms`. */
 struct Schedule {
   1: string name,
-  /** In the same namespace. */
+  /** A topic in the schedule's namespace. */
   2: string topic,
   3: Event event,
-  /** Five fields, or six with seconds before them. */
+  /** A cron expression with five fields, or six with seconds first. */
   4: string cron,
-  /** Of `cron`, as Europe/Zurich. Empty: UTC. */
+  /** The time zone of `cron`, such as Europe/Zurich. Defaults to UTC. */
   5: string time_zone,
   6: i64 every_ms,
   7: i64 at_ms,
   8: CatchUp catch_up,
-  /** 1 to 1,000. 0: 100. */
+  /** With ALL, the maximum number of missed ticks to publish: 1 to 1,000. Defaults to 100. */
   9: i32 catch_up_max,
   10: bool paused,
   11: i64 created_ms,
@@ -408,9 +423,9 @@ struct Schedule {
 struct ScheduleDescription {
   1: Schedule schedule,
   2: i32 partition,
-  /** Absent if it does not fire any more, or is paused. */
+  /** The next firing time. Absent if the schedule is paused or will not fire again. */
   3: optional i64 next_ms,
-  /** How often it has fired. Absent if the partition's owner did not answer. */
+  /** Number of ticks published. Absent if the partition's owner did not respond. */
   4: optional i64 ticks,
   5: i64 last_ms,
 }
@@ -421,7 +436,7 @@ enum TicketState {
   CANCELLED = 3,
 }
 
-/** What has become of an event with `deliver_at_ms`. */
+/** The state of a delayed event (one published with `deliver_at_ms`). */
 struct Ticket {
   1: TicketState state,
   2: i64 deliver_at_ms,
@@ -429,11 +444,11 @@ struct Ticket {
 }
 
 struct ClusterStatus {
-  /** True when nothing is wrong: `problems` is empty. */
+  /** True if `problems` is empty. */
   1: bool healthy,
-  /** What is wrong, a sentence each. */
+  /** Current problems, each as a human-readable sentence. */
   2: list<string> problems,
-  /** The node that answers. */
+  /** The responding node. */
   3: string node,
   4: i32 members_alive,
   5: i32 members_total,
@@ -442,179 +457,194 @@ struct ClusterStatus {
   8: i32 shards_owned,
   9: i32 shards_underreplicated,
   10: i32 topics,
-  /** How many more nodes may fail before a part of the topics accepts no writes. */
+  /** Number of additional node failures that every shard can tolerate and still accept writes. */
   11: i32 shards_failures_max,
 }
 
-/** What has become of an event that was pushed. */
+/** The result of handling a pushed event. */
 enum Verdict {
-  /** It is done, and does not come again. */
+  /** The event was handled and is not redelivered. */
   HANDLED = 1,
-  /** It could not be handled now: it comes again after `delay_ms`. */
+  /** The event could not be handled now and is redelivered after `delay_ms`. */
   RETRY = 2,
-  /** It never can be: it goes to the group's dead-letter topic. */
+  /** The event can never be handled and is moved to the group's dead-letter topic. */
   PARK = 3,
-  /** It will be, and finishEvent says so within the group's ack deadline; said there, it starts the deadline anew. */
+  /**
+   * The event will be handled asynchronously. Call finishEvent within the group's ack deadline. Passing ACCEPTED to
+   * finishEvent restarts the deadline. */
   ACCEPTED = 4,
 }
 
 struct HandleResult {
   1: Verdict verdict = Verdict.HANDLED,
-  /** With RETRY. 0: the group's backoff. */
+  /** With RETRY, the delay before redelivery. 0 selects the group's backoff. */
   2: i32 delay_ms,
-  /** With PARK: why. */
+  /** With PARK, the reason. */
   3: string reason,
-  /** With HANDLED: a reply for whoever has asked for one. */
+  /** With HANDLED, a reply to the requester, if there is one. */
   4: optional Event result,
 }
 
-/** The same as a result with RETRY. So is every other failure of a handler. */
+/** Equivalent to a RETRY result, as is any other failure of a handler. */
 exception TryAgain {
   1: string reason,
   2: i32 delay_ms,
 }
 
-/** Where a pushed event is from. */
+/** The origin of a pushed event. */
 struct EventContext {
   1: string topic,
   2: string group,
   3: i32 partition,
   4: i64 offset,
-  /** Counts the deliveries to the group, from 1. */
+  /** The number of deliveries to the group, starting at 1. */
   5: i32 attempt,
-  /** For finishEvent, if the event is only accepted now. */
+  /** Identifies the delivery in finishEvent, after the handler has returned ACCEPTED. */
   6: string token,
 }
 
 /**
- * What a Thrift service serves to have events pushed to it: bindHandler names it. An event may come twice. While one event of a
- * key is with a handler no other of that key is, unless the group's order is NONE. */
+ * The interface that a Thrift service implements to receive pushed events (see bindHandler). Delivery is at least
+ * once. Only one event per key is in flight at a time, unless the group's order is NONE. */
 service EventHandler {
   HandleResult handle(1: Event event, 2: EventContext context) throws (1: TryAgain again),
 }
 
 enum HandlerState {
   READY = 1,
-  /** No instance can be called: the events wait, and count no failures. */
+  /** No instance is available. Events wait, and no failures are counted. */
   WAITING = 2,
-  /** The last call has failed: its events are tried again. */
+  /** The last call failed. Its events are retried. */
   FAILING = 3,
 }
 
-/** What the events of a group are pushed to. */
+/** A push subscription: the service that receives a group's events. */
 struct Handler {
   1: string topic,
   2: string group,
   3: string handler,
   4: HandlerState state,
-  /** Why events wait or fail. */
+  /** Why events are waiting or failing. */
   5: string problem,
   6: i64 since_ms,
 }
 
-/** What a gRPC service has answered. */
+/** The response of a gRPC service. */
 struct CallResult {
-  /** Its message, as protobuf's JSON; a list of them where the method answers with a stream. Empty unless `status` is `OK`. */
+  /**
+   * The response message in protobuf JSON, or an array of messages for a server-streaming method. Empty unless
+   * `status` is `OK`. */
   1: string json,
-  /** The name of its gRPC status: `OK`, `NOT_FOUND`, ... */
+  /** The name of the gRPC status, such as `OK` or `NOT_FOUND`. */
   2: string status,
-  /** What it has said with another status than `OK`. */
+  /** The status message, if `status` is not `OK`. */
   3: string detail,
 }
 
-/** Any node answers. Calls of a connection are made one after the other: one that waits keeps those behind it waiting. */
+/**
+ * Any node can serve these calls. Calls on one connection run in sequence, so a waiting call blocks those behind
+ * it. */
 service Weft {
-  /** Answers when the node does. */
+  /** Checks that the node responds. */
   void ping(),
 
-  /** Publishes an event, and answers when it is on the disks of a majority. */
+  /** Publishes an event, and returns when it is fsynced on a majority of its replicas. */
   Receipt publish(1: string topic, 2: Event event) throws (1: WeftError error),
-  /** Publishes many. One result for each, in their order. */
+  /** Publishes several events and returns one result for each, in order. */
   list<PublishResult> publishMany(1: PublishRequest publish) throws (1: WeftError error),
 
-  /** Publishes an event and waits for one reply, up to 600,000 ms. 0: 10,000. */
+  /** Publishes a request event and waits for one reply. `timeout_ms` is at most 600,000 and defaults to 10,000. */
   Event request(1: string topic, 2: Event event, 3: i32 timeout_ms) throws (1: WeftError error),
-  /** The same for up to so many replies: those that came in time, at least one. */
+  /**
+   * Like request, but waits for up to `replies_max` replies. Returns those that arrived before the timeout, at
+   * least one. */
   list<Event> requestMany(1: string topic, 2: Event event, 3: i32 timeout_ms, 4: i32 replies_max)
       throws (1: WeftError error),
-  /** Replies to an event that asks for it: `reply_to` is its header `weft-reply-to`. */
+  /** Sends a reply to a request event. `reply_to` is the request's `weft-reply-to` header. */
   void reply(1: string reply_to, 2: Event event) throws (1: WeftError error),
 
-  /** Takes events of a group; the connection is a consumer of it from then on. What it has not acked when it ends goes to
-   * other consumers at once. */
+  /**
+   * Fetches events for a consumer group, and makes this connection a consumer of the group. When the connection
+   * closes, its unacked events are immediately redelivered to other consumers. */
   list<Delivery> poll(1: PollRequest poll) throws (1: WeftError error),
-  /** These events are handled, and do not come again. Answers when that is committed. Events that this connection does not have throw
-   * FAILED_PRECONDITION; the others are acked all the same. */
+  /**
+   * Acks events so that they are not redelivered, and returns when that is committed. Throws FAILED_PRECONDITION if
+   * this connection does not hold some of the events; the others are still acked. */
   void ack(1: list<string> tokens) throws (1: WeftError error),
-  /** The same, with what it has come to: up to 4 KiB for publishers that wait for it (HANDLED). */
+  /** Like ack, with a result of up to 4 KiB for publishers that wait with HANDLED. */
   void ackWithResult(1: list<string> tokens, 2: binary result) throws (1: WeftError error),
-  /** They could not be handled, and come again after `delay_ms`. 0: the group's backoff. */
+  /** Nacks events so that they are redelivered after `delay_ms`. 0 selects the group's backoff. */
   void nack(1: list<string> tokens, 2: i32 delay_ms, 3: string reason) throws (1: WeftError error),
-  /** They never can be: they go to the group's dead-letter topic. */
+  /** Moves events to the group's dead-letter topic. */
   void park(1: list<string> tokens, 2: string reason) throws (1: WeftError error),
-  /** They take longer: their ack deadline begins anew. */
+  /** Restarts the ack deadline of events. */
   void extend(1: list<string> tokens) throws (1: WeftError error),
-  /** The connection does not consume from the group any more. */
+  /** Removes this connection from the consumer group. */
   void leave(1: string topic, 2: string group) throws (1: WeftError error),
 
-  /** Reads events without a group. */
+  /** Reads events without a consumer group. */
   Observed observe(1: ObserveRequest observe) throws (1: WeftError error),
 
   Topic createTopic(1: Topic topic) throws (1: WeftError error),
   TopicDescription describeTopic(1: string topic) throws (1: WeftError error),
-  /** Of a namespace; empty: `default`. */
+  /** Lists the topics of a namespace, which defaults to `default`. */
   list<Topic> listTopics(1: string name_space) throws (1: WeftError error),
   Topic configureTopic(1: string topic, 2: i32 dedup_window_ms) throws (1: WeftError error),
-  /** With its events. */
+  /** Deletes a topic and its events. */
   void deleteTopic(1: string topic) throws (1: WeftError error),
 
-  /** Before it has a consumer; the first poll does it, too. */
+  /** Creates a consumer group before its first consumer joins. Otherwise the first poll creates it. */
   Group createGroup(1: Group group) throws (1: WeftError error),
   GroupDescription describeGroup(1: string topic, 2: string group) throws (1: WeftError error),
   list<Group> listGroups(1: string topic) throws (1: WeftError error),
   Group configureGroup(1: string topic, 2: string group, 3: GroupSettings settings) throws (1: WeftError error),
   void deleteGroup(1: string topic, 2: string group) throws (1: WeftError error),
-  /** The events from `first` to `last` of a partition count as acked. Returns how many that has changed. */
+  /** Marks the events from `first` to `last` of a partition as acked. Returns the number of events affected. */
   i64 skipEvents(1: string topic, 2: string group, 3: i32 partition, 4: i64 first, 5: i64 last)
       throws (1: WeftError error),
-  /** Those of them that are acked are given out once more. */
+  /** Delivers the acked events from `first` to `last` of a partition again. Returns the number of events affected. */
   i64 redeliverEvents(1: string topic, 2: string group, 3: i32 partition, 4: i64 first, 5: i64 last)
       throws (1: WeftError error),
 
   /**
-   * Has the events of a group pushed to a service, `thrift:Billing/handle`, in place of the handler it had. A group that is new
-   * is created. Events wait while nobody serves it. */
+   * Pushes a group's events to a handler such as `thrift:Billing/handle`, replacing any previous handler. The group
+   * is created if it does not exist. Events wait while the handler has no instance. */
   Handler bindHandler(1: string topic, 2: string group, 3: string handler) throws (1: WeftError error),
-  /** The group stays where it is. */
+  /** Stops pushing a group's events. The group keeps its position. */
   void unbindHandler(1: string topic, 2: string group) throws (1: WeftError error),
   list<Handler> listHandlers(1: string topic) throws (1: WeftError error),
-  /** What has become of an event that its handler had only accepted. */
+  /** Reports the result of an event for which the handler returned ACCEPTED. */
   void finishEvent(1: string token, 2: HandleResult result) throws (1: WeftError error),
 
-  /** Registers an instance, or changes what was registered of the same address. */
+  /** Registers an instance, or updates the one already registered at the same address. */
   Registration registerInstance(1: Instance instance) throws (1: WeftError error),
-  /** Keeps a lease; returns its time in milliseconds. NOT_FOUND when it has run out: register again. */
+  /**
+   * Renews a lease and returns its duration in milliseconds. Throws NOT_FOUND if the lease has expired; register
+   * the instance again in that case. */
   i32 renewInstance(1: i64 instance) throws (1: WeftError error),
   void deregisterInstance(1: i64 instance) throws (1: WeftError error),
   list<InstanceStatus> listInstances(1: string service_name) throws (1: WeftError error),
-  /** Of a namespace; empty: `default`. */
+  /** Lists the services of a namespace, which defaults to `default`. */
   list<Service> listServices(1: string name_space) throws (1: WeftError error),
   /**
-   * Calls a method of a gRPC service by its name, `shop.Cart/Get`, with a message in protobuf's JSON. `timeout_ms` 0: the service's
-   * own timeout, if it has one. Thrift services need none of this: their own clients call them through any node. */
+   * Calls a gRPC method by name, such as `shop.Cart/Get`, with a request in protobuf JSON. A `timeout_ms` of 0
+   * selects the service's own timeout, if it has one. Thrift services do not need this method: their own clients
+   * call them through any node. */
   CallResult callMethod(1: string method, 2: string json, 3: i32 timeout_ms) throws (1: WeftError error),
 
   Schedule createSchedule(1: Schedule schedule) throws (1: WeftError error),
   ScheduleDescription describeSchedule(1: string schedule) throws (1: WeftError error),
-  /** Of a namespace; empty: `default`. */
+  /** Lists the schedules of a namespace, which defaults to `default`. */
   list<Schedule> listSchedules(1: string name_space) throws (1: WeftError error),
-  /** Stops it for a while, or has it go on. */
+  /** Pauses or resumes a schedule. */
   Schedule pauseSchedule(1: string schedule, 2: bool paused) throws (1: WeftError error),
   void deleteSchedule(1: string schedule) throws (1: WeftError error),
-  /** Publishes its event now. */
+  /** Publishes a schedule's event now. */
   Receipt fireSchedule(1: string schedule) throws (1: WeftError error),
   Ticket describeTicket(1: string topic, 2: i32 partition, 3: i64 ticket) throws (1: WeftError error),
-  /** Unless it has been delivered: the answer says which. */
+  /**
+   * Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
+   * delivered. */
   Ticket cancelTicket(1: string topic, 2: i32 partition, 3: i64 ticket) throws (1: WeftError error),
 
   ClusterStatus getStatus() throws (1: WeftError error),

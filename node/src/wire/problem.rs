@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(problem.status(), StatusCode::TOO_MANY_REQUESTS);
         let wanted = json!({
             "type": "urn:weft:error:OVERLOADED",
-            "title": "A limit is reached; the message names it.",
+            "title": "The limit named in the message has been reached.",
             "status": 429,
             "detail": "no room",
             "code": "OVERLOADED",

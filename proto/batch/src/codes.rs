@@ -134,6 +134,6 @@ mod tests {
         }
         assert_eq!(row_of(ErrorCode::Unspecified).code, ErrorCode::Internal);
         assert_eq!(reason(ErrorCode::UnknownTopic), "UNKNOWN_TOPIC");
-        assert_eq!(row_of(ErrorCode::UnknownTopic).meaning(), "No topic of this name.");
+        assert_eq!(row_of(ErrorCode::UnknownTopic).meaning(), "The topic does not exist.");
     }
 }

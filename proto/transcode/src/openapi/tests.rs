@@ -44,10 +44,7 @@ fn every_reference_leads_to_something() {
 fn an_operation_says_what_its_method_says() {
     let whole = whole();
     let configure = &whole["paths"]["/v1/topics/{name}"]["patch"];
-    assert_eq!(
-        configure["summary"],
-        "Changes a topic's settings; the owners of its partitions take them over within moments"
-    );
+    assert_eq!(configure["summary"], "Changes a topic's settings");
     assert_eq!(configure["parameters"][0]["name"], "name");
     let properties = &configure["requestBody"]["content"]["application/json"]["schema"]["properties"];
     assert!(properties["dedupWindowMs"].is_object() && properties["name"].is_null(), "{properties}");
@@ -56,5 +53,5 @@ fn an_operation_says_what_its_method_says() {
     assert!(whole["paths"]["/v1/topics"]["head"].is_object(), "other paths stay");
     let ack = &whole["components"]["schemas"]["Ack"];
     assert_eq!(ack["enum"][1], "ACK_ACCEPTED");
-    assert!(ack["description"].as_str().is_some_and(|text| text.contains("`ACK_COMMITTED`: It is on the disks")));
+    assert!(ack["description"].as_str().is_some_and(|text| text.contains("`ACK_COMMITTED`: The event is fsynced")));
 }
