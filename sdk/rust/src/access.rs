@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Access control: roles, grants, tokens and namespace quotas.
 
 use std::time::Duration;
 
@@ -11,7 +11,30 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// Roles, whom they are granted to, and tokens, for administrators.
+/// Manages roles, grants, tokens and quotas. Requires an administrator. Created by [`Client::access`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use std::time::Duration;
+///
+/// use weft_sdk::{Permission, Role};
+///
+/// let role = Role {
+///     name: "order-writer".into(),
+///     allows: vec![Permission::Publish.into()],
+///     topics: vec!["orders".into()],
+///     ..Role::default()
+/// };
+/// let access = client.access();
+/// access.set_role(role).await?;
+/// access.grant("order-writer", "checkout").await?;
+/// let created = access.create_token("checkout", Vec::new(), Some(Duration::from_secs(86_400))).await?;
+/// let token = weft_sdk::Token::new(&created.text)?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Access {
     client: Client,
@@ -22,67 +45,77 @@ impl Access {
         Access { client }
     }
 
-    /// Makes a role, or changes what it allows.
+    /// Creates or replaces a role.
     ///
     /// # Errors
-    /// `FailedPrecondition` if nobody would be left who may administer the cluster; those of any request.
+    ///
+    /// `FailedPrecondition` if the cluster would be left without an administrator.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
         let set = |channel, role| async move { AccessClient::new(channel).set_role(role).await };
         self.client.rpc("set a role", role, set).await
     }
 
-    /// All roles; `admin`, which is always there, is the first.
+    /// Lists all roles. The built-in `admin` role comes first.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn roles(&self) -> Result<Vec<Role>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_roles(request).await };
         Ok(self.client.rpc("list roles", ListRolesRequest {}, list).await?.roles)
     }
 
-    /// Deletes a role, and takes it from all who have it.
+    /// Deletes a role and all of its grants.
     ///
     /// # Errors
-    /// `NotFound`, and as of [`Access::set_role`].
+    ///
+    /// - `NotFound` if the role does not exist.
+    /// - `FailedPrecondition` if the cluster would be left without an administrator.
     pub async fn delete_role(&self, name: &str) -> Result<(), Error> {
         let delete = |channel, request| async move { AccessClient::new(channel).delete_role(request).await };
         self.client.rpc_once("delete a role", DeleteRoleRequest { name: name.to_owned() }, delete).await.map(drop)
     }
 
-    /// Grants a role to a principal, a group (`group:ops`) or everybody (`anonymous`).
+    /// Grants a role to a principal, a group of principals (`group:ops`) or every client (`anonymous`).
     ///
     /// # Errors
-    /// `NotFound` without such a role; those of any request.
+    ///
+    /// `NotFound` if the role does not exist.
     pub async fn grant(&self, role: &str, to: &str) -> Result<(), Error> {
         let grant = |channel, request| async move { AccessClient::new(channel).grant_role(request).await };
         let request = Grant { role: role.to_owned(), to: to.to_owned() };
         self.client.rpc("grant a role", request, grant).await.map(drop)
     }
 
-    /// Takes a role from somebody.
+    /// Revokes a grant.
     ///
     /// # Errors
-    /// `NotFound` if they do not have it, and as of [`Access::set_role`].
+    ///
+    /// - `NotFound` if the grant does not exist.
+    /// - `FailedPrecondition` if the cluster would be left without an administrator.
     pub async fn revoke(&self, role: &str, from: &str) -> Result<(), Error> {
         let revoke = |channel, request| async move { AccessClient::new(channel).revoke_role(request).await };
         let request = Grant { role: role.to_owned(), to: from.to_owned() };
         self.client.rpc_once("revoke a role", request, revoke).await.map(drop)
     }
 
-    /// Who has which roles.
+    /// Lists all grants.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn grants(&self) -> Result<Vec<Grant>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_grants(request).await };
         Ok(self.client.rpc("list grants", ListGrantsRequest {}, list).await?.grants)
     }
 
-    /// Makes a token for a principal that is in these groups; with `ttl`, it is refused after so long. Its text is in the answer and
-    /// nowhere else.
+    /// Creates a token that authenticates `principal` as a member of `groups`.
+    ///
+    /// The token expires after `ttl`, or never with `None`. Its secret is returned only in this response.
     ///
     /// # Errors
-    /// `InvalidArgument`, and those of any request.
+    ///
+    /// `InvalidArgument` if an argument is invalid.
     pub async fn create_token(
         &self,
         principal: &str,
@@ -95,38 +128,43 @@ impl Access {
         self.client.rpc_once("create a token", request, create).await
     }
 
-    /// All tokens, without their texts.
+    /// Lists all tokens, without their secrets.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn tokens(&self) -> Result<Vec<weft_proto::v1::Token>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_tokens(request).await };
         Ok(self.client.rpc("list tokens", ListTokensRequest {}, list).await?.tokens)
     }
 
-    /// Revokes a token. `last`: also if no administrator has one then.
+    /// Revokes a token. Set `last` to allow revoking the last administrator token.
     ///
     /// # Errors
-    /// `NotFound`; `FailedPrecondition` for the last token of an administrator; those of any request.
+    ///
+    /// - `NotFound` if the token does not exist.
+    /// - `FailedPrecondition` if it is the last administrator token and `last` is false.
     pub async fn revoke_token(&self, id: &str, last: bool) -> Result<(), Error> {
         let revoke = |channel, request| async move { AccessClient::new(channel).revoke_token(request).await };
         let request = RevokeTokenRequest { id: id.to_owned(), last };
         self.client.rpc_once("revoke a token", request, revoke).await.map(drop)
     }
 
-    /// Says anew what the clients of a namespace may take. One without any bound takes the quota away.
+    /// Replaces a namespace's quota. A quota without any limit removes the quota.
     ///
     /// # Errors
-    /// `InvalidArgument`, and those of any request.
+    ///
+    /// `InvalidArgument` if the quota is invalid.
     pub async fn set_quota(&self, quota: Quota) -> Result<Quota, Error> {
         let set = |channel, quota| async move { AccessClient::new(channel).set_quota(quota).await };
         self.client.rpc("set a quota", quota, set).await
     }
 
-    /// The quotas of namespaces.
+    /// Lists the quotas of all namespaces.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_quotas(request).await };
         Ok(self.client.rpc("list quotas", ListQuotasRequest {}, list).await?.quotas)

@@ -1,4 +1,4 @@
-//! The client: one connection at a time, to any node, and the way to the next one.
+//! The client, which keeps a connection to one node and fails over to the others.
 
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
@@ -35,7 +35,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Between tries of one request.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
 
-/// How to connect; made by [`Client::builder`].
+/// Connection settings for a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone)]
 pub struct Builder {
     servers: Vec<String>,
@@ -55,89 +55,106 @@ pub struct Builder {
 pub(crate) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 impl Builder {
-    /// Adds nodes, as `host:port`, or `https://host:port` for those whose port has TLS. The first that answers is used; the others, and those learned from it,
-    /// are where the client goes when it fails.
+    /// Adds node addresses, as `host:port`, or as `https://host:port` for TLS.
+    ///
+    /// The client uses the first node that responds. It fails over to the others, and to the nodes it discovers.
     pub fn servers<S: Into<String>>(mut self, servers: impl IntoIterator<Item = S>) -> Self {
         self.servers.extend(servers.into_iter().map(Into::into));
         self
     }
 
-    /// The namespace of all topics this client names. Default `default`.
+    /// Sets the namespace of the topics, services and other resources that this client uses. Defaults to `default`.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = namespace.into();
         self
     }
 
-    /// How connections are opened. Default: TCP of the operating system.
+    /// Sets how connections are opened. Defaults to [`Connector::tcp`].
     pub fn connector(mut self, connector: Connector) -> Self {
         self.connector = connector;
         self
     }
 
-    /// Whom the client believes, and what it shows. With either it speaks TLS, unless the servers are named with `http://`.
+    /// Sets the trusted CAs and the client certificate.
+    ///
+    /// Setting either enables TLS, unless the server addresses start with `http://`.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = tls;
         self
     }
 
-    /// Shows nodes who asks, where access is enforced. Default: nothing, unless `tls` has a certificate.
+    /// Sets the authentication token, for clusters that enforce access control.
+    ///
+    /// Without a token, the client is anonymous unless it has a client certificate.
     pub fn token(mut self, token: Token) -> Self {
         self.token = Some(token);
         self
     }
 
-    /// Makes every random choice (jitter, spreading of events without a key) repeatable.
+    /// Seeds the client's random choices (retry jitter, partitions for events without a key) to make them repeatable.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// The wall clock (milliseconds since 1970) that events without a time are given. Default: the system's.
+    /// Sets the clock that timestamps events without a time. Defaults to the system clock.
+    ///
+    /// The function must return Unix time in milliseconds.
     pub fn clock(mut self, clock: impl Fn() -> i64 + Send + Sync + 'static) -> Self {
         self.clock = Arc::new(clock);
         self
     }
 
-    /// How long one connection attempt may take. Default 1 s.
+    /// Sets the timeout of a single connection attempt. Defaults to 1 second.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long a request, or the first connection, is tried before it fails. Default 10 s.
+    /// Sets how long a request, or the initial connection, is retried before it fails. Defaults to 10 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Time between HTTP/2 pings, and how long one may stay unanswered before the connection is given up.
-    /// Default 2 s.
+    /// Sets the interval between HTTP/2 pings, which is also the timeout of each ping. Defaults to 2 seconds.
+    ///
+    /// If a ping times out, the client drops the connection and reconnects.
     pub fn keep_alive(mut self, interval: Duration) -> Self {
         self.keep_alive = interval;
         self
     }
 
-    /// Fails the wait for the first connection as soon as nothing listens at any of the servers, or their certificates are no good: for who sits and waits
-    /// for a command, and rather reads of a wrong address at once. Default: they are tried until the timeout is over.
+    /// Makes the initial connection fail immediately if every server refuses it or fails TLS verification.
+    ///
+    /// This suits interactive tools, which should report a wrong address without delay. By default, the client keeps
+    /// trying until [`Builder::timeout`] expires.
     pub fn refused_at_once(mut self) -> Self {
         self.refused_at_once = true;
         self
     }
 
-    /// Connects to the first node that answers.
+    /// Connects to the first node that responds.
     ///
     /// # Errors
-    /// `Invalid` without a server, with a malformed address or a file for TLS that cannot be used; `Unreachable` when none answers in time.
+    ///
+    /// - `Invalid` if there is no server, an address is malformed, or a TLS file is unusable.
+    /// - `Unreachable` if no node responds before the timeout.
     pub async fn connect(self) -> Result<Client, Error> {
         let client = self.start()?;
         client.connected().await?;
         Ok(client)
     }
 
-    /// A client that connects in the background; its requests wait for that. Must be called in a tokio runtime.
+    /// Returns a client immediately and connects in the background. Requests wait for the connection.
     ///
     /// # Errors
-    /// `Invalid` without a server, with a malformed address or a file for TLS that cannot be used.
+    ///
+    /// `Invalid` if there is no server, an address is malformed, or a TLS file is unusable.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a Tokio runtime.
     pub fn start(self) -> Result<Client, Error> {
         if self.servers.is_empty() {
             return Err(Error::invalid("no server given: name at least one node as host:port"));
@@ -154,7 +171,9 @@ impl Builder {
     }
 }
 
-/// A connection to a cluster. Cheap to clone; all clones share one connection.
+/// A connection to a Weft cluster. Cheap to clone; all clones share one connection.
+///
+/// If its node fails, the client reconnects to another, and its producers and subscribers resume automatically.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -210,15 +229,46 @@ impl Inner {
 }
 
 impl Client {
-    /// Connects with all defaults to the first of `servers` (`host:port`) that answers.
+    /// Connects with default settings to the first of `servers` (`host:port`) that responds.
     ///
     /// # Errors
-    /// As of [`Builder::connect`].
+    ///
+    /// See [`Builder::connect`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), weft_sdk::Error> {
+    /// let client = weft_sdk::Client::connect(["10.0.0.1:7400", "10.0.0.2:7400"]).await?;
+    /// println!("connected to {:?}", client.connected_to());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn connect<S: Into<String>>(servers: impl IntoIterator<Item = S>) -> Result<Client, Error> {
         Client::builder().servers(servers).connect().await
     }
 
-    /// To set more than the servers.
+    /// Returns a builder for setting TLS, a token, the namespace and timeouts.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), weft_sdk::Error> {
+    /// use std::time::Duration;
+    ///
+    /// use weft_sdk::{Client, Tls, Token};
+    ///
+    /// let client = Client::builder()
+    ///     .servers(["weft.example:7400"])
+    ///     .tls(Tls::default().ca_file("ca.pem"))
+    ///     .token(Token::read("token.txt")?)
+    ///     .namespace("shop")
+    ///     .timeout(Duration::from_secs(5))
+    ///     .connect()
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn builder() -> Builder {
         Builder {
             servers: Vec::new(),
@@ -235,7 +285,7 @@ impl Client {
         }
     }
 
-    /// The same connection, for what another namespace holds.
+    /// Returns a client for another namespace that shares this client's connection.
     pub fn in_namespace(&self, namespace: &str) -> Client {
         let Inner { timeout, clock, link, failed, refused_at_once, .. } = &*self.inner;
         let inner = Inner {
@@ -251,60 +301,80 @@ impl Client {
         Client { inner: Arc::new(inner) }
     }
 
-    /// The topics of this client's namespace.
+    /// Returns the API for managing topics in this client's namespace.
     pub fn topics(&self) -> Topics {
         Topics::new(self.clone())
     }
 
-    /// Who may do what.
+    /// Returns the API for managing roles, tokens and quotas.
     pub fn access(&self) -> Access {
         Access::new(self.clone())
     }
 
-    /// The consumer groups of this client's namespace.
+    /// Returns the API for managing consumer groups in this client's namespace.
     pub fn groups(&self) -> Groups {
         Groups::new(self.clone())
     }
 
-    /// What the events of this client's namespace must look like.
+    /// Returns the API for managing topic schemas in this client's namespace.
     pub fn schemas(&self) -> Schemas {
         Schemas::new(self.clone())
     }
 
-    /// The schedules of this client's namespace, and the tickets of delayed events.
+    /// Returns the API for managing schedules and delayed events in this client's namespace.
     pub fn schedules(&self) -> Schedules {
         Schedules::new(self.clone())
     }
 
-    /// The handlers that events are pushed to.
+    /// Returns the API for managing handlers (push subscriptions) in this client's namespace.
     pub fn handlers(&self) -> Handlers {
         Handlers::new(self.clone())
     }
 
-    /// The members, shards and state of the cluster.
+    /// Returns the API for inspecting and managing the cluster's nodes and shards.
     pub fn cluster(&self) -> Cluster {
         Cluster::new(self.clone())
     }
 
-    /// The services of this client's namespace.
+    /// Returns the API for registering and configuring services in this client's namespace.
     pub fn services(&self) -> Services {
         Services::new(self.clone())
     }
 
-    /// An idempotent, batching producer for one topic.
+    /// Returns a builder for an idempotent, batching [`Producer`](crate::Producer) for `topic`.
     pub fn producer(&self, topic: &str) -> ProducerBuilder {
         ProducerBuilder::new(self.clone(), topic)
     }
 
-    /// A subscriber of one topic: an observer, or a consumer of a group.
+    /// Returns a builder for a [`Consumer`](crate::Consumer) or an [`Observer`](crate::Observer) of `topic`.
     pub fn subscriber(&self, topic: &str) -> SubscriberBuilder {
         SubscriberBuilder::new(self.clone(), topic)
     }
 
-    /// Publishes up to 1,000 events in one request and returns one result for each, in order.
+    /// Publishes 1 to 1,000 events in one request, and returns a receipt or an error for each, in order.
     ///
-    /// Sent again only where no event can have been stored; for retries without doubles, and for speed, use
-    /// [`Client::producer`].
+    /// The request is retried only if no event can have been stored. For higher throughput, and for retries without
+    /// duplicates, use [`Client::producer`].
+    ///
+    /// # Errors
+    ///
+    /// The outer error applies to the whole request, such as one of the [common errors](crate#common-errors). Check the
+    /// inner results too: some events can fail while others are stored.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use weft_sdk::{Ack, event};
+    ///
+    /// let events = vec![event("customer-7", "one espresso"), event("customer-9", "two teas")];
+    /// for result in client.publish("orders", events, Ack::Committed).await? {
+    ///     let receipt = result?;
+    ///     println!("partition {} offset {:?}", receipt.partition, receipt.offset);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn publish(
         &self,
         topic: &str,
@@ -326,7 +396,7 @@ impl Client {
         Ok(results.collect())
     }
 
-    /// The address of the node that this client is connected to; `None` while it looks for one.
+    /// Returns the address of the connected node, or `None` while the client is connecting.
     pub fn connected_to(&self) -> Option<String> {
         match &*self.inner.link.borrow() {
             Link::Up(connection) => Some(connection.address.to_string()),
@@ -334,10 +404,11 @@ impl Client {
         }
     }
 
-    /// Waits for the first connection, or the next one.
+    /// Waits until the client is connected.
     ///
     /// # Errors
-    /// `Unreachable`: no node answered within the client's timeout.
+    ///
+    /// `Unreachable` if no node responds within [`Builder::timeout`].
     pub async fn connected(&self) -> Result<(), Error> {
         let waiting = Waiting::new(&self.inner);
         let mut link = self.inner.link.clone();
@@ -362,8 +433,9 @@ impl Client {
         connection
     }
 
-    /// Why requests have no answer yet, if some are under way: for who wants to tell a person. Streams are not among
-    /// them.
+    /// Returns a human-readable reason why requests are still pending, or `None` if there are none.
+    ///
+    /// Streams are not covered.
     pub fn waits_for(&self) -> Option<String> {
         let (requests, why) = {
             let waits = self.inner.waits();
@@ -381,7 +453,7 @@ impl Client {
         Some(text)
     }
 
-    /// The namespace of the topics that this client names.
+    /// Returns this client's namespace.
     pub fn namespace(&self) -> &str {
         &self.inner.namespace
     }

@@ -1,4 +1,4 @@
-//! The cluster: who is in it and where the shards are.
+//! Cluster administration: members, shards and upgrades.
 
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{
@@ -10,7 +10,20 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// Asks any node about the cluster.
+/// Inspects and manages the cluster. Created by [`Client::cluster`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// let status = client.cluster().status().await?;
+/// println!("{} of {} nodes are alive", status.members_alive, status.members_total);
+/// for problem in &status.problems {
+///     eprintln!("{problem}");
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Cluster {
     client: Client,
@@ -21,7 +34,11 @@ impl Cluster {
         Cluster { client }
     }
 
-    /// The members, as the answering node sees them.
+    /// Lists the cluster's members, as seen by the connected node.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn members(&self) -> Result<Vec<Member>, Error> {
         let response = self
             .client
@@ -32,7 +49,11 @@ impl Cluster {
         Ok(response.members)
     }
 
-    /// A summary: is every shard owned, is every replica caught up, who leads the registry.
+    /// Returns a summary of cluster health: shard ownership, replication and the registry leader.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn status(&self) -> Result<ClusterStatus, Error> {
         self.client
             .rpc("get the status", GetStatusRequest {}, |channel, request| async move {
@@ -41,7 +62,11 @@ impl Cluster {
             .await
     }
 
-    /// The shard table with owners.
+    /// Lists all shards with their owners (leaders) and replicas.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn shards(&self) -> Result<Vec<Shard>, Error> {
         let response = self
             .client
@@ -52,11 +77,16 @@ impl Cluster {
         Ok(response.shards)
     }
 
-    /// Why something is as it is: a shard (`3`), a partition (`orders/3`), an event (`orders/3/17`), a service, a node, `registry`,
-    /// or a call by the id of its trace. `since_ms`: milliseconds since 1970; 0 for all that nodes still know.
+    /// Returns the current state of a subject, and the recent decisions that led to it.
+    ///
+    /// `about` is a shard (`3`), a partition (`orders/3`), an event (`orders/3/17`), a service, a node, `registry`, or
+    /// a call's trace ID. `since_ms` is a Unix time in milliseconds; 0 returns all decisions that the nodes still
+    /// retain.
     ///
     /// # Errors
-    /// `NOT_FOUND`: there is no such thing. `INVALID_ARGUMENT`: it is not clear which is meant.
+    ///
+    /// - `NotFound` if the subject does not exist.
+    /// - `InvalidArgument` if `about` is ambiguous.
     pub async fn decisions(&self, about: &str, since_ms: i64) -> Result<ListDecisionsResponse, Error> {
         let namespace = self.client.namespace().to_owned();
         let request = ListDecisionsRequest { about: about.to_owned(), namespace, since_ms };
@@ -67,7 +97,11 @@ impl Cluster {
             .await
     }
 
-    /// Moves a shard's leadership to the named node and returns the new epoch.
+    /// Transfers a shard's leadership to `node`, which must hold a replica, and returns the new epoch.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the shard or node does not exist, or if the node cannot take over the shard.
     pub async fn transfer(&self, shard: u32, node: &str) -> Result<u64, Error> {
         let request = TransferShardRequest { shard, node: node.to_owned() };
         let response = self
@@ -79,27 +113,32 @@ impl Cluster {
         Ok(response.epoch)
     }
 
-    /// Has all that a node holds move to others; answered at once with what becomes worse by it. `members` tells how much
-    /// the node still holds.
+    /// Starts moving everything a node holds to other nodes, and returns warnings about adverse effects.
+    ///
+    /// Returns immediately. [`Cluster::members`] shows what the node still holds.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: there is nobody to take it. `FEATURE_LEVEL`: an upgrade of the cluster is not finalized.
+    ///
+    /// - `FailedPrecondition` if no other node can take over.
+    /// - `FeatureLevel` if a cluster upgrade has not been finalized.
     pub async fn drain(&self, node: &str) -> Result<Vec<String>, Error> {
         self.ask_drain(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await
     }
 
-    /// Lets a node that is drained take its share again.
+    /// Cancels a drain, so that the node takes its share of the load again.
     ///
     /// # Errors
-    /// As `drain`.
+    ///
+    /// See [`Cluster::drain`].
     pub async fn undrain(&self, node: &str) -> Result<(), Error> {
         self.ask_drain(DrainNodeRequest { node: node.to_owned(), undo: true, ..Default::default() }).await.map(drop)
     }
 
-    /// Drains a node as soon as `successor`, which takes its place, is in the cluster.
+    /// Drains `node` as soon as its replacement, `successor`, has joined the cluster.
     ///
     /// # Errors
-    /// As `drain`.
+    ///
+    /// See [`Cluster::drain`].
     pub async fn replace(&self, node: &str, successor: &str) -> Result<(), Error> {
         let (node, successor) = (node.to_owned(), successor.to_owned());
         self.ask_drain(DrainNodeRequest { node, successor, undo: false }).await.map(drop)
@@ -112,7 +151,11 @@ impl Cluster {
         Ok(asked.await?.warnings)
     }
 
-    /// Spreads the shards' leaders evenly; returns how many shards get another one.
+    /// Distributes shard leadership evenly, and returns the number of shards that get a different leader.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn rebalance(&self) -> Result<u32, Error> {
         let asked = self.client.rpc("rebalance", RebalanceRequest {}, |channel, request| async move {
             ClusterClient::new(channel).rebalance(request).await
@@ -120,10 +163,11 @@ impl Cluster {
         Ok(asked.await?.leaders_moved)
     }
 
-    /// Raises the cluster's feature level to the highest that all nodes know, for good; returns it.
+    /// Raises the cluster's feature level to the highest that all nodes support, and returns it. This is irreversible.
     ///
     /// # Errors
-    /// `FEATURE_LEVEL`: a node is older than the others.
+    ///
+    /// `FeatureLevel` if a node runs an older version than the others.
     pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
         let request = FinalizeUpgradeRequest {};
         let asked = self.client.rpc("finalize the upgrade", request, |channel, request| async move {
@@ -132,10 +176,11 @@ impl Cluster {
         Ok(asked.await?.feature_level)
     }
 
-    /// Takes a node out of the cluster for good: one that does not run any more, or one that is drained, which then stops.
+    /// Permanently removes a node that is down or drained. A drained node then shuts down.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: it is alive and holds something, or may have the last copy of a shard.
+    ///
+    /// `FailedPrecondition` if the node is alive and not fully drained, or may hold the last replica of a shard.
     pub async fn remove(&self, node: &str) -> Result<(), Error> {
         let request = RemoveNodeRequest { node: node.to_owned() };
         let asked = self.client.rpc("remove a node", request, |channel, request| async move {
@@ -144,7 +189,11 @@ impl Cluster {
         asked.await.map(drop)
     }
 
-    /// The answering node's version.
+    /// Returns the connected node's version and feature level.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn version(&self) -> Result<Version, Error> {
         self.client
             .rpc("get the version", GetVersionRequest {}, |channel, request| async move {

@@ -1,4 +1,4 @@
-//! One error type for all that the SDK does, and what may be done about each.
+//! The SDK's error type, and the retry rule of each error.
 
 use std::sync::Arc;
 
@@ -8,31 +8,48 @@ use weft_proto::v1;
 
 pub use weft_proto::v1::{ErrorCode, Retry};
 
-/// Why a request failed. Cheap to clone: one failure may be told to many events.
+/// The error of any SDK operation. Cheap to clone.
+///
+/// Use [`Error::code`] to distinguish errors, and [`Error::retry`] to decide whether to retry.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::ErrorCode;
+///
+/// match client.topics().create("orders", 8).await {
+///     Ok(topic) => println!("created {}", topic.name),
+///     Err(error) if error.code() == ErrorCode::TopicExists => println!("the topic already exists"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// A node answered with an error from the table in `docs/errors.md`.
+    /// An error with one of Weft's error codes, usually returned by a node. See `docs/reference/errors.md`.
     #[error("{message}")]
     Refused {
-        /// Which.
+        /// The error code.
         code: ErrorCode,
-        /// One sentence for a person.
+        /// A human-readable sentence.
         message: Arc<str>,
-        /// What may be done about it.
+        /// Whether the request may be retried.
         retry: Retry,
-        /// With `NotOwner`: the owner's node id, if known; else 0.
+        /// With `NotOwner`, the owner's node ID if it is known; otherwise 0.
         owner: u64,
     },
-    /// No node could be reached in time; nothing was sent.
+    /// No node could be reached before the timeout. The request was not sent.
     #[error("no node can be reached: {0}")]
     Unreachable(Arc<str>),
-    /// The connection was lost before the answer came: the request may or may not have taken effect.
+    /// The connection was lost before the response arrived. The request may or may not have taken effect.
     #[error("the connection was lost before the answer: {0}")]
     Lost(Arc<str>),
-    /// The answer did not come in time: the request may or may not have taken effect.
+    /// The request timed out. It may or may not have taken effect.
     #[error("no answer in time: {0}")]
     Deadline(Arc<str>),
-    /// The request broke a rule that the SDK checks itself; nothing was sent.
+    /// The request failed validation in the SDK and was not sent.
     #[error("{0}")]
     Invalid(Arc<str>),
     /// The client, producer or subscriber is closed.
@@ -41,7 +58,11 @@ pub enum Error {
 }
 
 impl Error {
-    /// What may be done: `Never`, `Same` (it has not taken effect), `IfIdempotent` (it may have).
+    /// Returns whether the request may be retried.
+    ///
+    /// - `Never`: the same request will fail again.
+    /// - `Same`: the request did not take effect, so it is safe to retry.
+    /// - `IfIdempotent`: the request may have taken effect.
     pub fn retry(&self) -> Retry {
         match self {
             Error::Refused { retry, .. } => *retry,
@@ -51,7 +72,7 @@ impl Error {
         }
     }
 
-    /// The code of the table; the SDK's own errors map to their nearest.
+    /// Returns the error code. Errors raised by the SDK itself map to the closest code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Error::Refused { code, .. } => *code,
@@ -63,12 +84,12 @@ impl Error {
         }
     }
 
-    /// The code's name as in the table, for example `UNKNOWN_TOPIC`.
+    /// Returns the name of the error code, such as `UNKNOWN_TOPIC`.
     pub fn code_name(&self) -> &'static str {
         reason(self.code())
     }
 
-    /// The name of what may be done: `NEVER`, `SAME` or `IF_IDEMPOTENT`.
+    /// Returns the name of the retry rule: `NEVER`, `SAME` or `IF_IDEMPOTENT`.
     pub fn retry_name(&self) -> &'static str {
         retry_name(self.retry())
     }
@@ -109,7 +130,7 @@ impl From<v1::Error> for Error {
     }
 }
 
-/// A status with an `ErrorInfo` of the domain `weft` is an answer of a node; any other comes from the way there.
+/// A status with an `ErrorInfo` in the `weft` domain is a node's response. Any other status comes from the transport.
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Error {
         let info = status.get_details_error_info().filter(|info| info.domain == "weft");

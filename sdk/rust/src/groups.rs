@@ -1,5 +1,6 @@
-//! Consumer groups: create, look at, change, settle events of, delete. A group that nobody has created is by its first consumer
-//! ([`Client::subscriber`]).
+//! Consumer group administration.
+//!
+//! A group does not have to be created in advance: its first consumer creates it (see [`Client::subscriber`]).
 
 use std::time::Duration;
 
@@ -15,7 +16,24 @@ use crate::error::Error;
 use crate::parked::Parked;
 use crate::subscriber::StartAt;
 
-/// The groups of the client's namespace.
+/// Manages the consumer groups in the client's namespace. Created by [`Client::groups`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::{GroupSettings, StartAt};
+///
+/// let groups = client.groups();
+/// let settings = GroupSettings { max_deliveries: Some(5), ack_deadline_ms: Some(60_000), ..GroupSettings::default() };
+/// groups.create("orders", "billing", StartAt::Earliest, settings).await?;
+///
+/// let description = groups.describe("orders", "billing").await?;
+/// let lag: u64 = description.cursors.iter().map(|cursor| cursor.lag).sum();
+/// println!("{lag} events are not acked");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Groups {
     client: Client,
@@ -26,10 +44,11 @@ impl Groups {
         Groups { client }
     }
 
-    /// The groups of a topic, or of all (`None`), by topic and name.
+    /// Lists the groups of one topic, or of all topics with `None`, sorted by topic and name.
     ///
     /// # Errors
-    /// `UnknownTopic`, and those of any request.
+    ///
+    /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Group>, Error> {
         let topic = topic.unwrap_or_default().to_owned();
         let request = ListGroupsRequest { namespace: self.client.namespace().to_owned(), topic };
@@ -42,10 +61,11 @@ impl Groups {
         Ok(response.groups)
     }
 
-    /// A group, and how far it is on each partition whose owner answered.
+    /// Returns a group with its members, and its progress in each partition whose owner responded.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn describe(&self, topic: &str, group: &str) -> Result<GroupDescription, Error> {
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
         let request = DescribeGroupRequest { topic, namespace, group };
@@ -56,12 +76,14 @@ impl Groups {
             .await
     }
 
-    /// How events flow through a group, or through all of the topic (`None`): measured within the last minute, and predicted.
+    /// Returns throughput and latency, measured over the last minute, with queueing-theory predictions.
     ///
-    /// `response`: `consumers_needed` says how many consumers handle 99 % of events within this time.
+    /// Covers one group, or all groups of the topic with `None`. If `response` is set, `consumers_needed` reports how
+    /// many consumers would handle 99% of events within that time.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn flow(
         &self,
         topic: &str,
@@ -83,11 +105,14 @@ impl Groups {
         Ok(response.groups)
     }
 
-    /// Creates a group before it has a consumer; it begins at the earliest event or now. What is not set has its default.
+    /// Creates a group before its first consumer joins. Settings that are `None` take their defaults.
     ///
     /// # Errors
-    /// `FailedPrecondition` if it is there; `Invalid` with another start; `InvalidArgument` names the setting; `UnknownTopic`, and
-    /// those of any request.
+    ///
+    /// - `FailedPrecondition` if the group exists.
+    /// - `Invalid` if `start` is not `Earliest` or `Now`.
+    /// - `InvalidArgument` if a setting is invalid.
+    /// - `UnknownTopic` if the topic does not exist.
     pub async fn create(
         &self,
         topic: &str,
@@ -110,10 +135,12 @@ impl Groups {
             .await
     }
 
-    /// Changes those settings of a group that are there; answers with the group as it is then.
+    /// Changes the settings that are `Some`, and returns the updated group. Consumers stay connected.
     ///
     /// # Errors
-    /// `InvalidArgument` names the setting; `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// - `InvalidArgument` if a setting is invalid.
+    /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn configure(&self, topic: &str, group: &str, settings: GroupSettings) -> Result<Group, Error> {
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
         let request = ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
@@ -124,37 +151,60 @@ impl Groups {
             .await
     }
 
-    /// Marks events as handled, whoever has them; returns how many were not. `events`: partition, first and last offset.
+    /// Marks events as acked, even if a consumer is processing them, and returns how many were not acked before.
+    ///
+    /// `events` holds up to 4,096 ranges of the form `(partition, first offset, last offset)`, inclusive.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn skip(&self, topic: &str, group: &str, events: &[(u32, u64, u64)]) -> Result<u64, Error> {
         self.settle(topic, group, events, Settlement::Skip).await
     }
 
-    /// Has handled events given out once more, to this group only; returns how many. `events`: as of [`Groups::skip`], at most
-    /// 10,000 of each partition.
+    /// Delivers acked events again, to this group only, and returns their number.
+    ///
+    /// `events` has the same form as in [`Groups::skip`].
     ///
     /// # Errors
-    /// `Overloaded` if too many wait for that; `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// - `Overloaded` if more than 10,000 events of a partition would await redelivery.
+    /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn redeliver(&self, topic: &str, group: &str, events: &[(u32, u64, u64)]) -> Result<u64, Error> {
         self.settle(topic, group, events, Settlement::Redeliver).await
     }
 
-    /// The events that a group has given up, and that nobody has dealt with. `filter`: only those that match, as of
-    /// [`SubscriberBuilder::filter`](crate::SubscriberBuilder::filter); empty: all. Reads the whole dead-letter topic.
+    /// Lists the group's parked (dead-lettered) events that have not been retried or discarded.
+    ///
+    /// `filter` uses the syntax of [`SubscriberBuilder::filter`](crate::SubscriberBuilder::filter); an empty filter
+    /// matches all events. This method reads the whole dead-letter topic.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, `InvalidArgument` for the filter, and those of any request.
+    ///
+    /// - `InvalidArgument` if the filter is invalid.
+    /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn parked(&self, topic: &str, group: &str, filter: &str) -> Result<Parked, Error> {
         Parked::read(self.client.clone(), topic, group, filter).await
     }
 
-    /// Has a group go on somewhere else, on one partition or on all (`None`); returns where. What it had handled from there on
-    /// comes again, and what is before does not.
+    /// Moves a group to a new position in one partition, or in all with `None`, and returns the new positions.
+    ///
+    /// Events from that position on are delivered, even if they were acked before. Earlier events are skipped.
     ///
     /// # Errors
-    /// `Invalid` for the last events; `UnknownTopic`, `UnknownGroup`, `UnknownPartition`, and those of any request.
+    ///
+    /// - `Invalid` if `to` is [`StartAt::Last`].
+    /// - `UnknownTopic`, `UnknownGroup` or `UnknownPartition` if one of them does not exist.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// // Replay all retained events.
+    /// client.groups().seek("orders", "billing", None, weft_sdk::StartAt::Earliest).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn seek(
         &self,
         topic: &str,
@@ -211,10 +261,11 @@ impl Groups {
         Ok(response.events)
     }
 
-    /// Deletes a group: where it was is forgotten, and its consumers end with `UnknownGroup`.
+    /// Deletes a group and its progress. Its consumers fail with `UnknownGroup`.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn delete(&self, topic: &str, group: &str) -> Result<(), Error> {
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
         let request = DeleteGroupRequest { topic, namespace, group };

@@ -1,7 +1,33 @@
-//! Handlers: services and webhooks that the events of groups are pushed to, in place of consumers that fetch them.
+//! Handlers (push subscriptions): services and webhooks that Weft calls with a consumer group's events.
 //!
-//! A program serves [`EventHandler`] ([`service`] makes one of a function), registers itself as an instance of a service
-//! ([`Client::services`]), and the group is bound to that service. Nodes push then, and take the answer for the ack.
+//! A handler program serves [`EventHandler`], usually built from a function with [`service`], and registers itself as a
+//! service instance. Once a group is bound to that service, nodes push events to it and treat each response as an ack
+//! or nack.
+//!
+//! # Examples
+//!
+//! ```no_run
+//! # async fn example(client: weft_sdk::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use weft_sdk::handlers::{Binding, HandleResponse, PushedEvent, handled, park, service};
+//!
+//! async fn bill(pushed: PushedEvent) -> HandleResponse {
+//!     match pushed.event {
+//!         Some(order) if !order.data.is_empty() => handled(),
+//!         _ => park("the order is empty"),
+//!     }
+//! }
+//!
+//! let address: std::net::SocketAddr = "127.0.0.1:50051".parse()?;
+//! let serving = tonic::transport::Server::builder().add_service(service(bill)).serve(address);
+//! let server = tokio::spawn(serving);
+//!
+//! // The instance stays registered until this value is dropped.
+//! let _registration = client.services().instance("shop.Billing", &address.to_string()).register().await?;
+//! client.handlers().bind("orders", "billing", "shop.Billing/HandleBatch", Binding::default()).await?;
+//! server.await??;
+//! # Ok(())
+//! # }
+//! ```
 
 use std::future::Future;
 use std::time::Duration;
@@ -21,20 +47,21 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::subscriber::StartAt;
 
-/// The handlers of the client's namespace.
+/// Manages the handlers in the client's namespace. Created by [`Client::handlers`].
 #[derive(Clone)]
 pub struct Handlers {
     client: Client,
 }
 
-/// What a group gets that is bound to a handler.
+/// Options for [`Handlers::bind`].
 #[derive(Clone, Debug, Default)]
 pub struct Binding {
-    /// Where it begins if it is new: `Earliest`, the default, or `Now`.
+    /// The initial position of a new group: `Earliest` (the default) or `Now`.
     pub start: Option<StartAt>,
-    /// Which events it wants; empty: as it is, and for a new group all.
+    /// The group's filter. If empty, an existing group keeps its filter and a new group receives all events.
     pub filter: String,
-    /// A webhook gets events as `application/cloudevents+json`, not as their data with the attributes in headers.
+    /// Sends webhook requests in CloudEvents structured mode (`application/cloudevents+json`) instead of binary mode,
+    /// which has the data in the body and the attributes in headers.
     pub structured: bool,
 }
 
@@ -43,11 +70,16 @@ impl Handlers {
         Handlers { client }
     }
 
-    /// Has a group's events pushed to a service. `handler`: `SERVICE/Handle` or `SERVICE/HandleBatch`, with the service's
-    /// gRPC name, `thrift:NAME/handle`, or the URL of a webhook. A group that is new is created; nobody has to serve the handler yet.
+    /// Pushes a group's events to a handler, replacing any previous one.
+    ///
+    /// `handler` is `SERVICE/Handle` or `SERVICE/HandleBatch` for a gRPC service, `thrift:NAME/handle` for a Thrift
+    /// service, or the URL of a webhook. The group is created if it does not exist. The handler does not have to be
+    /// running yet: events wait until it is.
     ///
     /// # Errors
-    /// `InvalidArgument` names what is wrong; `UnknownTopic`, and those of any request.
+    ///
+    /// - `Invalid` or `InvalidArgument` if `handler` or `binding` is invalid.
+    /// - `UnknownTopic` if the topic does not exist.
     pub async fn bind(&self, topic: &str, group: &str, handler: &str, binding: Binding) -> Result<Handler, Error> {
         let (service, method) = service_and_method(handler).ok_or_else(|| {
             Error::invalid(format!(
@@ -76,10 +108,11 @@ impl Handlers {
             .await
     }
 
-    /// Has a group's events pushed no more. The group stays where it is.
+    /// Stops pushing a group's events. The group keeps its position.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownGroup`, and those of any request.
+    ///
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn unbind(&self, topic: &str, group: &str) -> Result<(), Error> {
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
         let request = UnbindHandlerRequest { topic, namespace, group };
@@ -91,10 +124,11 @@ impl Handlers {
         Ok(())
     }
 
-    /// The handlers of a topic, or of all (`None`), and how they do.
+    /// Lists the handlers of one topic, or of all topics with `None`, with their state.
     ///
     /// # Errors
-    /// `UnknownTopic`, and those of any request.
+    ///
+    /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Handler>, Error> {
         let (namespace, topic) = (self.client.namespace().to_owned(), topic.unwrap_or_default().to_owned());
         let response = self
@@ -106,10 +140,13 @@ impl Handlers {
         Ok(response.handlers)
     }
 
-    /// Says what has become of an event that its handler had answered with [`accepted`]. `token`: that of the event.
+    /// Reports the result of an event for which the handler returned [`accepted`].
+    ///
+    /// `token` is the `token` of the [`PushedEvent`].
     ///
     /// # Errors
-    /// `StaleEpoch` or `FailedPrecondition` if it is not with the handler any more: it is given out again.
+    ///
+    /// `StaleEpoch` or `FailedPrecondition` if the handler no longer holds the event, which is then redelivered.
     pub async fn finish(&self, token: &str, response: HandleResponse) -> Result<(), Error> {
         let request = FinishEventRequest { token: token.to_owned(), response: Some(response) };
         self.client
@@ -121,29 +158,32 @@ impl Handlers {
     }
 }
 
-/// The event is handled.
+/// Returns a response that acks the event.
 pub fn handled() -> HandleResponse {
     HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() }
 }
 
-/// It could not be handled now: it comes again after so long; zero: after the group's backoff.
+/// Returns a response that nacks the event, so that it is redelivered after the delay. Zero selects the group's
+/// backoff.
 pub fn retry(after: Duration) -> HandleResponse {
     let delay_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
     HandleResponse { verdict: Verdict::Retry.into(), delay_ms, ..HandleResponse::default() }
 }
 
-/// It never can: it is parked.
+/// Returns a response that moves the event to the group's dead-letter topic.
 pub fn park(reason: impl Into<String>) -> HandleResponse {
     HandleResponse { verdict: Verdict::Park.into(), reason: reason.into(), ..HandleResponse::default() }
 }
 
-/// It will be: [`Handlers::finish`] says so, within the group's ack deadline.
+/// Returns a response that defers the result. Report it with [`Handlers::finish`] within the group's ack deadline.
 pub fn accepted() -> HandleResponse {
     HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() }
 }
 
-/// The gRPC service of a function that handles one event. The events of a batch are handled at the same time: none of them
-/// waits for another, unless the group's order is `None`, where that does not matter.
+/// Creates a gRPC [`EventHandler`] service from a function that handles one event.
+///
+/// The events of a batch are handled concurrently. This preserves key order, because they have different keys unless
+/// the group's order is `None`. The [module documentation](crate::handlers) has an example.
 pub fn service<F, R>(handle: F) -> EventHandlerServer<Each<F>>
 where
     F: Fn(PushedEvent) -> R + Send + Sync + 'static,
@@ -152,7 +192,7 @@ where
     EventHandlerServer::new(Each(handle))
 }
 
-/// A function as a handler; made by [`service`].
+/// An [`EventHandler`] that calls a function for each event. Created by [`service`].
 pub struct Each<F>(F);
 
 #[tonic::async_trait]

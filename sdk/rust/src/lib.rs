@@ -1,18 +1,7 @@
-//! Weft from Rust: publish and handle events through any node of a cluster.
+//! The Rust client for Weft, a service mesh and event bus.
 //!
-//! A [`Client`] connects to one of the nodes it is given, learns the others from it, and goes on through
-//! another one when that fails. From it come:
-//!
-//! - [`Producer`]: idempotent, ordered per partition, packs the final bytes of each batch itself;
-//! - [`Observer`]: every event of a topic, from now, from the earliest or from an offset;
-//! - [`Consumer`]: a member of a durable group, with explicit acks;
-//! - [`Groups`]: their settings, and what they have [`Parked`];
-//! - [`Handlers`]: pushes the events of groups to services, for programs that would rather be called;
-//! - [`Services`]: registers instances and keeps them registered (calls need no SDK);
-//! - [`Schedules`]: events that are published at certain times, and those that wait for theirs;
-//! - [`Schemas`]: what the events of a topic must look like;
-//! - [`Access`]: who may do what;
-//! - [`Topics`] and [`Cluster`]: what there is, and where.
+//! A [`Client`] connects to one of the nodes it is given, discovers the others, and fails over between them. It
+//! requires a Tokio runtime.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), weft_sdk::Error> {
@@ -20,13 +9,49 @@
 //!
 //! let client = Client::connect(["127.0.0.1:7400"]).await?;
 //! client.topics().create("orders", 8).await?;
+//!
 //! let producer = client.producer("orders").open().await?;
 //! let receipt = producer.send(event("customer-7", "one espresso")).await?.await?;
-//! println!("partition {} offset {:?}", receipt.partition, receipt.offset);
+//! println!("stored in partition {} at offset {:?}", receipt.partition, receipt.offset);
 //! producer.close().await?;
+//!
+//! let mut consumer = client.subscriber("orders").group("kitchen").await?;
+//! let delivery = consumer.next().await?;
+//! println!("received {:?}", delivery.event.data);
+//! delivery.handle.ack();
+//! consumer.close().await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Entry points
+//!
+//! - [`Producer`] publishes events in batches, without duplicates and in order per partition. [`Client::publish`] is a
+//!   simpler one-off publish.
+//! - [`Consumer`] receives events as a member of a consumer group, and acks them.
+//! - [`Observer`] reads a topic without a group, from any position.
+//! - [`Client::request`] and [`Client::reply`] implement request-reply over a topic.
+//! - [`Handlers`] pushes a group's events to a service or webhook.
+//! - [`Services`] registers service instances, and [`channel`] connects a generated gRPC client to a node.
+//! - [`Topics`], [`Groups`], [`Schedules`] and [`Schemas`] manage those resources. [`Parked`] lists a group's
+//!   dead-lettered events.
+//! - [`Cluster`] manages nodes and shards, and [`Access`] manages roles, tokens and quotas.
+//!
+//! # Common errors
+//!
+//! Every fallible operation returns an [`Error`]. In the `Errors` sections of this documentation, `Invalid`,
+//! `Unreachable` and `Closed` are variants of [`Error`]. Other names, such as `UnknownTopic`, are values of
+//! [`Error::code`].
+//!
+//! Requests are retried where that is safe, for up to [`Builder::timeout`]. In addition to the errors it lists, any
+//! request can fail with:
+//!
+//! - `Unreachable` if no node could be reached. The request was not sent.
+//! - `OutcomeUnknown` or `Deadline` if the connection was lost or the request timed out. It may have taken effect.
+//! - `Unauthenticated` or `PermissionDenied` if the cluster enforces access control.
+//! - `NotReady`, `NoOwner` or `Overloaded` if a temporary condition outlasts the timeout.
+//!
+//! [`Error::retry`] reports whether the application can safely retry.
 
 mod client;
 mod connect;
@@ -74,7 +99,19 @@ pub use weft_proto::v1::{
 };
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schema_definition};
 
-/// An event with a key and data, all else empty.
+/// Creates an event with a key and data, leaving all other attributes empty.
+///
+/// Events with the same key go to the same partition and are delivered in order. Events with an empty key are
+/// unordered.
+///
+/// # Examples
+///
+/// ```
+/// use weft_sdk::{Event, event};
+///
+/// let order = Event { id: "order-17".into(), r#type: "order.placed".into(), ..event("customer-7", "one espresso") };
+/// assert_eq!(order.key, "customer-7");
+/// ```
 pub fn event(key: impl Into<bytes::Bytes>, data: impl Into<bytes::Bytes>) -> Event {
     Event { key: key.into(), data: data.into(), ..Event::default() }
 }
@@ -82,19 +119,35 @@ pub fn event(key: impl Into<bytes::Bytes>, data: impl Into<bytes::Bytes>) -> Eve
 /// The header of an event with its W3C trace context.
 const TRACEPARENT: &str = "traceparent";
 
-/// The event as a part of a W3C trace, which goes on at handlers and subscribers. `parent`: `00-TRACE-SPAN-FLAGS`, of the span in which
-/// it is published. Nodes take one that breaks this format for none.
+/// Attaches a W3C trace context to an event, so that the trace continues in handlers and subscribers.
+///
+/// `parent` is the `traceparent` of the publishing span, in the form `00-TRACE-SPAN-FLAGS`. Nodes ignore a malformed
+/// value.
+///
+/// # Examples
+///
+/// ```
+/// use weft_sdk::{event, traced, traceparent};
+///
+/// let parent = "00-5d1c8a7e903b4f26a1c47e08b2d9f361-7a3e91c04b58d2f6-01";
+/// let order = traced(event("customer-7", "one espresso"), parent);
+/// assert_eq!(traceparent(&order), Some(parent));
+/// ```
 pub fn traced(mut event: Event, parent: impl Into<String>) -> Event {
     event.headers.insert(TRACEPARENT.to_owned(), parent.into());
     event
 }
 
-/// The W3C trace context that an event was published with, by whatever door: the parent of the span that handles it.
+/// Returns the W3C trace context that an event was published with, over any protocol.
+///
+/// Use it as the parent of the span that handles the event.
 pub fn traceparent(event: &Event) -> Option<&str> {
     event.headers.get(TRACEPARENT).map(String::as_str)
 }
 
-/// An event that says that a key is gone: a compacted topic lets go of all that the key had, and later of this event.
+/// Creates a tombstone: an event that deletes a key from a compacted topic.
+///
+/// Compaction removes the key's earlier events, and later the tombstone itself.
 pub fn tombstone(key: impl Into<bytes::Bytes>) -> Event {
     Event { key: key.into(), r#type: weft_batch::TOMBSTONE.to_owned(), ..Event::default() }
 }

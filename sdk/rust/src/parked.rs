@@ -1,5 +1,7 @@
-//! The events that a group has given up, as its dead-letter topic has them. What has been dealt with is acked there by the group
-//! of the same name.
+//! Parked (dead-lettered) events.
+//!
+//! The list is read from the group's dead-letter topic. An event leaves the list when a group of the same name acks it
+//! in that topic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,31 +20,44 @@ const RANGES_MAX: usize = 4_096;
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const CURSOR_PAUSE: Duration = Duration::from_millis(100);
 
-/// The list of a group's parked events, from [`Groups::parked`](crate::Groups::parked).
+/// A group's parked events. Returned by [`Groups::parked`](crate::Groups::parked).
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// let mut parked = client.groups().parked("orders", "billing", "").await?;
+/// parked.events.retain(|event| event.reason.contains("timeout"));
+/// let deleted = parked.retry().await?;
+/// println!("{} events are no longer in the topic and were not retried", deleted.len());
+/// # Ok(())
+/// # }
+/// ```
 pub struct Parked {
-    /// By partition and offset. Take out those that [`Parked::retry`] or [`Parked::discard`] is to leave alone.
+    /// The events, sorted by partition and offset. Remove any that [`Parked::retry`] or [`Parked::discard`] should not
+    /// affect.
     pub events: Vec<ParkedEvent>,
-    /// Where they are kept.
+    /// The name of the dead-letter topic.
     pub dead_letter_topic: String,
     client: Client,
     topic: String,
     group: String,
 }
 
-/// An event that a group has given up.
+/// An event that was moved to a dead-letter topic.
 #[derive(Clone, Debug)]
 pub struct ParkedEvent {
-    /// Its partition in the group's topic.
+    /// The event's partition in the original topic.
     pub partition: u32,
-    /// Its offset there.
+    /// The event's offset in the original topic.
     pub offset: u64,
-    /// How often its delivery had failed.
+    /// The number of failed deliveries.
     pub failures: u32,
-    /// Why it was given up.
+    /// Why the event was parked.
     pub reason: String,
-    /// When, in milliseconds since 1970.
+    /// When the event was parked, as Unix time in milliseconds.
     pub parked_ms: u64,
-    /// The copy, with headers that say all this.
+    /// The copy in the dead-letter topic. Its headers repeat the fields above.
     pub event: Event,
     /// Partition and offset of the copy.
     place: (u32, u64),
@@ -77,11 +92,14 @@ impl Parked {
         Ok(list)
     }
 
-    /// Has the events given out once more, to this group alone, and takes them off the list. Returns those that stay on it: their
-    /// topic does not hold them any more.
+    /// Redelivers the events to this group only, and removes them from the list.
+    ///
+    /// Returns the events that stay on the list because the original topic no longer holds them.
     ///
     /// # Errors
-    /// As of [`Groups::redeliver`](crate::Groups::redeliver). Then some may be given out, and listed still.
+    ///
+    /// See [`Groups::redeliver`](crate::Groups::redeliver). After an error, some events may have been redelivered but
+    /// still be listed.
     pub async fn retry(mut self) -> Result<Vec<ParkedEvent>, Error> {
         let places = self.client.topics().describe(&self.topic).await?.partitions;
         let starts: BTreeMap<u32, u64> =
@@ -97,10 +115,11 @@ impl Parked {
         Ok(gone)
     }
 
-    /// Takes the events off the list; they stay in the dead-letter topic.
+    /// Removes the events from the list. They stay in the dead-letter topic.
     ///
     /// # Errors
-    /// As of [`Groups::skip`](crate::Groups::skip).
+    ///
+    /// See [`Groups::skip`](crate::Groups::skip).
     pub async fn discard(self) -> Result<(), Error> {
         for events in self.events.chunks(RANGES_MAX) {
             let places: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();

@@ -1,4 +1,4 @@
-//! Request and reply over topics.
+//! Request-reply over topics.
 
 use std::time::Duration;
 
@@ -15,23 +15,39 @@ const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Publishes an event that asks for a reply, and waits for the first one.
+    /// Publishes a request event and waits for the first reply.
     ///
-    /// Published again only where nobody can have seen it.
+    /// The request is retried only if no subscriber can have received it.
     ///
     /// # Errors
-    /// `NoResponder` if nobody subscribes to the topic; `Deadline` if no reply came within `timeout`; `Invalid` if that is more than
-    /// 10 minutes.
+    ///
+    /// - `NoResponder` if the topic has no subscriber.
+    /// - `Deadline` if no reply arrives within `timeout`.
+    /// - `Invalid` if `timeout` exceeds 10 minutes.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use std::time::Duration;
+    ///
+    /// let reply = client.request("prices", weft_sdk::event("espresso", ""), Duration::from_secs(2)).await?;
+    /// println!("price: {}", String::from_utf8_lossy(&reply.data));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn request(&self, topic: &str, event: Event, timeout: Duration) -> Result<Event, Error> {
         let mut replies = self.request_many(topic, event, timeout, 1).await?;
         replies.pop().ok_or_else(|| Error::unknown("the node sent an empty answer"))
     }
 
-    /// The same for several who reply: returns when `count` replies are there (at most 1,000), or at the end of `timeout` with
-    /// those that came.
+    /// Publishes a request event and waits for up to `count` replies (at most 1,000).
+    ///
+    /// If `timeout` expires first, returns the replies received so far.
     ///
     /// # Errors
-    /// As of [`Client::request`].
+    ///
+    /// See [`Client::request`].
     pub async fn request_many(
         &self,
         topic: &str,
@@ -42,11 +58,15 @@ impl Client {
         self.request_with(topic, event, timeout, count, Ack::Accepted).await
     }
 
-    /// The same with an ack level. With `Accepted`, as the others have it, a request can be lost with its owner, and no reply comes.
-    /// With `Committed` it is on the disks of a majority before replies are waited for, or its publish fails.
+    /// Like [`Client::request_many`], with an acknowledgement level for the request event.
+    ///
+    /// With `Accepted`, which the other request methods use, the request can be lost if the partition's owner (its
+    /// leader) fails, and no reply arrives. With `Committed`, the request is fsynced on a majority of replicas before
+    /// the wait for replies starts, or the publish fails.
     ///
     /// # Errors
-    /// As of [`Client::request`]; `InvalidArgument` with `Handled`.
+    ///
+    /// `InvalidArgument` if `ack` is `Handled`. See also [`Client::request`].
     pub async fn request_with(
         &self,
         topic: &str,
@@ -73,11 +93,26 @@ impl Client {
         Ok(answer.replies)
     }
 
-    /// Replies to an event that came from [`Client::request`] of whatever client, or that names a topic for its replies. The reply
-    /// bears its `id`, if it has one, in the header `weft-correlation-id`.
+    /// Replies to a request event from any client, or to an event that names a reply topic.
+    ///
+    /// If the request has an `id`, the reply carries it in the `weft-correlation-id` header.
     ///
     /// # Errors
-    /// `Invalid` if it asks for no reply; `NotFound` if nobody waits for it any more.
+    ///
+    /// - `Invalid` if `to` has no reply address.
+    /// - `NotFound` if the requester is no longer waiting.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// let mut consumer = client.subscriber("prices").group("pricing").await?;
+    /// let request = consumer.next().await?;
+    /// client.reply(&request.event, weft_sdk::event("", "2.80")).await?;
+    /// request.handle.ack();
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn reply(&self, to: &Event, reply: Event) -> Result<(), Error> {
         let request = weft_batch::reply_to(to, reply)
             .ok_or_else(|| Error::invalid("the event asks for no reply: it was published, not requested"))?;

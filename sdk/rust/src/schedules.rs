@@ -1,4 +1,4 @@
-//! Schedules, and the tickets of delayed events.
+//! Schedules and delayed events.
 
 use weft_proto::v1::schedules_client::SchedulesClient;
 use weft_proto::v1::{
@@ -9,7 +9,27 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// The schedules of the client's namespace, and the tickets of its topics.
+/// Manages the schedules and delayed events in the client's namespace. Created by [`Client::schedules`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_proto::v1::{Cron, schedule::When};
+/// use weft_sdk::{Schedule, event};
+///
+/// let cron = Cron { expression: "0 2 * * *".into(), time_zone: "Europe/Zurich".into() };
+/// let nightly = Schedule {
+///     name: "nightly".into(),
+///     topic: "reports".into(),
+///     when: Some(When::Cron(cron)),
+///     event: Some(event("", "full")),
+///     ..Schedule::default()
+/// };
+/// client.schedules().create(nightly).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Schedules {
     client: Client,
@@ -20,11 +40,13 @@ impl Schedules {
         Schedules { client }
     }
 
-    /// Makes a schedule in the client's namespace; answers with it as it is then.
+    /// Creates a schedule in the client's namespace, and returns it as stored.
     ///
     /// # Errors
-    /// `InvalidArgument` says which field is wrong; `FailedPrecondition` if there is one of this name; `UnknownTopic`, and those of
-    /// any request.
+    ///
+    /// - `InvalidArgument` if a field is invalid.
+    /// - `FailedPrecondition` if the schedule exists.
+    /// - `UnknownTopic` if the topic does not exist.
     pub async fn create(&self, schedule: Schedule) -> Result<Schedule, Error> {
         let schedule = Schedule { namespace: self.client.namespace().to_owned(), ..schedule };
         let request = CreateScheduleRequest { schedule: Some(schedule) };
@@ -35,10 +57,11 @@ impl Schedules {
             .await
     }
 
-    /// All schedules, by name.
+    /// Lists all schedules, sorted by name.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Schedule>, Error> {
         let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned() };
         let response = self
@@ -50,10 +73,11 @@ impl Schedules {
         Ok(response.schedules)
     }
 
-    /// A schedule, how far it is and when it fires next.
+    /// Returns a schedule with its tick count and next firing time.
     ///
     /// # Errors
-    /// `NotFound`, and those of any request.
+    ///
+    /// `NotFound` if the schedule does not exist.
     pub async fn describe(&self, name: &str) -> Result<ScheduleDescription, Error> {
         self.client
             .rpc("describe a schedule", self.named(name), |channel, request| async move {
@@ -62,10 +86,11 @@ impl Schedules {
             .await
     }
 
-    /// Stops a schedule for a while, or has it go on: what would have fired meanwhile does not.
+    /// Pauses or resumes a schedule. Ticks that fall due while it is paused are skipped.
     ///
     /// # Errors
-    /// `NotFound`, and those of any request.
+    ///
+    /// `NotFound` if the schedule does not exist.
     pub async fn pause(&self, name: &str, paused: bool) -> Result<Schedule, Error> {
         let (name, namespace) = (name.to_owned(), self.client.namespace().to_owned());
         let request = PauseScheduleRequest { name, namespace, paused };
@@ -76,10 +101,11 @@ impl Schedules {
             .await
     }
 
-    /// Deletes a schedule. What it has published stays.
+    /// Deletes a schedule. Events that it has published are kept.
     ///
     /// # Errors
-    /// `NotFound`, and those of any request.
+    ///
+    /// `NotFound` if the schedule does not exist.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
         self.client
             .rpc_once("delete a schedule", self.named(name), |channel, request| async move {
@@ -89,10 +115,11 @@ impl Schedules {
             .map(drop)
     }
 
-    /// Publishes a schedule's event now, beside its ticks.
+    /// Publishes a schedule's event now, in addition to its regular ticks.
     ///
     /// # Errors
-    /// `NotFound`, and those of [`Client::publish`].
+    ///
+    /// `NotFound` if the schedule does not exist. See also [`Client::publish`].
     pub async fn fire(&self, name: &str) -> Result<Receipt, Error> {
         self.client
             .rpc_once("fire a schedule", self.named(name), |channel, request| async move {
@@ -101,10 +128,11 @@ impl Schedules {
             .await
     }
 
-    /// What has become of a delayed event. `partition` and `ticket`: as in its receipt.
+    /// Returns the state of a delayed event, identified by the `partition` and `ticket` of its receipt.
     ///
     /// # Errors
-    /// `NotFound` if there was none, or it is long ago; those of any request.
+    ///
+    /// `NotFound` if the ticket does not exist or is no longer retained.
     pub async fn ticket(&self, topic: &str, partition: u32, ticket: u64) -> Result<Ticket, Error> {
         self.client
             .rpc("look at a ticket", self.ticket_of(topic, partition, ticket), |channel, request| async move {
@@ -113,10 +141,13 @@ impl Schedules {
             .await
     }
 
-    /// Cancels a delayed event, unless it has been delivered: the answer says which.
+    /// Cancels a delayed event that has not been delivered yet.
+    ///
+    /// The returned ticket reports whether the event was cancelled or delivered.
     ///
     /// # Errors
-    /// As of [`Schedules::ticket`].
+    ///
+    /// See [`Schedules::ticket`].
     pub async fn cancel(&self, topic: &str, partition: u32, ticket: u64) -> Result<Ticket, Error> {
         self.client
             .rpc("cancel a ticket", self.ticket_of(topic, partition, ticket), |channel, request| async move {

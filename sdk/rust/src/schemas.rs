@@ -1,4 +1,4 @@
-//! Schemas of topics.
+//! Topic schemas.
 
 use weft_proto::v1::check_schema_request::What;
 use weft_proto::v1::schemas_client::SchemasClient;
@@ -10,10 +10,25 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// What the events of the client's namespace must look like.
+/// Manages the topic schemas in the client's namespace. Created by [`Client::schemas`].
 ///
-/// The node that a producer sends to checks its events, and [`crate::Producer`] hears of each that does not fit: others of its batch
-/// are stored.
+/// The node that receives an event validates it. A [`Producer`](crate::Producer) gets an error for each invalid event,
+/// and the other events of the batch are stored.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::schema_definition::Kind;
+/// use weft_sdk::{Compatibility, SchemaDefinition};
+///
+/// let json = r#"{"type": "object", "required": ["item"]}"#;
+/// let definition = SchemaDefinition { kind: Some(Kind::JsonSchema(json.into())) };
+/// let schema = client.schemas().set("orders", definition, Compatibility::Backward).await?;
+/// println!("version {}", schema.version);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Schemas {
     client: Client,
@@ -24,12 +39,17 @@ impl Schemas {
         Schemas { client }
     }
 
-    /// Gives a topic a schema, or a new version of it; answers with it as it is then. `compatibility`: with the version before;
-    /// `Unspecified` leaves it as the topic has it, `Backward` with its first schema.
+    /// Sets a topic's schema, or adds a new version, and returns it as stored.
+    ///
+    /// `compatibility` is the required compatibility with the previous version. `Unspecified` keeps the topic's current
+    /// mode, or selects `Backward` for its first schema.
     ///
     /// # Errors
-    /// `InvalidArgument` if it is no schema; `SchemaMismatch` says what is not compatible, and where; `FailedPrecondition` if another
-    /// one was set meanwhile; `UnknownTopic`, and those of any request.
+    ///
+    /// - `InvalidArgument` if the definition is not a valid schema.
+    /// - `SchemaMismatch` if it is incompatible with the previous version.
+    /// - `FailedPrecondition` if another client set a schema concurrently.
+    /// - `UnknownTopic` if the topic does not exist.
     pub async fn set(
         &self,
         topic: &str,
@@ -46,10 +66,11 @@ impl Schemas {
             .await
     }
 
-    /// The newest schema of each topic that has one, by topic, without their definitions.
+    /// Lists the latest schema of each topic that has one, sorted by topic and without definitions.
     ///
     /// # Errors
-    /// Those of any request.
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Schema>, Error> {
         let request = ListSchemasRequest { namespace: self.client.namespace().to_owned() };
         let response = self
@@ -61,10 +82,11 @@ impl Schemas {
         Ok(response.schemas)
     }
 
-    /// A version of a topic's schema; `None`: the newest.
+    /// Returns one version of a topic's schema, or the latest with `None`.
     ///
     /// # Errors
-    /// `NotFound`, and those of any request.
+    ///
+    /// `NotFound` if the schema or version does not exist.
     pub async fn describe(&self, topic: &str, version: Option<u32>) -> Result<Schema, Error> {
         let (topic, namespace) = self.named(topic);
         let request = DescribeSchemaRequest { topic, namespace, version: version.unwrap_or(0) };
@@ -75,10 +97,11 @@ impl Schemas {
             .await
     }
 
-    /// Deletes a topic's schema with all its versions.
+    /// Deletes all versions of a topic's schema.
     ///
     /// # Errors
-    /// `NotFound`, and those of any request.
+    ///
+    /// `NotFound` if the topic has no schema.
     pub async fn delete(&self, topic: &str) -> Result<(), Error> {
         let (topic, namespace) = self.named(topic);
         self.client
@@ -89,18 +112,20 @@ impl Schemas {
             .map(drop)
     }
 
-    /// Asks whether a topic would take an event. Answers with the version that it fits; 0 if the topic has no schema.
+    /// Validates an event without publishing it. Returns the schema version used, or 0 if the topic has no schema.
     ///
     /// # Errors
-    /// `SchemaMismatch` says what does not fit, and where; those of any request.
+    ///
+    /// `SchemaMismatch` if the event violates the schema. The message gives the location.
     pub async fn check(&self, topic: &str, event: Event) -> Result<u32, Error> {
         self.ask(topic, What::Event(event), Compatibility::Unspecified).await
     }
 
-    /// Asks whether [`Schemas::set`] would take a schema. Answers with the version that it would follow, or 0.
+    /// Checks whether [`Schemas::set`] would accept a schema. Returns the current version, or 0 if there is none.
     ///
     /// # Errors
-    /// As of [`Schemas::set`].
+    ///
+    /// See [`Schemas::set`].
     pub async fn check_next(
         &self,
         topic: &str,

@@ -1,6 +1,7 @@
-//! Services: what there is, how it is called, and instances that are kept registered while they run.
+//! Service discovery: registering instances, and listing and configuring services.
 //!
-//! Calls need no SDK: any gRPC client calls a service through any node, by its own name.
+//! Calling a service does not require the SDK: any gRPC client can call it through any node, under the service's own
+//! name. [`channel`](crate::channel) opens a suitable connection with TLS and a token.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// A lease is renewed so many times while it lasts.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// The services of the client's namespace.
+/// Manages the services in the client's namespace. Created by [`Client::services`].
 #[derive(Clone)]
 pub struct Services {
     client: Client,
@@ -32,8 +33,24 @@ impl Services {
         Services { client }
     }
 
-    /// An instance of a service, to be registered. `service`: a full gRPC service name ("shop.Cart"), an alias with
-    /// [`InstanceBuilder::grpc_services`], or "thrift:Cart" for a Thrift service; `address`: host:port as the nodes reach it.
+    /// Returns a builder for registering an instance of a service.
+    ///
+    /// `service` is a full gRPC service name (`shop.Cart`), an alias (see [`InstanceBuilder::grpc_services`]),
+    /// `thrift:NAME` for a Thrift service, or `http:NAME` for an HTTP service. `address` is the instance's `host:port`,
+    /// as reachable from the nodes.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// let registration = client.services().instance("shop.Cart", "10.0.0.7:50051").weight(200).register().await?;
+    ///
+    /// // Serve calls here. The lease is renewed in the background.
+    ///
+    /// registration.close().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn instance(&self, service: &str, address: &str) -> InstanceBuilder {
         let request = RegisterInstanceRequest {
             service: service.to_owned(),
@@ -45,7 +62,11 @@ impl Services {
         InstanceBuilder { client: self.client.clone(), request }
     }
 
-    /// All services, by name.
+    /// Lists all services, sorted by name.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Service>, Error> {
         let request = ListServicesRequest { namespace: self.client.namespace().to_owned() };
         let response = self
@@ -57,15 +78,21 @@ impl Services {
         Ok(response.services)
     }
 
-    /// One service with its instances, by its name or one of its gRPC names. `UnknownService` if there is none.
+    /// Returns a service with its instances. `service` is its name or one of its gRPC service names.
+    ///
+    /// # Errors
+    ///
+    /// `UnknownService` if the service does not exist.
     pub async fn describe(&self, service: &str) -> Result<ServiceDescription, Error> {
         self.describe_with(service, false).await
     }
 
-    /// The descriptors that a gRPC service is registered with, a `google.protobuf.FileDescriptorSet`; empty if there are none.
+    /// Returns the `google.protobuf.FileDescriptorSet` registered for a gRPC service, or empty bytes if there is none.
     ///
     /// # Errors
-    /// `UnknownService`, `PermissionDenied` for whoever may not call it, and those of any request.
+    ///
+    /// - `UnknownService` if the service does not exist.
+    /// - `PermissionDenied` if the client may not call the service.
     pub async fn descriptors(&self, service: &str) -> Result<bytes::Bytes, Error> {
         Ok(self.describe_with(service, true).await?.descriptors)
     }
@@ -80,10 +107,12 @@ impl Services {
             .await
     }
 
-    /// Deletes a service: its settings, and every instance that it has.
+    /// Deletes a service by resetting its settings and deregistering all of its instances.
     ///
     /// # Errors
-    /// `UnknownService`, and those of any request; then a part of it may be gone, and it can be deleted again.
+    ///
+    /// `UnknownService` if the service does not exist. Deletion is not atomic: after any other error, call this method
+    /// again to finish it.
     pub async fn delete(&self, service: &str) -> Result<(), Error> {
         let ServiceDescription { service: known, instances, .. } = self.describe(service).await?;
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
@@ -109,10 +138,31 @@ impl Services {
         Ok(())
     }
 
-    /// Changes the settings of a service.
+    /// Changes a service's settings, and returns the updated service.
     ///
     /// # Errors
-    /// `UnknownService`, `InvalidArgument` (a method that it does not have), and those of any request.
+    ///
+    /// - `UnknownService` if the service does not exist.
+    /// - `InvalidArgument` if a setting is invalid, such as a method that does not belong to the service.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use std::time::Duration;
+    ///
+    /// use weft_sdk::{Balance, ServiceSettings};
+    ///
+    /// let settings = ServiceSettings {
+    ///     balance: Some(Balance::RoundRobin),
+    ///     idempotent_methods: Some(vec!["shop.Cart/Get".into()]),
+    ///     timeout: Some(Duration::from_secs(2)),
+    ///     ..ServiceSettings::default()
+    /// };
+    /// client.services().configure("shop.Cart", settings).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn configure(&self, service: &str, settings: ServiceSettings) -> Result<Service, Error> {
         let ServiceSettings { balance, idempotent_methods, call_keys, routes, descriptors, timeout } = settings;
         let request = ConfigureServiceRequest {
@@ -136,7 +186,11 @@ impl Services {
             .await
     }
 
-    /// Takes the instance at an address out of a service: no new call is sent to it. `NotFound` if there is none.
+    /// Deregisters the instance at `address`. It receives no new calls.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if the instance does not exist.
     pub async fn deregister(&self, service: &str, address: &str) -> Result<(), Error> {
         let request = DeregisterInstanceRequest {
             service: service.to_owned(),
@@ -148,25 +202,27 @@ impl Services {
     }
 }
 
-/// What is to change of a service's settings; `None`: it stays as it is.
+/// Changes to a service's settings, for [`Services::configure`]. Fields that are `None` are left unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceSettings {
-    /// How an instance is chosen for a call.
+    /// The load-balancing policy.
     pub balance: Option<Balance>,
-    /// Methods that may run more than once for one call, as "shop.Cart/Get", or "shop.Cart/*" for all.
+    /// Methods that are safe to run more than once per call, such as `shop.Cart/Get`, or `shop.Cart/*` for all.
     pub idempotent_methods: Option<Vec<String>>,
-    /// Where calls of Thrift methods have their key: "thrift:Cart/get=1", by the ids of fields in the IDL.
+    /// Where to find the routing key of a call. `thrift:Cart/get=1` selects a Thrift argument by its field ID, and
+    /// `http:shop=header:x-user` selects an HTTP header.
     pub call_keys: Option<Vec<String>>,
-    /// Which requests an HTTP service takes, as "http://shop.example/cart" or "http://*/cart"; none: "http://*/NAME".
+    /// The routes of an HTTP service, such as `http://shop.example/cart` or `http://*/cart`. An empty list selects
+    /// `http://*/NAME`.
     pub routes: Option<Vec<String>>,
-    /// What a gRPC service is, for instances without reflection: a `google.protobuf.FileDescriptorSet` with all imports, at most
-    /// 128 KiB without its comments; empty: the instances are asked.
+    /// A `google.protobuf.FileDescriptorSet` with all imports, for gRPC instances that do not support reflection. At
+    /// most 128 KiB, not counting comments. If empty, descriptors are fetched from the instances.
     pub descriptors: Option<bytes::Bytes>,
-    /// How long a call may take whose client names no deadline, at most 49 days; zero: the service sets no limit.
+    /// The timeout for calls whose client sets no deadline: at most 49 days. Zero removes the timeout.
     pub timeout: Option<Duration>,
 }
 
-/// An instance that is about to be registered.
+/// Settings of an instance to register. Created by [`Services::instance`].
 #[derive(Clone)]
 pub struct InstanceBuilder {
     client: Client,
@@ -174,38 +230,40 @@ pub struct InstanceBuilder {
 }
 
 impl InstanceBuilder {
-    /// The full gRPC service names that it serves; then the service's own name is an alias.
+    /// Adds the full gRPC service names that the instance serves, which makes the registered name an alias.
     pub fn grpc_services<S: Into<String>>(mut self, names: impl IntoIterator<Item = S>) -> Self {
         self.request.grpc_services.extend(names.into_iter().map(Into::into));
         self
     }
 
-    /// Its share of the calls, 1 to 10,000. Default 100.
+    /// Sets the instance's relative share of calls: 1 to 10,000. Defaults to 100.
     pub fn weight(mut self, weight: u32) -> Self {
         self.request.weight = weight;
         self
     }
 
-    /// Where it runs. Default: the zone of its home node.
+    /// Sets the instance's zone. Defaults to the zone of its home node, which health-checks it and proxies calls to it.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.request.zone = zone.into();
         self
     }
 
-    /// An entry of its metadata.
+    /// Adds a metadata entry, which Weft displays but does not interpret. At most 64 entries and 16 KiB in total.
     pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.metadata.insert(name.into(), value.into());
         self
     }
 
-    /// How its home node finds out whether it lives. Default: a TCP connection, every 2 s.
+    /// Sets the health check. Defaults to a TCP connection every 2 seconds.
     pub fn check(mut self, check: HealthCheck) -> Self {
         self.request.check = Some(check);
         self
     }
 
-    /// It speaks TLS. `ca_pem`: who may have signed its certificate (empty: whom the nodes trust by configuration);
-    /// `name`: the name in it (empty: the host of its address).
+    /// Makes nodes connect to the instance with TLS.
+    ///
+    /// `ca_pem` holds the CA certificates that may sign the instance's certificate; if empty, the node's `calls.tls_ca`
+    /// applies. `name` is the name expected in the certificate; if empty, it is the host of the instance's address.
     pub fn tls(mut self, ca_pem: impl Into<String>, name: impl Into<String>) -> Self {
         self.request.tls = true;
         self.request.tls_ca_pem = ca_pem.into();
@@ -213,23 +271,27 @@ impl InstanceBuilder {
         self
     }
 
-    /// What an instance of a Thrift service ("thrift:Cart") speaks. Default: its home node finds out when it is registered.
+    /// Sets the protocol and transport of a Thrift instance. By default, the home node detects them at registration.
     pub fn thrift(mut self, speaks: ThriftInstance) -> Self {
         self.request.thrift = Some(speaks);
         self
     }
 
-    /// How long it stays registered after this program has died, 1 s to 1 h. Default 10 s. Zero: until it is
-    /// deregistered; only its check says whether it lives.
+    /// Sets the lease duration, from 1 second to 1 hour. Defaults to 10 seconds.
+    ///
+    /// If the process dies, the instance is deregistered when the lease expires. With zero, it has no lease: it stays
+    /// until it is deregistered, and only its health check determines whether it receives calls.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.request.ttl_ms = millis(ttl);
         self
     }
 
-    /// Registers it, or renews it with these settings, and leaves it so.
+    /// Registers the instance, or updates an existing registration, without renewing its lease afterwards.
     ///
     /// # Errors
-    /// `InvalidArgument` and `FailedPrecondition` with what would be right, and those of any request.
+    ///
+    /// `InvalidArgument` or `FailedPrecondition` if the registration is rejected. The message explains how to correct
+    /// it.
     pub async fn register_once(&self) -> Result<RegisterInstanceResponse, Error> {
         self.client
             .rpc("register an instance", self.request.clone(), |channel, request| async move {
@@ -238,10 +300,11 @@ impl InstanceBuilder {
             .await
     }
 
-    /// Registers it and keeps it registered, through any node, until the registration is closed or dropped.
+    /// Registers the instance, and renews its lease through any node until the [`Registration`] is closed or dropped.
     ///
     /// # Errors
-    /// As of [`InstanceBuilder::register_once`].
+    ///
+    /// See [`InstanceBuilder::register_once`].
     pub async fn register(self) -> Result<Registration, Error> {
         let first = self.register_once().await?;
         let (id, instance) = watch::channel(first.instance);
@@ -251,7 +314,9 @@ impl InstanceBuilder {
     }
 }
 
-/// An instance that is registered. Closed or dropped, it is deregistered; should the program die, its lease runs out.
+/// A registered instance whose lease is renewed in the background.
+///
+/// Closing or dropping it deregisters the instance. If the process dies, the lease expires.
 pub struct Registration {
     instance: watch::Receiver<u64>,
     stop: Option<oneshot::Sender<()>>,
@@ -259,15 +324,16 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Its id. Another one after its lease had run out and it was registered again.
+    /// Returns the instance ID. The ID changes if the lease expires and the instance is registered again.
     pub fn instance(&self) -> u64 {
         *self.instance.borrow()
     }
 
-    /// Deregisters it: from then on no new call is sent to it. Calls that run are the server's to finish.
+    /// Deregisters the instance, so that it receives no new calls. The server should finish the calls in flight.
     ///
     /// # Errors
-    /// No node could be told; then its lease runs out.
+    ///
+    /// Fails if no node could process the request. The instance is then removed when its lease expires.
     pub async fn close(mut self) -> Result<(), Error> {
         drop(self.stop.take());
         match self.task.take() {

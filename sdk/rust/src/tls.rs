@@ -1,4 +1,4 @@
-//! TLS to nodes: whom a client believes, and what it shows.
+//! TLS settings for connections to nodes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use crate::error::Error;
 /// HTTP/2 as ALPN names it. Source: RFC 9113 §3.1.
 const HTTP2: &[u8] = b"h2";
 
-/// Whom a client believes, and what it shows. By default it believes the authorities that its system does, and shows nothing.
+/// TLS settings: the trusted certificate authorities (CAs) and an optional client certificate.
 ///
-/// The files are PEM. They are read again for each connection, so a new certificate takes the place of one that expires while
-/// the client runs.
+/// By default, the client trusts the system's CAs and presents no certificate. All files are PEM. They are read again
+/// for each connection, so certificates can be rotated while the client runs.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     ca: Option<PathBuf>,
@@ -28,27 +28,28 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Believes the authorities in this file, and no others.
+    /// Trusts only the CA certificates in this file, instead of the system's.
     pub fn ca_file(mut self, file: impl Into<PathBuf>) -> Tls {
         self.ca = Some(file.into());
         self
     }
 
-    /// Shows this certificate to nodes that ask for one. `key`: its private key.
+    /// Sets the client certificate and its private key, for mutual TLS.
     pub fn certificate_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Tls {
         self.shown = Some((certificate.into(), key.into()));
         self
     }
 
-    /// Whether there is anything that is of use with TLS alone.
+    /// Returns whether a CA file or a client certificate is set.
     pub fn is_set(&self) -> bool {
         self.ca.is_some() || self.shown.is_some()
     }
 
-    /// Reads the files. `alpn`: the protocols that are offered within TLS.
+    /// Reads the files and builds a rustls configuration that offers the `alpn` protocols.
     ///
     /// # Errors
-    /// `Invalid`: names the file and what is wrong with it.
+    ///
+    /// `Invalid` if a file cannot be read or parsed, or if there is no trusted CA.
     pub fn config(&self, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(self.believed()?), provider.clone());

@@ -1,4 +1,4 @@
-//! The token by which a client shows who it is, and connections that send it.
+//! Authentication tokens, and the channel that sends them.
 
 use std::path::Path;
 use std::task::{Context, Poll};
@@ -13,15 +13,17 @@ use crate::error::Error;
 /// Where nodes look for it. Calls of services keep an `authorization` of their own.
 const HEADER: &str = "weft-token";
 
-/// Shows a node who asks: what `weft token create` has printed, or a JSON Web Token of an identity provider that the nodes believe.
+/// An authentication token: one from `weft token create`, or a JSON Web Token from an identity provider that the nodes
+/// trust.
 #[derive(Clone, Debug)]
 pub struct Token(HeaderValue);
 
 impl Token {
-    /// A token by its text.
+    /// Creates a token from its text, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// `Invalid`: no token looks like that.
+    ///
+    /// `Invalid` if the text does not start with `weft_` or `eyJ`, or is not a valid HTTP header value.
     pub fn new(text: &str) -> Result<Token, Error> {
         // The header of each JSON Web Token is an object, and begins so in base64.
         let is_one = ["weft_", "eyJ"].iter().any(|begin| text.trim().starts_with(begin));
@@ -34,15 +36,16 @@ impl Token {
         Ok(Token(value))
     }
 
-    /// What a node is sent: for clients of other protocols.
+    /// Returns the token's secret text, for use with other protocols.
     pub fn text(&self) -> &str {
         self.0.to_str().unwrap_or_default()
     }
 
-    /// The token in a file.
+    /// Reads a token from a file.
     ///
     /// # Errors
-    /// `Invalid`: names the file and what is wrong with it.
+    ///
+    /// `Invalid` if the file cannot be read or does not contain a token.
     pub fn read(file: impl AsRef<Path>) -> Result<Token, Error> {
         let file = file.as_ref();
         let unusable = |why: String| Error::invalid(format!("{}: {why}", file.display()));
@@ -51,7 +54,9 @@ impl Token {
     }
 }
 
-/// A connection to one node, for clients that were generated from .proto files too. Each request shows the token. Cheap to clone.
+/// A connection to one node that adds the token to each request. Cheap to clone.
+///
+/// Create one with [`channel`](crate::channel), and pass it to any tonic-generated client.
 #[derive(Clone, Debug)]
 pub struct Channel {
     inner: transport::Channel,

@@ -1,4 +1,4 @@
-//! Topics: create, look at, delete.
+//! Topic administration.
 
 use std::time::Duration;
 
@@ -11,7 +11,25 @@ use weft_proto::v1::{
 use crate::client::Client;
 use crate::error::Error;
 
-/// The topics of the client's namespace.
+/// Manages the topics in the client's namespace. Created by [`Client::topics`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use std::time::Duration;
+///
+/// use weft_sdk::Retention;
+///
+/// let topics = client.topics();
+/// topics.create("orders", 8).await?;
+/// topics.dedup_window("orders", Duration::from_secs(600)).await?;
+///
+/// let one_week = Retention { age_ms: Some(7 * 86_400_000), ..Retention::default() };
+/// topics.retention("orders", one_week).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Topics {
     client: Client,
@@ -22,26 +40,33 @@ impl Topics {
         Topics { client }
     }
 
-    /// Creates a topic. `partitions`: 1 to 1,024, fixed for its life; 0 means the default, 8.
+    /// Creates a topic with 1 to 1,024 partitions; 0 selects the default, 8.
+    ///
+    /// The partition count cannot be changed later. The name has 1 to 128 characters from `a-z A-Z 0-9 . _ -` and
+    /// starts with a letter or digit.
     ///
     /// # Errors
-    /// `TopicExists`, `InvalidArgument` (name, partitions), and those of any request.
+    ///
+    /// - `TopicExists` if the topic exists.
+    /// - `InvalidArgument` if the name or a setting is invalid.
     pub async fn create(&self, name: &str, partitions: u32) -> Result<Topic, Error> {
         self.create_sized(name, partitions, 0).await
     }
 
-    /// Creates a topic whose events may have up to `event_bytes_max` encoded bytes; 0 means the default, 1 MiB.
+    /// Creates a topic with a maximum encoded event size of up to 8 MiB; 0 selects the default, 1 MiB.
     ///
     /// # Errors
-    /// As of [`Topics::create`].
+    ///
+    /// See [`Topics::create`].
     pub async fn create_sized(&self, name: &str, partitions: u32, event_bytes_max: u32) -> Result<Topic, Error> {
         self.create_with(name, partitions, event_bytes_max, Duration::ZERO).await
     }
 
-    /// Creates a topic that knows the ids of its events for so long, see [`Topics::dedup_window`].
+    /// Creates a topic with a maximum event size and a deduplication window (see [`Topics::dedup_window`]).
     ///
     /// # Errors
-    /// As of [`Topics::create`].
+    ///
+    /// See [`Topics::create`].
     pub async fn create_with(
         &self,
         name: &str,
@@ -52,10 +77,12 @@ impl Topics {
         self.create_kept(name, partitions, event_bytes_max, dedup_window, Retention::default()).await
     }
 
-    /// Creates a topic that does not keep all its events, see [`Topics::retention`].
+    /// Creates a topic with a maximum event size, a deduplication window and a retention policy (see
+    /// [`Topics::retention`]).
     ///
     /// # Errors
-    /// As of [`Topics::create`].
+    ///
+    /// See [`Topics::create`].
     pub async fn create_kept(
         &self,
         name: &str,
@@ -75,40 +102,54 @@ impl Topics {
             .await
     }
 
-    /// Has a topic know the ids of its events for so long (zero: not at all): one that comes again in that time is not stored
-    /// again, and gets the receipt first given.
+    /// Sets a topic's deduplication window. Zero, the default, disables deduplication.
+    ///
+    /// An event with the same `source` and `id` as one stored in the same partition within the window is not stored
+    /// again, and gets the original receipt. Each shard remembers at most 100,000 IDs. Reopen existing producers after
+    /// enabling it.
     ///
     /// # Errors
-    /// `UnknownTopic`, `InvalidArgument` (over a day), and those of any request.
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `InvalidArgument` if `window` exceeds one day.
     pub async fn dedup_window(&self, name: &str, window: Duration) -> Result<Topic, Error> {
         let dedup_window_ms = Some(u32::try_from(window.as_millis()).unwrap_or(u32::MAX));
         self.change(ConfigureTopicRequest { name: name.into(), dedup_window_ms, ..Default::default() }).await
     }
 
-    /// Says when a topic's events go: once any of the limits lets them. Limits that are absent stay as they are; 0 and false end
-    /// them. Events go by whole segments, so some stay a little longer than they have to.
+    /// Changes a topic's retention policy. By default, a topic keeps all events.
+    ///
+    /// An event is deleted as soon as any one rule allows it. Rules that are `None` are left unchanged; 0 or `false`
+    /// disables a rule. Events are deleted in whole segments, so some stay longer than the rule requires.
     ///
     /// # Errors
-    /// `UnknownTopic`, `InvalidArgument` names the limit, and those of any request.
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `InvalidArgument` if a limit is out of range.
     pub async fn retention(&self, name: &str, retention: Retention) -> Result<Topic, Error> {
         let retention = Some(retention);
         self.change(ConfigureTopicRequest { name: name.into(), retention, ..Default::default() }).await
     }
 
-    /// Has a topic take events of up to `event_bytes_max` encoded bytes: more than before, and 8 MiB at most. Producers that are open
-    /// know it once they are opened anew.
+    /// Raises a topic's maximum encoded event size, to at most 8 MiB.
+    ///
+    /// Existing producers keep the old limit until they are reopened.
     ///
     /// # Errors
-    /// `UnknownTopic`, `InvalidArgument` (less than before, or too much), and those of any request.
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `InvalidArgument` if the value is below the current limit or above 8 MiB.
     pub async fn event_bytes_max(&self, name: &str, event_bytes_max: u32) -> Result<Topic, Error> {
         let event_bytes_max = Some(event_bytes_max);
         self.change(ConfigureTopicRequest { name: name.into(), event_bytes_max, ..Default::default() }).await
     }
 
-    /// Changes those settings of a topic that `change` has; its namespace is that of the client.
+    /// Changes the settings that are present in `change`. Its `namespace` is replaced with the client's.
     ///
     /// # Errors
-    /// `UnknownTopic`, `InvalidArgument` names the setting, and those of any request.
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `InvalidArgument` if a setting is invalid.
     pub async fn change(&self, change: ConfigureTopicRequest) -> Result<Topic, Error> {
         let request = ConfigureTopicRequest { namespace: self.client.namespace().to_owned(), ..change };
         self.client
@@ -118,7 +159,11 @@ impl Topics {
             .await
     }
 
-    /// One topic, with its partitions and groups. `UnknownTopic` if there is none.
+    /// Returns a topic with its partitions, groups and observers.
+    ///
+    /// # Errors
+    ///
+    /// `UnknownTopic` if the topic does not exist.
     pub async fn describe(&self, name: &str) -> Result<TopicDescription, Error> {
         let request = DescribeTopicRequest { name: name.into(), namespace: self.client.namespace().to_owned() };
         self.client
@@ -128,7 +173,11 @@ impl Topics {
             .await
     }
 
-    /// All topics, by name.
+    /// Lists all topics, sorted by name.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Topic>, Error> {
         let request = ListTopicsRequest { namespace: self.client.namespace().to_owned() };
         let response = self
@@ -141,6 +190,10 @@ impl Topics {
     }
 
     /// Deletes a topic and its events.
+    ///
+    /// # Errors
+    ///
+    /// `UnknownTopic` if the topic does not exist.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
         let request = DeleteTopicRequest { name: name.into(), namespace: self.client.namespace().to_owned() };
         self.client

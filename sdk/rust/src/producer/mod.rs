@@ -1,5 +1,5 @@
-//! The producer: packs events into batches per partition, pipelines them, and sends them again through
-//! failovers, so that each is stored once and in order.
+//! The idempotent producer. It batches events per partition, pipelines the batches, and retries them across failovers,
+//! so that each event is stored once and in order.
 
 mod lane;
 mod sender;
@@ -28,7 +28,7 @@ const FIRST_SESSION: u32 = 1;
 /// The longest that groups are waited for.
 const HANDLED_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
-/// Settings of a producer; made by [`Client::producer`].
+/// Settings of a [`Producer`]. Created by [`Client::producer`].
 #[derive(Clone)]
 pub struct ProducerBuilder {
     client: Client,
@@ -68,31 +68,51 @@ impl ProducerBuilder {
         ProducerBuilder { client, topic: topic.to_owned(), settings }
     }
 
-    /// Makes the producer durable across restarts: the same name gets the same id and the next epoch, which
-    /// fences the one before. Default: no name, a fresh id.
+    /// Names the producer, so that it keeps its identity across restarts.
+    ///
+    /// The same name gets the same ID and the next epoch, which fences the previous session. By default, a producer has
+    /// no name and gets a new ID.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.settings.name = name.into();
         self
     }
 
-    /// For copies ([`Producer::copy`]) under a name: fences nobody, and goes on with the numbers of the name's first session. So
-    /// a copy that is begun again, even while the one before it still sends, stores no event twice.
+    /// Reuses the first session of a named producer instead of fencing it. For use with [`Producer::copy`].
+    ///
+    /// A restarted copy then continues the same sequence numbers and stores no duplicates, even if the previous copy is
+    /// still sending.
     pub fn first_session(mut self) -> Self {
         self.settings.first_session = true;
         self
     }
 
-    /// When a publish is answered. Default `Ack::Committed`.
+    /// Sets the acknowledgement level, which determines when a receipt is returned. Defaults to `Ack::Committed`.
     pub fn ack(mut self, ack: Ack) -> Self {
         self.settings.ack = ack;
         self
     }
 
-    /// Publishes are answered when these groups have handled them, or all that the topic has then (none named); each receipt
-    /// says what they have come to. After `timeout`, at most an hour, it says `Ack::Committed` in `batch.ack()`: the event is
-    /// stored, and may still be handled.
+    /// Delays each receipt until `groups` have handled the event. An empty list means all groups of the topic.
     ///
-    /// Up to 16 batches of a partition wait at a time; what comes later goes out when one is answered.
+    /// [`EventReceipt::handled`] holds each group's outcome. If `timeout` (at most one hour) expires first, the
+    /// receipt's `batch.ack()` is `Ack::Committed`: the event is stored and may still be handled.
+    ///
+    /// Up to 16 batches per partition can wait at a time. Later batches are sent as earlier ones complete.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use std::time::Duration;
+    ///
+    /// let producer = client.producer("orders").handled(&["billing"], Duration::from_secs(30)).open().await?;
+    /// let receipt = producer.send(weft_sdk::event("customer-7", "one espresso")).await?.await?;
+    /// for handled in &receipt.handled {
+    ///     println!("{}: {:?}", handled.group, handled.outcome());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn handled(mut self, groups: &[&str], timeout: Duration) -> Self {
         self.settings.ack = Ack::Handled;
         self.settings.groups = groups.iter().map(|group| (*group).to_owned()).collect();
@@ -101,45 +121,52 @@ impl ProducerBuilder {
         self
     }
 
-    /// How long an event may wait for company while an earlier batch of its partition is unanswered; an event of
-    /// a partition with nothing unanswered is sent at once. Default 20 ms.
+    /// Sets how long an event may be buffered before its batch is sent. Defaults to 20 ms.
+    ///
+    /// Applies only while the partition has a batch in flight; otherwise the event is sent immediately.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.settings.linger = linger;
         self
     }
 
-    /// Bytes at which a batch is sent without more waiting. Default 128 KiB.
+    /// Sets the size in bytes at which a batch is sent without further waiting. Defaults to 128 KiB.
     pub fn batch_bytes(mut self, bytes: usize) -> Self {
         self.settings.batch_bytes = bytes;
         self
     }
 
-    /// Compresses each batch that gets smaller by it: on its way, on the disks of the nodes, and to observers. Events that are alike
-    /// gain most, and batches of many. Default: none. While the cluster may have nodes that cannot read it, nothing is compressed.
+    /// Sets the compression of batches on the network, on disk and to observers. Defaults to none.
     ///
-    /// Limits are for what events have before it.
+    /// A batch is compressed only if that makes it smaller, and large batches of similar events gain most. Nothing is
+    /// compressed while the cluster may contain nodes that cannot read it. Size limits apply to the uncompressed
+    /// events.
     pub fn compression(mut self, compression: Compression) -> Self {
         self.settings.compression = compression;
         self
     }
 
-    /// Bytes of events that may be unanswered; `send` and `push` wait at it. Default 32 MiB.
+    /// Sets the maximum bytes of unacknowledged events. Defaults to 32 MiB.
+    ///
+    /// At the limit, [`Producer::send`] and [`Producer::push`] wait, which applies backpressure.
     pub fn in_flight_bytes_max(mut self, bytes: usize) -> Self {
         self.settings.in_flight_bytes_max = bytes.max(1);
         self
     }
 
-    /// How long a batch is tried before its events fail. Default 2 minutes. Those that may be stored fail with
-    /// `OUTCOME_UNKNOWN`, see [`Producer`].
+    /// Sets how long a batch is retried before its events fail. Defaults to 2 minutes.
+    ///
+    /// Events that may have been stored fail with `OutcomeUnknown`; see [`Producer`].
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
     }
 
-    /// Asks for the topic and a producer id, and starts.
+    /// Looks up the topic, obtains a producer ID and starts the producer.
     ///
     /// # Errors
-    /// `UnknownTopic`, and those of any request; `Invalid` if groups are to be waited for longer than an hour.
+    ///
+    /// - `UnknownTopic` if the topic does not exist.
+    /// - `Invalid` if the timeout given to [`ProducerBuilder::handled`] exceeds one hour.
     pub async fn open(self) -> Result<Producer, Error> {
         let handled_timeout = self.settings.handled_timeout;
         if handled_timeout > HANDLED_TIMEOUT_MAX {
@@ -187,18 +214,40 @@ async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32
     Ok((Identity { id: opened.producer_id, epoch: opened.producer_epoch }, opened.compressions))
 }
 
-/// Publishes events to one topic. Cheap to clone; all clones share batches and order.
+/// Publishes events to one topic. Created by [`Client::producer`]. Cheap to clone; clones share batches and ordering.
 ///
-/// Events of one partition (so of one key) are stored in the order in which `send` and `push` took them,
-/// each once, through retries and failovers, as long as the process lives.
+/// Within a partition, and therefore for each key, events are stored exactly once and in the order in which `send` and
+/// `push` accepted them. This holds across retries and failovers, as long as the process lives.
 ///
-/// An event is sent again only under its first number, which is stored once. If that cannot go on (it was tried for
-/// longer than [`ProducerBuilder::timeout`], or the cluster has forgotten the producer), each event that may or may
-/// not be stored fails with `OUTCOME_UNKNOWN`: sending it again may store it twice. What is certainly not stored goes
-/// on under a new producer id; a producer with a name ends.
+/// Retries reuse an event's sequence number, which the cluster deduplicates. If retrying cannot continue, because
+/// [`ProducerBuilder::timeout`] expired or the cluster has forgotten the producer, every event that may have been
+/// stored fails with `OutcomeUnknown`. Sending such an event again can create a duplicate. Events that were certainly
+/// not stored are sent under a new producer ID; a named producer terminates instead.
 ///
-/// Dropping the last clone lets what
-/// was taken go out, but nobody learns whether it did: call [`Producer::close`].
+/// Call [`Producer::close`] when you are done. Dropping the last clone still sends the buffered events, but does not
+/// wait for them or report their failures.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::{Compression, event};
+///
+/// let producer = client.producer("orders").compression(Compression::Lz4).open().await?;
+///
+/// // The first await buffers the event; the second waits for its receipt.
+/// let pending = producer.send(event("customer-7", "one espresso")).await?;
+/// println!("offset {:?}", pending.await?.offset);
+///
+/// // For bulk loads, skip the individual receipts and check for errors at the end.
+/// for number in 0..10_000 {
+///     producer.push(event(format!("customer-{number}"), "one tea")).await?;
+/// }
+/// let published = producer.close().await?;
+/// println!("published {} events", published.events);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Producer {
     owner: Arc<Owner>,
@@ -245,56 +294,68 @@ impl Shared {
     }
 }
 
-/// What was answered so far, as [`Producer::flush`] returns it.
+/// Counts of a producer's completed events since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Published {
-    /// Events answered with a receipt.
+    /// Events that got a receipt.
     pub events: u64,
-    /// Events that failed and are not stored.
+    /// Events that failed and were not stored.
     pub failed: u64,
-    /// Events that failed with `OUTCOME_UNKNOWN`: they may or may not be stored.
+    /// Events that failed with `OutcomeUnknown` and may or may not be stored.
     pub unknown: u64,
 }
 
 impl Producer {
-    /// The topic.
+    /// Returns the topic, as it was when the producer opened.
     pub fn topic(&self) -> &Topic {
         &self.owner.0.topic
     }
 
-    /// The id under which it numbers events: headers of stored batches name it.
+    /// Returns the ID that the producer was opened with. It appears in the headers of stored batches.
     pub fn id(&self) -> u64 {
         self.owner.0.id
     }
 
-    /// Takes an event and returns a future of its receipt. Waits while too many bytes are unanswered.
+    /// Buffers an event for sending, and returns a future that resolves to its receipt.
+    ///
+    /// Waits while [`ProducerBuilder::in_flight_bytes_max`] is reached.
     ///
     /// # Errors
-    /// `TooLarge`, `Invalid` (over a limit), `Closed`, and what has ended the producer.
+    ///
+    /// - `TooLarge` or `Invalid` if the event exceeds a limit.
+    /// - `Closed` if the producer is closed, or the error that terminated it.
     pub async fn send(&self, event: Event) -> Result<Pending, Error> {
         let (reply, receipt) = oneshot::channel();
         self.take(event, Some(reply)).await?;
         Ok(Pending(receipt))
     }
 
-    /// Takes an event without a future of its own, for bulk: the cheapest way. A failure shows at `flush`.
+    /// Buffers an event without an individual receipt, which is the fastest way to publish in bulk.
+    ///
+    /// [`Producer::flush`] and [`Producer::close`] report whether publishing failed.
     ///
     /// # Errors
-    /// As of [`Producer::send`].
+    ///
+    /// See [`Producer::send`].
     pub async fn push(&self, event: Event) -> Result<(), Error> {
         self.take(event, None).await
     }
 
-    /// Takes a stored batch of another log as it is: its events get the next offsets of `partition`, in their order, and nobody
-    /// looks at them. It stays compressed, if this cluster reads that. Do not mix with `send` and `push`.
+    /// Appends a stored batch from another log to `partition`, without inspecting its events.
     ///
-    /// `first_sequence`: the number of its first event. Those of a partition are dense, from 0 on; what is stored already, also by
-    /// an earlier producer of this name ([`ProducerBuilder::first_session`]), is not stored again. The first batch that a producer
-    /// takes for a partition may have any number: that where an earlier one ended.
+    /// The events get the partition's next offsets, in order. The batch stays compressed if the cluster supports its
+    /// compression. Do not mix this method with `send` or `push`.
+    ///
+    /// `first_sequence` is the sequence number of the batch's first event. A partition's sequence numbers are
+    /// consecutive from 0. Events that are already stored, including by an earlier producer with the same name (see
+    /// [`ProducerBuilder::first_session`]), are not stored again. A producer's first batch for a partition may start at
+    /// any number, so that it can resume where an earlier producer stopped.
     ///
     /// # Errors
-    /// `Invalid`: there is no such partition, or another number is next. `Closed`, and what has ended the producer: the first batch
-    /// that is refused or given up does.
+    ///
+    /// - `Invalid` if the partition does not exist or `first_sequence` is not the next number.
+    /// - `Closed` if the producer is closed, or the error that terminated it. The first batch that is rejected or times
+    ///   out terminates it.
     pub async fn copy(&self, partition: u32, first_sequence: u64, batch: &Batch) -> Result<(), Error> {
         let shared = &self.owner.0;
         let batch = match shared.compressions.contains(&batch.header().compression.into()) {
@@ -332,14 +393,16 @@ impl Producer {
         }
     }
 
-    /// The first failure since the last flush, as far as is known by now: who pushes without an end need not flush to
-    /// learn that it is in vain.
+    /// Returns the first failure since the last flush, if one has occurred so far.
+    ///
+    /// Use it to detect errors in a long run of [`Producer::push`] calls without flushing.
     pub fn failure(&self) -> Option<Error> {
         self.owner.0.lock().failure()
     }
 
-    /// Resolves when the producer has ended by itself, with why: its topic was deleted, another of its name has taken
-    /// over, its client is closed. It takes no event any more.
+    /// Waits until the producer terminates, and returns the reason. It then accepts no more events.
+    ///
+    /// This happens if its topic is deleted, a newer producer with the same name fences it, or its client is closed.
     pub async fn ended(&self) -> Error {
         let shared = &self.owner.0;
         loop {
@@ -356,22 +419,24 @@ impl Producer {
         }
     }
 
-    /// What was answered since the producer was opened.
+    /// Returns the counts of completed events since the producer was opened.
     pub fn published(&self) -> Published {
         self.owner.0.lock().counts()
     }
 
-    /// Why events are tried again and again at present, if they are: for who wants to tell a person. `DiskFull`, for
-    /// one, may last until somebody makes room.
+    /// Returns the error that is currently causing retries, if any, for showing to a user.
+    ///
+    /// Some errors, such as `DiskFull`, last until an operator intervenes.
     pub fn waits_for(&self) -> Option<Error> {
         self.owner.0.lock().waits_for()
     }
 
-    /// Sends all that is waiting and waits until everything taken before is answered.
+    /// Sends all buffered events, and waits until every event accepted before this call has completed.
     ///
-    /// Returns how many events were answered since the producer was opened.
+    /// Returns the counts since the producer was opened.
     ///
     /// # Errors
+    ///
     /// The first failure since the last flush.
     pub async fn flush(&self) -> Result<Published, Error> {
         let shared = &self.owner.0;
@@ -391,17 +456,20 @@ impl Producer {
         }
     }
 
-    /// Flushes and ends the producer; `send` and `push` of its clones fail from now on.
+    /// Flushes and closes the producer. From then on, `send` and `push` fail on all clones.
     ///
     /// # Errors
-    /// As of [`Producer::flush`].
+    ///
+    /// See [`Producer::flush`].
     pub async fn close(&self) -> Result<Published, Error> {
         self.owner.0.lock().closing = true;
         self.flush().await
     }
 }
 
-/// The receipt of one event, when it comes.
+/// A future that resolves to the receipt of one event. Returned by [`Producer::send`].
+///
+/// Dropping it does not cancel the publish.
 pub struct Pending(oneshot::Receiver<Result<EventReceipt, Error>>);
 
 impl Future for Pending {
@@ -413,20 +481,20 @@ impl Future for Pending {
     }
 }
 
-/// Where one event is, and the receipt of the batch that it came with.
+/// The publish acknowledgement of one event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventReceipt {
-    /// The partition.
+    /// The event's partition.
     pub partition: u32,
-    /// The event's place there; `None` if it was only accepted, or waits for its time.
+    /// The event's offset. `None` with `Ack::Accepted` and for a delayed event.
     pub offset: Option<u64>,
-    /// The event waits for its time, and this is its ticket ([`crate::Schedules::ticket`]).
+    /// The ticket (ID) of a delayed event. See [`Schedules::ticket`](crate::Schedules::ticket).
     pub ticket: Option<u64>,
-    /// The epoch of the owner that committed it.
+    /// The epoch of the partition's owner (its leader) that committed the event.
     pub epoch: u64,
-    /// With [`ProducerBuilder::handled`]: what each group has come to.
+    /// With [`ProducerBuilder::handled`], the outcome in each group.
     pub handled: Vec<Handled>,
-    /// The batch's receipt: the nodes and zones that had it fsynced, and whether it was stored before.
+    /// The receipt of the event's batch, with the nodes and zones that fsynced it and whether it was a duplicate.
     pub batch: Arc<Receipt>,
 }
 

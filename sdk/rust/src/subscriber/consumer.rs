@@ -1,4 +1,4 @@
-//! A consumer of a group, as the application sees it.
+//! The public API of a consumer in a group.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,33 @@ use crate::error::{Error, ErrorCode};
 /// The longest result of an ack.
 const RESULT_BYTES_MAX: usize = 4 << 10;
 
-/// A member of a group. Dropped, it leaves once its acks are answered, and its unacked deliveries go to other members.
+/// A member of a consumer group. Created by [`SubscriberBuilder::group`](crate::SubscriberBuilder::group).
+///
+/// Delivery is at least once, so ack an event only after processing it, and make the processing idempotent. Events with
+/// the same key are delivered one at a time, in order, unless the group's order is `None`.
+///
+/// A dropped consumer leaves the group once its acks are confirmed, and its unacked events are redelivered to other
+/// members.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// # async fn charge(_: &[u8]) -> std::io::Result<()> { Ok(()) }
+/// use std::time::Duration;
+///
+/// let mut consumer = client.subscriber("orders").group("billing").await?;
+/// loop {
+///     let delivery = consumer.next().await?;
+///     match charge(&delivery.event.data).await {
+///         Ok(()) => delivery.handle.ack(),
+///         Err(error) if delivery.attempt < 5 => delivery.handle.nack_because(Duration::ZERO, error.to_string()),
+///         Err(error) => delivery.handle.park(error.to_string()),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
 pub struct Consumer {
     shared: Arc<Shared>,
 }
@@ -63,30 +89,33 @@ impl Consumer {
         Ok(consumer)
     }
 
-    /// The next delivery. Waits for one; follows failovers by itself.
+    /// Waits for the next delivery. Reconnects automatically after a failover.
     ///
     /// # Errors
-    /// What cannot be healed by another node, for example `UnknownTopic` after the topic is deleted; `Corrupt`
-    /// for a record that is no event (it is given out again until it is parked).
+    ///
+    /// - A non-retryable error, such as `UnknownTopic` if the topic was deleted.
+    /// - `Corrupt` if a record cannot be decoded. It is redelivered until it is dead-lettered.
     pub async fn next(&mut self) -> Result<Delivery, Error> {
         let look = |state: &mut State| state.take().map(Ok).or_else(|| state.ended.clone().map(Err));
         let (session, delivery) = self.shared.wait(look).await?;
         Delivery::new(&self.shared, session, delivery)
     }
 
-    /// Waits until all acks made so far are answered: committed, or refused (then they come again).
+    /// Waits until every ack sent so far is committed or rejected. Events whose ack is rejected are redelivered.
     ///
     /// # Errors
-    /// What has ended the consumer.
+    ///
+    /// The error that terminated the consumer, if any.
     pub async fn flush_acks(&self) -> Result<(), Error> {
         self.shared.work.notify_one();
         self.shared.wait(|state| state.ended.clone().map(Err).or((!state.has_acks()).then_some(Ok(())))).await
     }
 
-    /// Flushes the acks and leaves the group; when it returns, what is not acked has gone to others.
+    /// Flushes the acks and leaves the group. When this returns, unacked events have been released to other consumers.
     ///
     /// # Errors
-    /// As of [`Consumer::flush_acks`].
+    ///
+    /// See [`Consumer::flush_acks`].
     pub async fn close(self) -> Result<(), Error> {
         self.flush_acks().await?;
         self.leave();
@@ -107,23 +136,23 @@ impl Drop for Consumer {
     }
 }
 
-/// An event to handle.
+/// An event delivered to a [`Consumer`].
 pub struct Delivery {
-    /// The partition.
+    /// The event's partition.
     pub partition: u32,
-    /// Its place there.
+    /// The event's offset in the partition.
     pub offset: u64,
-    /// The epoch of the owner that gives it out.
+    /// The epoch of the partition's owner (its leader) that delivered the event.
     pub epoch: u64,
-    /// Grows when the owner starts to dispatch the group anew within an epoch. Of two deliveries of one event, that
-    /// with the greater (epoch, dispatch, attempt) was given out later.
+    /// Increases when the owner restarts delivery to the group within an epoch. Of two deliveries of the same event,
+    /// the one with the greater `(epoch, dispatch, attempt)` is the later.
     pub dispatch: u32,
-    /// 1 for the first delivery. After a failover those that had failed count on.
+    /// The delivery count, starting at 1. After a failover, counting resumes from the number of failed deliveries.
     pub attempt: u32,
     /// The event.
     pub event: Event,
-    /// To ack, nack or extend. When the last clone is dropped without, the event is given out again after its
-    /// ack deadline.
+    /// Acks, nacks or extends this delivery. If its last clone is dropped without an ack or nack, the event is
+    /// redelivered after the ack deadline.
     pub handle: Handle,
 }
 
@@ -140,7 +169,9 @@ impl Delivery {
     }
 }
 
-/// Acks, nacks or extends one delivery. Cheap to clone; may be sent to another task.
+/// Acks, nacks or extends one delivery. Cheap to clone, and can be sent to another task.
+///
+/// Only the first ack, nack or park of a delivery has an effect.
 #[derive(Clone)]
 pub struct Handle {
     ticket: Arc<Ticket>,
@@ -170,18 +201,17 @@ impl Drop for Ticket {
 }
 
 impl Handle {
-    /// Marks the event as handled and goes on; acks are gathered and sent together.
+    /// Acks the event without waiting for confirmation. Acks are sent in batches.
     pub fn ack(&self) {
         self.send_ack(Bytes::new(), None);
     }
 
-    /// The same, and says what the work has come to, for a publisher that waits for it ([`ProducerBuilder::handled`]). At most
-    /// 4 KiB.
+    /// Acks the event with a result, for a publisher that waits with
+    /// [`ProducerBuilder::handled`](crate::ProducerBuilder::handled).
     ///
     /// # Errors
-    /// `Invalid` if it is longer: the event is not acked.
     ///
-    /// [`ProducerBuilder::handled`]: crate::ProducerBuilder::handled
+    /// `Invalid` if `result` exceeds 4 KiB. The event is then not acked.
     pub fn ack_with(&self, result: impl Into<Bytes>) -> Result<(), Error> {
         let result = result.into();
         if result.len() > RESULT_BYTES_MAX {
@@ -191,11 +221,12 @@ impl Handle {
         Ok(())
     }
 
-    /// Acks and waits until that is committed: the event is never delivered to the group again.
+    /// Acks the event and waits until the ack is committed, after which the event is not redelivered to the group.
     ///
     /// # Errors
-    /// `StaleEpoch` if the delivery is void: the event comes again, or came to another consumer. `Invalid` if
-    /// it was acked or nacked before.
+    ///
+    /// - `StaleEpoch` if the delivery is void. The event is redelivered, possibly to another consumer.
+    /// - `Invalid` if the delivery was already acked or nacked.
     pub async fn ack_confirmed(&self) -> Result<(), Error> {
         let (confirm, confirmed) = oneshot::channel();
         if !self.send_ack(Bytes::new(), Some(confirm)) {
@@ -217,20 +248,22 @@ impl Handle {
         first
     }
 
-    /// Gives the event back; it is given out again after `delay` (zero: the group's backoff).
+    /// Nacks the event, so that it is redelivered after `delay`. Zero selects the group's backoff.
     pub fn nack(&self, delay: Duration) {
         self.nack_because(delay, "");
     }
 
-    /// The same with a reason: if this failure is one too many, the parked event has it in a header. More than 1,024 bytes of
-    /// it are cut off.
+    /// Like [`Handle::nack`], with a reason that is recorded if this failure exhausts the group's `max_deliveries`.
+    ///
+    /// The reason is truncated to 1,024 bytes, and stored in a header of the parked event.
     pub fn nack_because(&self, delay: Duration, reason: impl Into<String>) {
         let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
         self.refuse(Verdict::Again { delay_ms, reason: reason.into() });
     }
 
-    /// Gives the event up: it goes to the group's dead-letter topic with the reason, and is not given out again. More than
-    /// 1,024 bytes of the reason are cut off.
+    /// Moves the event to the group's dead-letter topic instead of redelivering it.
+    ///
+    /// The reason is truncated to 1,024 bytes, and stored in a header of the parked event.
     pub fn park(&self, reason: impl Into<String>) {
         self.refuse(Verdict::Park { reason: reason.into() });
     }
@@ -246,21 +279,22 @@ impl Handle {
         }
     }
 
-    /// Restarts the ack deadline.
+    /// Restarts the ack deadline. Call it periodically if processing takes longer than the deadline.
     pub fn extend(&self) {
         let Ticket { shared, session, place, .. } = &*self.ticket;
         shared.lock().extend(*session, *place);
         shared.work.notify_one();
     }
 
-    /// False once the delivery is void: a newer epoch acts, or the connection that brought it is lost, and it
-    /// is given out again. Stop handling it.
+    /// Returns `false` once the delivery is void, because the partition has a new epoch or the connection was lost.
+    ///
+    /// A void delivery is redelivered, so stop processing it.
     pub fn is_valid(&self) -> bool {
         let Ticket { shared, session, place, .. } = &*self.ticket;
         shared.lock().is_valid(*session, *place)
     }
 
-    /// Resolves when the delivery becomes void.
+    /// Waits until the delivery becomes void (see [`Handle::is_valid`]).
     pub async fn voided(&self) {
         let Ticket { shared, session, place, .. } = &*self.ticket;
         shared.wait(|state| (!state.is_valid(*session, *place)).then_some(())).await;

@@ -1,4 +1,5 @@
-//! Subscribers: observers see every event, consumers share a durable group's events and ack them.
+//! Subscribers. The [`Consumer`]s of a group share a topic's events and ack them; an [`Observer`] reads all events
+//! without a group.
 
 mod consumer;
 mod consumer_stream;
@@ -19,22 +20,25 @@ use crate::error::Error;
 /// and for all shards to have a new group (3 s); then it says what is missing.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Where a subscription begins.
+/// A position in a topic, at which a subscription starts or to which a group seeks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartAt {
-    /// At the first event held.
+    /// The first retained event.
     Earliest,
-    /// After the last event stored when it opens.
+    /// The end of the topic: only events stored from now on.
     Now,
-    /// At this offset of each partition (or of the one chosen). Observers only.
+    /// This offset, in every partition or in the selected one. For observers and seeks only.
     Offset(u64),
-    /// At the last events of each partition, so many. Observers only.
+    /// This many events before the end of each partition. For observers only.
     Last(u64),
-    /// At the first event of each partition that was stored at this time or later, in milliseconds since 1970. Observers only.
+    /// The first event of each partition stored at or after this Unix time in milliseconds. For observers and seeks
+    /// only.
     Time(i64),
 }
 
-/// Settings of a subscription; made by [`Client::subscriber`].
+/// Settings of a subscription. Created by [`Client::subscriber`].
+///
+/// Finish with [`group`](Self::group) for a [`Consumer`], or with [`observe`](Self::observe) for an [`Observer`].
 #[derive(Clone)]
 pub struct SubscriberBuilder {
     client: Client,
@@ -65,45 +69,51 @@ impl SubscriberBuilder {
         }
     }
 
-    /// Where to begin. Default: observers `Now`; groups `Earliest`, and only when the group is new.
+    /// Sets the start position. Defaults to `Now` for observers and `Earliest` for groups.
+    ///
+    /// For a group, this applies only if the subscription creates the group.
     pub fn start(mut self, start: StartAt) -> Self {
         self.start = Some(start);
         self
     }
 
-    /// Observers: this partition alone.
+    /// Reads only this partition. For observers only.
     pub fn partition(mut self, partition: u32) -> Self {
         self.partition = Some(partition);
         self
     }
 
-    /// Observers: end at the offsets that were last when it opened.
+    /// Stops at the end offsets that the partitions have when the subscription opens. For observers only.
     pub fn until_end(mut self) -> Self {
         self.until_end = true;
         self
     }
 
-    /// How much may be in flight: events for a group (default 256), bytes for an observer (default 4 MiB).
+    /// Sets the prefetch limit: events for a consumer (default 256), or bytes for an observer (default 4 MiB).
     pub fn credit(mut self, credit: u64) -> Self {
         self.credit = Some(credit.max(1));
         self
     }
 
-    /// Groups: how long a delivery may stay unacked before it is given out again. Default 30 s. Only the join
-    /// that creates the group sets it.
+    /// Sets how long a delivery may stay unacked before it is redelivered: 10 ms to 1 hour. Defaults to 30 seconds.
+    ///
+    /// Applies only if the subscription creates the group.
     pub fn ack_deadline(mut self, deadline: Duration) -> Self {
         self.ack_deadline = deadline;
         self
     }
 
-    /// Only events that match: conditions joined by "and", as `type = order.placed and subject = eu/* and header.urgent`. Of a
-    /// group, only the join that creates it sets it; `Groups::configure` changes it.
+    /// Delivers only the events that match a filter, such as
+    /// `type = order.placed and subject = eu/* and header.urgent`.
+    ///
+    /// For a group, this applies only if the subscription creates the group. Change it later with
+    /// [`Groups::configure`](crate::Groups::configure).
     pub fn filter(mut self, filter: &str) -> Self {
         self.filter = filter.to_owned();
         self
     }
 
-    /// Observers: a name under which it is listed, and remembered when it has gone.
+    /// Sets a name under which the observer is listed, even after it disconnects. For observers only.
     pub fn name(mut self, name: &str) -> Self {
         self.name = name.to_owned();
         self
@@ -112,15 +122,19 @@ impl SubscriberBuilder {
     /// Subscribes as an observer.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownPartition`, `OffsetTrimmed`, and those of any request.
+    ///
+    /// - `UnknownTopic` or `UnknownPartition` if either does not exist.
+    /// - `OffsetTrimmed` if the start offset is no longer retained.
     pub async fn observe(self) -> Result<Observer, Error> {
         Observer::open(self).await
     }
 
-    /// Joins a durable group, which is created if it is new.
+    /// Joins a consumer group, creating it if it does not exist.
     ///
     /// # Errors
-    /// `Invalid` without a name or with an offset to start at; `UnknownTopic`, and those of any request.
+    ///
+    /// - `Invalid` if `name` is empty, the start is not `Earliest` or `Now`, or `partition` or `until_end` is set.
+    /// - `UnknownTopic` if the topic does not exist.
     pub async fn group(self, name: &str) -> Result<Consumer, Error> {
         if name.is_empty() {
             return Err(Error::invalid("a group needs a name"));

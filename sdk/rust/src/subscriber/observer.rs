@@ -1,4 +1,4 @@
-//! Observers: packed batches as they are stored, decoded when asked, and resumed where they were.
+//! Observers, which receive stored batches, decode them on demand, and resume after a failover.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -27,7 +27,24 @@ const CREDIT_BYTES: u64 = 4 << 20;
 /// How long a subscription is tried at all nodes before it fails.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Sees every event of a topic; acks nothing. After a failure it goes on at another node where it was.
+/// An ephemeral subscriber that reads a topic without a group or acks. Created by [`SubscriberBuilder::observe`].
+///
+/// If its node fails, the observer resumes from the same position on another node.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+/// use weft_sdk::StartAt;
+///
+/// // Read all retained events, then stop.
+/// let mut observer = client.subscriber("orders").start(StartAt::Earliest).until_end().observe().await?;
+/// while let Some(observed) = observer.next().await? {
+///     println!("{}/{}: {:?}", observed.partition, observed.offset, observed.event()?.data);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 pub struct Observer {
     client: Client,
     topic: Topic,
@@ -66,16 +83,16 @@ struct Current {
     records: std::vec::IntoIter<(u32, Bytes)>,
 }
 
-/// An event that an observer sees.
+/// An event received by an [`Observer`].
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// The partition.
+    /// The event's partition.
     pub partition: u32,
-    /// Its place there.
+    /// The event's offset in the partition.
     pub offset: u64,
-    /// The epoch of the owner that stored it.
+    /// The epoch of the partition's owner (its leader) that stored the event.
     pub epoch: u64,
-    /// The event, encoded; see [`Observed::event`].
+    /// The encoded event. Decode it with [`Observed::event`].
     pub record: Bytes,
 }
 
@@ -83,22 +100,23 @@ impl Observed {
     /// Decodes the event.
     ///
     /// # Errors
-    /// `Corrupt` if the record is no event.
+    ///
+    /// `Corrupt` if the record is not a valid event.
     pub fn event(&self) -> Result<Event, Error> {
         Event::decode(self.record.clone()).map_err(|error| corrupt(format!("offset {}: {error}", self.offset)))
     }
 }
 
-/// A stored batch that an observer sees: the cheapest way to read in bulk.
+/// A stored batch received by an [`Observer`]. Reading batches is the most efficient way to read in bulk.
 #[derive(Clone, Debug)]
 pub struct ObservedBatch {
-    /// The partition.
+    /// The batch's partition.
     pub partition: u32,
-    /// Events below this offset are to be skipped: they were asked for by nobody, or seen before.
+    /// Skip events below this offset: they precede the start position or were already received.
     pub from_offset: u64,
-    /// The batch; its header says the offset of its first event.
+    /// The batch. Its header holds the offset of its first event.
     pub batch: Batch,
-    /// With a filter: the places in the batch, from 0, of the events that match. Empty: all do.
+    /// With a filter, the zero-based indexes of the matching events in the batch. If empty, all events match.
     pub places: Vec<u32>,
 }
 
@@ -139,13 +157,14 @@ impl Observer {
         Ok(observer)
     }
 
-    /// The topic.
+    /// Returns the topic.
     pub fn topic(&self) -> &Topic {
         &self.topic
     }
 
-    /// Where the topic's partitions ended when this opened, as far as their owners answered: the offset of the next event
-    /// of each.
+    /// Returns the end offset of each partition at the time the observer opened.
+    ///
+    /// Partitions whose owner did not respond are missing.
     pub fn ended(&self) -> &BTreeMap<u32, u64> {
         &self.ended
     }
@@ -155,10 +174,14 @@ impl Observer {
         self.ended.get(&partition).copied().filter(|_| self.template.until_end)
     }
 
-    /// The next event; `None` at the end (with `until_end`). The future may be dropped at any time: nothing is skipped.
+    /// Waits for the next event. With [`SubscriberBuilder::until_end`], returns `None` at the end.
+    ///
+    /// This method is cancel safe: dropping the future does not skip events.
     ///
     /// # Errors
-    /// What cannot be healed by another node: `UnknownTopic`, `OffsetTrimmed`, `Corrupt` records.
+    ///
+    /// A non-retryable error, such as `UnknownTopic`, `OffsetTrimmed`, or `Corrupt` for a record that cannot be
+    /// decoded.
     pub async fn next(&mut self) -> Result<Option<Observed>, Error> {
         loop {
             if let Some(current) = &mut self.current
@@ -181,10 +204,13 @@ impl Observer {
         }
     }
 
-    /// The next stored batch; `None` at the end (with `until_end`). Do not mix with a half-read `next`.
+    /// Waits for the next stored batch. With [`SubscriberBuilder::until_end`], returns `None` at the end.
+    ///
+    /// Do not call it while [`Observer::next`] is partway through a batch.
     ///
     /// # Errors
-    /// As of [`Observer::next`].
+    ///
+    /// See [`Observer::next`].
     pub async fn next_batch(&mut self) -> Result<Option<ObservedBatch>, Error> {
         loop {
             self.go_on().await?;
