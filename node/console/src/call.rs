@@ -47,7 +47,7 @@ pub(crate) async fn make(backend: &dyn Backend, call: &Call<'_>) -> (Answer, Dur
     let until = began + call.timeout + GRACE;
     let answer = match timeout_at(until, backend.call(request(call))).await {
         Ok(response) => read(response, until).await,
-        Err(_) => failed("DEADLINE", "no answer has begun in time"),
+        Err(_) => failed("DEADLINE", "timed out waiting for a response"),
     };
     (answer, began.elapsed())
 }
@@ -76,11 +76,11 @@ async fn read(response: Response<Reply>, until: Instant) -> Answer {
             Ok(Some(Ok(frame))) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Ok(None) => break,
             Ok(Some(Err(_))) => {
-                end = Some(("OUTCOME_UNKNOWN".to_owned(), "the answer broke off".to_owned()));
+                end = Some(("OUTCOME_UNKNOWN".to_owned(), "the response was interrupted".to_owned()));
                 break;
             }
             Err(_) => {
-                end = Some(("DEADLINE".to_owned(), "the answer did not end in time".to_owned()));
+                end = Some(("DEADLINE".to_owned(), "timed out before the response was complete".to_owned()));
                 break;
             }
         }
@@ -117,7 +117,7 @@ fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
 fn problem(json: &str, code: &str) -> (String, String) {
     let problem: Value = serde_json::from_str(json).unwrap_or_default();
     let text = |name: &str| problem[name].as_str().filter(|text| !text.is_empty());
-    let why = text("detail").or_else(|| text("title")).unwrap_or("it does not say why");
+    let why = text("detail").or_else(|| text("title")).unwrap_or("no details were returned");
     (text("code").unwrap_or(code).to_owned(), why.to_owned())
 }
 
@@ -143,7 +143,10 @@ mod tests {
         assert_eq!(one, Answer { messages: vec!["{\n  \"id\": \"c7\"\n}".into()], failure: None, is_cut: false });
         let refused = answer(404, "application/problem+json", r#"{"code":"NOT_FOUND","detail":"no such cart"}"#).await;
         assert_eq!(refused.failure, Some(("NOT_FOUND".into(), "no such cart".into())));
-        assert_eq!(answer(502, "text/html", "<p>").await.failure, Some(("502".into(), "it does not say why".into())));
+        assert_eq!(
+            answer(502, "text/html", "<p>").await.failure,
+            Some(("502".into(), "no details were returned".into()))
+        );
     }
 
     #[tokio::test]

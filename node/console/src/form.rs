@@ -35,9 +35,9 @@ where
     B::Error: std::error::Error + Send + Sync + 'static,
 {
     let collected = tokio::time::timeout(TIMEOUT, Limited::new(body, BYTES_MAX).collect()).await;
-    let late = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, format!("The form did not come within {TIMEOUT:?}"));
+    let late = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, format!("The form was not received within {TIMEOUT:?}"));
     let over = |_| {
-        let message = format!("The form has more than {} KiB, or broke off", BYTES_MAX >> 10);
+        let message = format!("The form exceeds {} KiB or is incomplete", BYTES_MAX >> 10);
         Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, message)
     };
     let bytes = collected.map_err(late)?.map_err(over)?.to_bytes();

@@ -74,7 +74,7 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
                     }
                 }
             }
-            @if left_out > 0 { p.faint { (show::count(left_out as u64)) " more have no room here; the lists have all." } }
+            @if left_out > 0 { p.faint { (show::count(left_out as u64)) " more not shown. The list pages show everything." } }
         }
     }
 

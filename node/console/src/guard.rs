@@ -16,7 +16,7 @@ pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusa
         return Ok(());
     }
     let message = format!(
-        "The console does not know itself by the name {name:?}. Open it by its address, or put the name into admin.console_hosts"
+        "The host name {name:?} is not allowed. Open the console by IP address, or add the name to admin.console_hosts"
     );
     Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, message))
 }
@@ -33,7 +33,7 @@ pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
     if is_own {
         return Ok(());
     }
-    let message = "Changes are taken from the console's own pages only, and this one came from elsewhere";
+    let message = "Cross-site request rejected. Submit changes from the console's own pages";
     Err(Refusal::new(StatusCode::FORBIDDEN, message))
 }
 

@@ -116,7 +116,7 @@ impl Console {
             }
             _ if reads => Ok(console.page(&query).await.response(&console, &query)),
             http::Method::POST => console.take(&parts.headers, from, &query, body).await,
-            _ => Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or a form of the console")),
+            _ => Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms")),
         };
         secured(answered.unwrap_or_else(|refused| refused.into_page().response(&console, &query)))
     }
@@ -189,7 +189,7 @@ impl Console {
             // Whoever asked may have gone.
             let _ = made.send(done);
         }));
-        let stopping = |_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The node is stopping");
+        let stopping = |_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
         result.await.map_err(stopping)?
     }
 

@@ -72,7 +72,7 @@ impl Live {
         let Ok(permit) = self.places.clone().try_acquire_owned() else {
             self.refused.inc();
             let message =
-                format!("{STREAMS_MAX} pages are kept up to date already; this one is as old as its last load");
+                format!("The limit of {STREAMS_MAX} live pages is reached. Reload this page to see current data");
             return Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
         };
         self.open.inc();

@@ -25,7 +25,7 @@ impl Methods {
         let ask = async {
             match timeout(TIMEOUT, backend.methods(namespace, grpc_service)).await {
                 Ok(told) => told.map_err(|error| error.message),
-                Err(_) => Err(format!("{grpc_service} has not told of its methods within {TIMEOUT:?}")),
+                Err(_) => Err(format!("{grpc_service} did not list its methods within {TIMEOUT:?}")),
             }
         };
         self.0.or(backend, (namespace, grpc_service), KEPT_FOR, ask).await

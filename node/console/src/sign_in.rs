@@ -59,13 +59,13 @@ pub(crate) fn page(query: &Query, why: &str) -> Page {
     let next = if Asked::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) };
     let body = html! {
         @if !why.is_empty() { p.note role="alert" { (why) } }
-        p { "This cluster wants to know who asks. With a token you see what its roles allow, and may do it." }
+        p { "This cluster requires authentication. Your token's roles determine what you can see and do." }
         form.search method="post" action=(format!("{ROOT}/{IN}")) {
             input type="hidden" name="next" value=(next);
             label { "Token" input type="password" name="token" autocomplete="off" required autofocus; }
             button { "Sign in" }
         }
-        p { "An administrator makes one:" }
+        p { "An administrator can create a token:" }
         pre { "weft token create NAME --role ROLE" }
     };
     Page::of_status(StatusCode::UNAUTHORIZED, "Sign in", body)
@@ -98,7 +98,10 @@ pub(crate) fn enter(
     form: &Form,
 ) -> Result<Response<Body>, Refusal> {
     if console.backend().visitor() == Visitor::Anybody {
-        return Err(Refusal::new(StatusCode::CONFLICT, "Nobody signs in here: access is not enforced (access.mode)"));
+        return Err(Refusal::new(
+            StatusCode::CONFLICT,
+            "Sign-in is disabled because access control is not enforced (access.mode)",
+        ));
     }
     let (token, here) = (form.get("token").trim(), Query::default());
     let entered = console.backend().enter(token, from).and_then(|entered| entered.admits());
@@ -106,7 +109,7 @@ pub(crate) fn enter(
     let cookie = cookie(token, "", headers);
     match (entered, cookie) {
         (Ok(()), Some(cookie)) => Ok(go_on(&next(form.get("next")), cookie)),
-        (Ok(()), None) => Ok(page(&here, "this is no token").response(console, &here)),
+        (Ok(()), None) => Ok(page(&here, "this is not a valid token").response(console, &here)),
         (Err(refusal), _) => Ok(page(&here, &refusal.message).response(console, &here)),
     }
 }

@@ -27,9 +27,9 @@ const PAGES: [(&str, &str); 34] = [
     ("/services/shop.Cart", "<dt>UNAVAILABLE</dt><dd>34</dd>"),
     ("/services/shop.Cart/call/shop.Cart/Get", "&quot;items&quot;: [\n    {\n"),
     ("/flow", "shop.Audit"),
-    ("/flow", "Services that are called"),
-    ("/flow?within=200ms", "needed"),
-    ("/flow/orders/billing?within=200ms", "For 99 % of events within 200 ms: <strong>4</strong>"),
+    ("/flow", "Service calls"),
+    ("/flow?within=200ms", "consumers needed"),
+    ("/flow/orders/billing?within=200ms", "Consumers needed for a p99 of 200 ms: <strong>4</strong>"),
     ("/schedules", "0 8 * * *"),
     ("/schedules/wake", "good morning"),
     ("/handlers", "waiting for an instance"),
@@ -42,7 +42,7 @@ const PAGES: [(&str, &str); 34] = [
     ("/topics/orders/events/1/1201", "espresso"),
     ("/topics/orders/events/1/1201", "/console/why?about=orders%2F1%2F1201"),
     ("/topics/orders/events/1/1202", "&quot;order&quot;: 18"),
-    ("/why", "What is it about?"),
+    ("/why", "Subject"),
     ("/why?about=orders/3", "does not answer (shard 3, epoch 8)"),
     ("/topics/orders", "/console/why?about=orders%2F3"),
 ];
@@ -108,8 +108,8 @@ async fn pages_of_a_new_cluster_say_what_to_do() {
         ("/map", "weft handler bind"),
         ("/map", "weft-caller"),
         ("/flow", "weft subscribe orders --group billing"),
-        ("/flow/orders/billing", "Nothing is measured"),
-        ("/topics/orders/events", "no event"),
+        ("/flow/orders/billing", "No measurements"),
+        ("/topics/orders/events", "No events at or after"),
         ("", "healthy"),
     ] {
         let got = get(&used(true), path).await;
@@ -123,7 +123,7 @@ async fn a_topic_whose_events_may_not_be_read_is_not_said_to_be_empty() {
     let got = get(&used(false), "/topics/payments").await;
     assert_eq!(got.status, StatusCode::OK);
     assert!(got.body.contains("There is no role that allows it."), "{}", got.body);
-    assert!(!got.body.contains("It holds none"), "{}", got.body);
+    assert!(!got.body.contains("This topic is empty"), "{}", got.body);
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,8 +156,8 @@ async fn what_is_not_there_has_a_page_that_says_so() {
         ("/schedules/none", "There is no schedule"),
         ("/flow/orders/none", "There is no group none"),
         ("/services/shop.Cart/call/shop.Cart/None", "shop.Cart has no method None"),
-        ("/topics/orders/events/1/x", "holds no event 1/x"),
-        ("/nothing", "no page at this address"),
+        ("/topics/orders/events/1/x", "has no event 1/x"),
+        ("/nothing", "This page does not exist"),
     ] {
         let got = get(&used(false), path).await;
         assert_eq!(got.status, StatusCode::NOT_FOUND, "{path}");

@@ -21,14 +21,14 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         (facts(&[
             ("Nodes", plain(format!("{} of {} alive", status.members_alive, status.members_total))),
             ("Shards", plain(format!("{} of {} owned", status.shards_owned, status.shards_total))),
-            ("Nodes that may fail", plain(status.shards_failures_max.min(status.registry_failures_max).to_string())),
+            ("Node failures tolerated", plain(status.shards_failures_max.min(status.registry_failures_max).to_string())),
             ("Registry leader", plain(or_none(&status.registry_leader))),
             ("Topics", super::to(query, &["topics"], &show::count(status.topics.into()))),
-            ("Free on this disk", plain(free(&metrics))),
+            ("Free disk on this node", plain(free(&metrics))),
         ]))
         h2 { "Nodes" }
         (nodes(query, members, &free_bytes))
-        h2 { "Links of " (status.node) }
+        h2 { "Peer connections of " (status.node) }
         (links(query, &metrics))
     };
     Ok(Page::new("Cluster", body))
@@ -46,7 +46,7 @@ fn health(status: &ClusterStatus) -> Markup {
     html! {
         @if status.healthy { p { (state(State::Good, "healthy")) } }
         @else {
-            p { (state(State::Bad, "not healthy")) }
+            p { (state(State::Bad, "unhealthy")) }
             ul { @for problem in &status.problems { li { (problem) } } }
         }
     }
@@ -64,10 +64,10 @@ fn nodes(query: &Query, members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -
         .text("version", |member| member.version.clone(), |member| plain(&member.version))
         .text("disk", |member| member.disk_full.to_string(), disk)
         .number("free", |member| free_bytes.get(&member.id).map(|free| *free as f64), super::size)
-        .plain("owns shards", owned)
+        .plain("shards owned", owned)
         .count("replicas", |member| Some(member.replicas.into()))
         .count("instances", |member| Some(member.instances.into()))
-        .text("clients connect to", |member| member.client_address.clone(), |member| plain(&member.client_address))
+        .text("client address", |member| member.client_address.clone(), |member| plain(&member.client_address))
         .render(query, members)
 }
 
@@ -78,7 +78,7 @@ fn node(query: &Query, member: &Member) -> Markup {
 
 fn node_state(member: &Member) -> Markup {
     let (kind, word) = match member.state() {
-        MemberState::Alive if member.draining => (State::Warning, "drained"),
+        MemberState::Alive if member.draining => (State::Warning, "draining"),
         MemberState::Alive if member.edge => (State::Good, "alive, edge"),
         MemberState::Alive => (State::Good, "alive"),
         MemberState::Suspect => (State::Warning, "suspect"),
@@ -89,7 +89,7 @@ fn node_state(member: &Member) -> Markup {
 }
 
 fn disk(member: &Member) -> Markup {
-    if member.disk_full { state(State::Bad, "full") } else { plain("has room") }
+    if member.disk_full { state(State::Bad, "full") } else { plain("ok") }
 }
 
 /// What this node's links measure.
@@ -124,18 +124,18 @@ fn links(query: &Query, metrics: &str) -> Markup {
         }
     }
     if links.is_empty() {
-        return html! { p.faint { "It has none: it is alone in its cluster." } };
+        return html! { p.faint { "This node has no peers." } };
     }
     let verdict = |link: &Link| match link.verdict {
         0 => state(State::Good, "up"),
         1 => state(State::Warning, "suspect"),
         _ => state(State::Bad, "dead"),
     };
-    Table::new("Links")
+    Table::new("Peer connections")
         .text("peer", |link: &Link| link.peer.clone(), |link| plain(&link.peer))
-        .text("verdict", |link| link.verdict.to_string(), verdict)
+        .text("status", |link| link.verdict.to_string(), verdict)
         .number("round trip", |link| link.rtt, show::seconds)
-        .number("clock ahead", |link| link.ahead, |ahead| format!("{:+.1} ms", ahead * 1e3))
+        .number("clock offset", |link| link.ahead, |ahead| format!("{:+.1} ms", ahead * 1e3))
         .number("received", |link| link.received, super::size)
         .number("sent", |link| link.sent, super::size)
         .count("packets lost", |link| link.lost.map(|lost| lost as u64))

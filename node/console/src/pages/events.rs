@@ -16,8 +16,8 @@ const SHOWN_MAX: usize = 64 << 10;
 
 /// What data can be shown as: the value of `format`, what it is called, and the media type that is asked for.
 const FORMATS: [(&str, &str, Option<&str>); 7] = [
-    ("", "what reads best", None),
-    ("published", "as it was published", Some("*/*")),
+    ("", "automatic", None),
+    ("published", "as published", Some("*/*")),
     ("json", "JSON", Some("application/json")),
     ("xml", "XML", Some("application/xml")),
     ("msgpack", "MessagePack", Some("application/msgpack")),
@@ -45,7 +45,10 @@ fn formatted(console: &Console, query: &Query, topic: &str, stored: Stored) -> R
             Ok(Stored { event, json: None, ..stored })
         }
         Some(_) => Ok(stored),
-        None => Err(Refusal::new(StatusCode::BAD_REQUEST, format!("{format:?} is no format; choose one of the list"))),
+        None => Err(Refusal::new(
+            StatusCode::BAD_REQUEST,
+            format!("{format:?} is not a supported format; choose one from the list"),
+        )),
     }
 }
 
@@ -81,14 +84,14 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
         form.search method="get" {
             label { "Partition" input name="partition" inputmode="numeric" value=(query.get("partition")) placeholder="all"; }
             label { "From offset" input name="offset" inputmode="numeric" value=(query.get("offset")) placeholder="newest"; }
-            label { "Or stored since, UTC" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
+            label { "Or stored since (UTC)" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
             (choice(query))
         }
-        @if found.is_empty() { p { "There is no event from there on." } }
+        @if found.is_empty() { p { "No events at or after this position." } }
         @else { (events(query, topic, found, now)) }
         @if let (Some(partition), Some((first, last))) = (partition, ends) { (neighbours(query, topic, partition, first, last)) }
     };
-    let title = format!("Events of {topic}");
+    let title = format!("Events in {topic}");
     Ok(Page::new(title, body).below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic])))
 }
 
@@ -97,11 +100,11 @@ fn from(query: &Query, partition: Option<u32>) -> Result<From, Refusal> {
     let invalid = |message: &str| Refusal::new(StatusCode::BAD_REQUEST, message);
     for name in ["partition", "offset"] {
         if !query.get(name).trim().is_empty() && query.number(name).is_none() {
-            return Err(invalid(&format!("The {name} {:?} is no number", query.get(name))));
+            return Err(invalid(&format!("The {name} {:?} is not a number", query.get(name))));
         }
     }
     if let Some(offset) = query.number("offset") {
-        let message = "An offset is of one partition: say which";
+        let message = "An offset requires a partition. Enter both";
         return partition.map(|partition| From::Offsets([(partition, offset)].into())).ok_or_else(|| invalid(message));
     }
     match query.get("since") {
@@ -110,7 +113,8 @@ fn from(query: &Query, partition: Option<u32>) -> Result<From, Refusal> {
             // Browsers leave out seconds that are 0.
             let whole = if since.len() == "2026-01-31T08:00".len() { format!("{since}:00") } else { since.to_owned() };
             let time = humantime::parse_rfc3339_weak(&whole);
-            let time = time.map_err(|_| invalid(&format!("{since:?} is no time; write it as 2026-01-31T08:00:00")))?;
+            let time =
+                time.map_err(|_| invalid(&format!("{since:?} is not a valid time; use the form 2026-01-31T08:00:00")))?;
             let ms = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
             Ok(From::Time(i64::try_from(ms).unwrap_or(i64::MAX)))
         }
@@ -154,7 +158,7 @@ pub(super) async fn one(
     partition: &str,
     offset: &str,
 ) -> Result<Page, Refusal> {
-    let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("Topic {topic} holds no event {partition}/{offset}"));
+    let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("Topic {topic} has no event {partition}/{offset}"));
     let (Ok(partition_number), Ok(offset_number)) = (partition.parse::<u32>(), offset.parse::<u64>()) else {
         return Err(missing());
     };
@@ -166,7 +170,7 @@ pub(super) async fn one(
     let body = html! {
         form.search method="get" { (choice(query)) }
         (whole(&stored))
-        p { (why::link(query, &format!("{topic}/{partition}/{offset}"), "What groups have made of it")) }
+        p { (why::link(query, &format!("{topic}/{partition}/{offset}"), "Delivery status by group")) }
     };
     let page = Page::new(format!("Event {partition}/{offset}"), body).still();
     let list = link(query, &["topics", topic, "events"], &[("partition", partition)]);
@@ -190,16 +194,16 @@ fn whole(stored: &Stored) -> Markup {
     let key = if event.key.is_empty() { "none".into() } else { show::line(&event.key, PREVIEW) };
     html! {
         (facts(&[
-            ("Stored, UTC", show::time(stored.stored_ms)),
-            ("Happened, UTC", show::time(if event.time_ms == 0 { stored.stored_ms } else { event.time_ms })),
+            ("Stored (UTC)", show::time(stored.stored_ms)),
+            ("Event time (UTC)", show::time(if event.time_ms == 0 { stored.stored_ms } else { event.time_ms })),
             ("Key", plain(key)),
             ("Size", plain(show::bytes(event.data.len() as u64))),
         ]))
-        h2 { "Data, as " (kind) }
+        h2 { "Data (" (kind) ")" }
         pre tabindex="0" { (data) }
-        @if stored.json.is_some() { p.faint { "It was published in a binary format: this is what that says." } }
+        @if stored.json.is_some() { p.faint { "Decoded from the binary format it was published in." } }
         @if shown.len() < readable.len() {
-            p.faint { "The first " (show::bytes(SHOWN_MAX as u64)) "; the rest is left out here." }
+            p.faint { "Only the first " (show::bytes(SHOWN_MAX as u64)) " are shown." }
         }
         @if !rows.is_empty() {
             h2 { "Attributes and headers" }

@@ -31,12 +31,12 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
             ("In flight", plain(sum(|cursor| cursor.in_flight))),
             ("Oldest unacked", oldest.map_or_else(|| plain("none"), |ms| show::ago(ms, now))),
             ("Handled/s", plain(show::rate(rate))),
-            ("Waiting for a retry", plain(sum(|cursor| cursor.retrying))),
+            ("Awaiting retry", plain(sum(|cursor| cursor.retrying))),
             ("Expired", plain(sum(|cursor| cursor.expired))),
             ("Missed", plain(sum(|cursor| cursor.missed))),
         ]))
         (pause_form(query, topic, name, paused))
-        h2 { "Parked events" }
+        h2 { "Parked events (dead letters)" }
         (parked::table(query, topic, name, now, parked))
         h2 { "Consumers" }
         (consumers(query, topic, &group, &record.handler))
@@ -66,7 +66,7 @@ fn pause_form(query: &Query, topic: &str, name: &str, paused: bool) -> Markup {
         form.inline method="post" action=(query.link(&["groups", topic, name, "pause"])) {
             @if paused { (button(None, "paused", "false", "Resume")) }
             @else { (button(Some("second"), "paused", "true", "Pause")) }
-            span.faint { @if paused { "Nothing is given out until it is resumed." } @else { "Paused, it is given no events; what is out may be acked." } }
+            span.faint { @if paused { "Nothing is given out until it is resumed." } @else { "Pausing stops delivery. Events in flight can still be acked." } }
         }
     }
 }
@@ -92,16 +92,16 @@ pub(super) async fn pause(
 
 fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str) -> Markup {
     if !handler.is_empty() {
-        return html! { p { "Its events are pushed to " (handler) ". " (super::to(query, &["handlers"], "How it does")) } };
+        return html! { p { "Events are pushed to " (handler) ". " (super::to(query, &["handlers"], "Handler status")) } };
     }
     if group.members.is_empty() {
         let command = format!("weft subscribe {topic} --group {}", group.name);
-        return super::empty("Nobody is connected; the events wait. To consume them:", &command);
+        return super::empty("No consumers are connected. To consume this group's events:", &command);
     }
     Table::new("Consumers")
         .text("address", |it: &GroupMember| it.address.clone(), |it| plain(&it.address))
-        .text("connected to", |it| it.node.clone(), |it| plain(&it.node))
-        .text("who", |it| it.principal.clone(), |it| plain(&it.principal))
+        .text("node", |it| it.node.clone(), |it| plain(&it.node))
+        .text("principal", |it| it.principal.clone(), |it| plain(&it.principal))
         .render(query, group.members.clone())
 }
 
@@ -111,8 +111,8 @@ fn cursors(query: &Query, cursors: Vec<GroupCursor>) -> Markup {
         .count("lag", |it| Some(it.lag))
         .count("in flight", |it| Some(it.in_flight))
         .number("acked below", |it| Some(it.acked_below as f64), super::offset)
-        .number("end", |it| Some(it.end_offset as f64), super::offset)
-        .count("waiting for a retry", |it| Some(it.retrying))
+        .number("end offset", |it| Some(it.end_offset as f64), super::offset)
+        .count("awaiting retry", |it| Some(it.retrying))
         .render(query, cursors)
 }
 
@@ -121,10 +121,10 @@ fn settings(settings: &GroupSettings) -> Markup {
     let or_none = |limit: u32| if limit == 0 { "no limit".into() } else { show::count(limit.into()) };
     facts(&[
         ("Ack deadline", plain(time(settings.ack_deadline_ms()))),
-        ("Deliveries", plain(or_none(settings.max_deliveries()))),
-        ("First wait", plain(time(settings.backoff_first_ms()))),
-        ("Longest wait", plain(time(settings.backoff_max_ms()))),
-        ("In flight", plain(or_none(settings.max_in_flight()))),
+        ("Max deliveries", plain(or_none(settings.max_deliveries()))),
+        ("Initial backoff", plain(time(settings.backoff_first_ms()))),
+        ("Max backoff", plain(time(settings.backoff_max_ms()))),
+        ("Max in flight", plain(or_none(settings.max_in_flight()))),
         ("Filter", plain(if settings.filter().is_empty() { "none" } else { settings.filter() })),
     ])
 }

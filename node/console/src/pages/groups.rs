@@ -77,16 +77,16 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .count("lag", Row::lag)
         .count("in flight", |row| Some(row.known.as_ref()?.cursors.iter().map(|it| it.in_flight).sum()))
         .number("handled/s", |row| row.rate, |rate| show::rate(Some(rate)))
-        .count("waiting for a retry", |row| Some(row.known.as_ref()?.cursors.iter().map(|it| it.retrying).sum()))
+        .count("awaiting retry", |row| Some(row.known.as_ref()?.cursors.iter().map(|it| it.retrying).sum()))
         .count("consumers", |row| Some(row.known.as_ref()?.members.len() as u64))
         .text("handler", |row| row.group.handler.clone(), |row| handler_link(query, &row.group.handler));
     let body = html! {
         @if there_are_none {
-            (empty("There is no group yet. The first consumer makes one:", "weft subscribe orders --group billing"))
+            (empty("No consumer groups yet. The first consumer creates its group:", "weft subscribe orders --group billing"))
         }
-        (search(query, "Groups or topics with"))
+        (search(query, "Filter by group or topic"))
         @if !selected.rows.is_empty() { (table.render_selected(query, selected)) }
-        @else if !there_are_none { p { "No group has a name like that." } }
+        @else if !there_are_none { p { "No groups match." } }
     };
     Ok(Page::new("Groups", body))
 }

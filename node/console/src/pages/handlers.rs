@@ -30,12 +30,12 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .text("problem", |it| it.problem.clone(), |it| plain(&it.problem));
     let body = html! {
         @if there_are_none {
-            (empty("There is no handler yet. To have a group's events pushed to a service:",
+            (empty("No handlers yet. To push a group's events to a service:",
                 "weft handler bind orders billing shop.Billing/Handle"))
         }
-        (search(query, "Handlers with"))
+        (search(query, "Filter by service, topic or group"))
         @if !handlers.is_empty() { (table.render(query, handlers)) }
-        @else if !there_are_none { p { "No handler has a name like that." } }
+        @else if !there_are_none { p { "No handlers match." } }
     };
     Ok(Page::new("Handlers", body))
 }
@@ -45,6 +45,6 @@ pub(super) fn health(handler: &Handler) -> Markup {
         HandlerState::Ready => state(State::Good, "ready"),
         HandlerState::Waiting => state(State::Warning, "waiting for an instance"),
         HandlerState::Failing => state(State::Bad, "failing"),
-        HandlerState::Unspecified => state(State::Quiet, "not known"),
+        HandlerState::Unspecified => state(State::Quiet, "unknown"),
     }
 }

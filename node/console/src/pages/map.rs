@@ -35,15 +35,15 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         events.connect(from, to);
     }
     let body = html! {
-        h2 { "Where events go" }
+        h2 { "Event flow" }
         @if events.is_empty() {
-            (empty("Nothing takes events, and nothing publishes them by itself. To have a service handle a topic's events:",
+            (empty("No groups, schedules or event sources yet. To have a service handle a topic's events:",
                 "weft handler bind orders billing shop.Billing/Handle"))
         } @else {
-            p { "Events go from left to right. Publishers are schedules, and the sources that the newest events of a topic name. Who observes is not drawn." }
-            (events.draw("Where events go"))
+            p { "Events flow from left to right. Publishers are schedules and the sources of each topic's latest events. Observers are not shown." }
+            (events.draw("Event flow"))
         }
-        h2 { "Who calls which service" }
+        h2 { "Service dependencies" }
         (calls(console, query, &services))
     };
     Ok(Page::new("Map", body))
@@ -97,7 +97,7 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
     let calls = console.backend().callers(query.namespace());
     if calls.is_empty() {
         return empty(
-            "No client has said who it is. Those that send a name with their calls are drawn here, as metadata or a header:",
+            "No callers have identified themselves. To appear here, a client sends its name as gRPC metadata or a header:",
             "weft-caller: shop.Cart",
         );
     }
@@ -109,8 +109,8 @@ fn calls(console: &Console, query: &Query, services: &[Service]) -> Markup {
         graph.connect(from, to);
     }
     html! {
-        p { "Calls go from left to right: those of clients that say who they are, through this node, since it started." }
-        (graph.draw("Who calls which service"))
+        p { "Calls flow from left to right. The map shows calls from named clients through this node since it started." }
+        (graph.draw("Service dependencies"))
         (callers(console, query, calls))
     }
 }

@@ -47,12 +47,12 @@ pub(super) async fn list(console: &Console, query: &Query, service: &Service) ->
         @if !rows.is_empty() {
             (Table::new("Methods")
                 .text("method", |(name, method): &(String, Method)| format!("{name}/{}", method.name), link)
-                .plain("takes", |(_, method)| message(&method.input, method.takes_stream))
-                .plain("answers", |(_, method)| message(&method.output, method.answers_stream))
+                .plain("request", |(_, method)| message(&method.input, method.takes_stream))
+                .plain("response", |(_, method)| message(&method.output, method.answers_stream))
                 .render(query, rows))
         }
         @for why in unknown {
-            p { "Its methods are not known: " (why) "." }
+            p { "Cannot list the methods: " (why) "." }
             pre { "weft call " (names[0]) "/METHOD --proto service.proto --json '{}'" }
         }
     }
@@ -71,7 +71,8 @@ pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result
 
 async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Refusal> {
     let told = console.inner.methods.of(console.backend(), query.namespace(), at.grpc_service).await;
-    let methods = told.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("No form: {why}")))?;
+    let methods =
+        told.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
     let missing = || Refusal::new(StatusCode::NOT_FOUND, format!("{} has no method {}", at.grpc_service, at.method));
     methods.into_iter().find(|method| method.name == at.method).ok_or_else(missing)
 }
@@ -80,7 +81,7 @@ async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Re
 pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Form) -> Result<Page, Refusal> {
     let seconds = sent.get("timeout").trim().parse().ok().filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds));
     let wrong = || {
-        let message = format!("The timeout is {:?}: write 1 to {TIMEOUT_S_MAX} seconds", sent.get("timeout"));
+        let message = format!("Invalid timeout {:?}: enter 1 to {TIMEOUT_S_MAX} seconds", sent.get("timeout"));
         Refusal::new(StatusCode::BAD_REQUEST, message)
     };
     let seconds = seconds.ok_or_else(wrong)?;
@@ -108,24 +109,24 @@ fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, secon
     html! {
         @if let Some(method) = method {
             p {
-                "It takes " @if method.takes_stream { "a stream of " } code { (method.input) }
-                " and answers with " @if method.answers_stream { "a stream of " } code { (method.output) } "."
-                @if method.takes_stream { " Write as many messages as it is to get, one after the other." }
+                "This method takes " @if method.takes_stream { "a stream of " } code { (method.input) }
+                " and returns " @if method.answers_stream { "a stream of " } code { (method.output) } "."
+                @if method.takes_stream { " To send several messages, enter them one after another." }
             }
         }
         form.grid method="post" action=(place) {
             label.all { "Message, as JSON" textarea.tall name="message" spellcheck="false" { "\n" (message) } }
-            label { "Timeout, in seconds" input type="number" name="timeout" min="1" max=(TIMEOUT_S_MAX) required value=(seconds); }
+            label { "Timeout (seconds)" input type="number" name="timeout" min="1" max=(TIMEOUT_S_MAX) required value=(seconds); }
             div.all { button { "Call" } }
         }
-        p.faint { "Leave out the fields that are not to be sent. The call is a real one: it does what the method does." }
+        p.faint { "Remove the fields that you do not want to send. This calls a real instance, with real side effects." }
     }
 }
 
 fn answered(answer: &Answer, took: Duration) -> Markup {
     let took = show::seconds(took.as_secs_f64());
     html! {
-        h2 #answer { "Answer" }
+        h2 #answer { "Response" }
         @match &answer.failure {
             None => p { (state(State::Good, "answered")) " after " (took) },
             Some((code, why)) => {
@@ -134,7 +135,7 @@ fn answered(answer: &Answer, took: Duration) -> Markup {
             }
         }
         @for message in &answer.messages { pre tabindex="0" { (message) } }
-        @if answer.messages.is_empty() && answer.failure.is_none() { p { "It has no message." } }
-        @if answer.is_cut { p.faint { "The first " (show::bytes(ANSWER_BYTES_MAX as u64)) "; the rest is left out here." } }
+        @if answer.messages.is_empty() && answer.failure.is_none() { p { "The response has no messages." } }
+        @if answer.is_cut { p.faint { "Only the first " (show::bytes(ANSWER_BYTES_MAX as u64)) " are shown." } }
     }
 }

@@ -177,16 +177,16 @@ pub(crate) async fn change(console: &Console, query: &Query, form: &Form) -> Res
 }
 
 fn no_page() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "The console has no page at this address")
+    Refusal::new(StatusCode::NOT_FOUND, "This page does not exist")
 }
 
 /// A page that says why there is no other.
 pub(crate) fn refused(status: StatusCode, message: &str) -> Page {
     let body = html! {
         p { (message) "." }
-        p { a href=(crate::ROOT) { "To the cluster" } }
+        p { a href=(crate::ROOT) { "Go to the cluster overview" } }
     };
-    let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Refused"), body) };
+    let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Error"), body) };
     // A node that has just started, or an owner that has just gone, may answer soon: then the page is there by itself.
     if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.still() }
 }

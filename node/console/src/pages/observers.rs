@@ -23,7 +23,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     };
     let observers = described.into_iter().flat_map(of_topic).collect();
     let body = html! {
-        (search(query, "Topics with"))
+        (search(query, "Filter by topic"))
         (table(query, console.backend().now_ms(), observers))
         (selected.pager(query))
     };
@@ -33,21 +33,21 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
 /// Observers, each with its topic.
 pub(super) fn table(query: &Query, now: i64, observers: Vec<(String, Observer)>) -> Markup {
     if observers.is_empty() {
-        return empty("Nobody observes. To see events as they come:", "weft subscribe orders --name dashboard");
+        return empty("No observers. To watch events as they arrive:", "weft subscribe orders --name dashboard");
     }
     let name = |(_, it): &(String, Observer)| if it.name.is_empty() { plain("(no name)") } else { plain(&it.name) };
     let address = |it: &Observer| it.subscriber.as_ref().map_or_else(String::new, |it| it.address.clone());
     let node = |it: &Observer| it.subscriber.as_ref().map_or_else(String::new, |it| it.node.clone());
     let presence = |(_, it): &(String, Observer)| match it.since_ms {
-        0 => html! { (state(State::Quiet, "gone")) ", seen " (show::ago(it.seen_ms, now)) },
+        0 => html! { (state(State::Quiet, "disconnected")) ", last seen " (show::ago(it.seen_ms, now)) },
         since => html! { (state(State::Good, "connected")) ", " (show::ago(since, now)) },
     };
     Table::new("Observers")
         .text("observer", |(_, it): &(String, Observer)| it.name.clone(), name)
         .text("topic", |(topic, _)| topic.clone(), |(topic, _)| to(query, &["topics", topic], topic))
-        .text("presence", |(_, it)| (it.since_ms == 0).to_string(), presence)
+        .text("state", |(_, it)| (it.since_ms == 0).to_string(), presence)
         .count("behind", |(_, it)| (it.since_ms != 0).then_some(it.behind))
         .text("address", move |(_, it)| address(it), move |(_, it)| plain(address(it)))
-        .text("connected to", move |(_, it)| node(it), move |(_, it)| plain(node(it)))
+        .text("node", move |(_, it)| node(it), move |(_, it)| plain(node(it)))
         .render_all(query, observers)
 }

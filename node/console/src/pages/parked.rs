@@ -89,7 +89,7 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
         Err(refusal) => return html! { p { (refusal.message) "." } },
     };
     let settled = query.number("settled").map(|count| html! {
-        p.note role="status" { (show::counted(count, "event")) (if query.get("as") == "retry" { " given out once more." } else { " taken off the list." }) }
+        p.note role="status" { (show::counted(count, "event")) (if query.get("as") == "retry" { " given out once more." } else { " removed from the list." }) }
     });
     let row = |parked: &Parked| {
         let (partition, offset) = parked.origin;
@@ -106,13 +106,13 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
     };
     html! {
         @if let Some(settled) = settled { (settled) }
-        @if parked.is_empty() { (plain("None: nothing was given up, or all of it is dealt with.")) }
+        @if parked.is_empty() { (plain("No parked events.")) }
         @else {
             form method="post" action=(query.link(&["groups", topic, group, "parked"])) {
                 div.scroll role="region" aria-label="Parked events" tabindex="0" {
                     table {
                         thead { tr {
-                            @for title in ["chosen", "event", "key"] { th scope="col" { (title) } }
+                            @for title in ["select", "event", "key"] { th scope="col" { (title) } }
                             th.n scope="col" { "failures" }
                             @for title in ["parked", "reason"] { th scope="col" { (title) } }
                         } }
@@ -122,7 +122,7 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
                 div.actions {
                     (button(None, "do", "retry", "Retry the chosen"))
                     (button(Some("second"), "do", "drop", "Drop the chosen"))
-                    span.faint { "A dropped event leaves this list, and stays in the dead-letter topic." }
+                    span.faint { "Dropping an event removes it from this list but keeps it in the dead-letter topic." }
                 }
             }
         }
@@ -139,7 +139,7 @@ pub(super) async fn settle(
 ) -> Result<String, Refusal> {
     let chosen: Option<Vec<[u64; 4]>> = form.all("event").map(numbers).collect();
     let chosen = chosen.filter(|chosen| !chosen.is_empty() && chosen.len() <= LISTED_MAX);
-    let none = || Refusal::new(StatusCode::BAD_REQUEST, format!("Choose 1 to {LISTED_MAX} events of the list first"));
+    let none = || Refusal::new(StatusCode::BAD_REQUEST, format!("Select 1 to {LISTED_MAX} events from the list first"));
     let chosen = chosen.ok_or_else(none)?;
     let retry = form.get("do") == "retry";
     let dead_letters = dead_letters(console, query, topic, group).await?;

@@ -26,12 +26,12 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .text("topic", |it| it.topic.clone(), |it| to(query, &["topics", &it.topic], &it.topic));
     let body = html! {
         @if there_are_none {
-            (empty("There is no schedule yet. One that publishes an event every morning:",
+            (empty("No schedules yet. To publish an event every morning:",
                 "weft schedule create wake --topic orders --cron '0 8 * * *' --data 'good morning'"))
         }
-        (search(query, "Schedules with"))
+        (search(query, "Filter by schedule"))
         @if !schedules.is_empty() { (table.render(query, schedules)) }
-        @else if !there_are_none { p { "No schedule has a name like that." } }
+        @else if !there_are_none { p { "No schedules match." } }
     };
     Ok(Page::new("Schedules", body))
 }
@@ -59,13 +59,13 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
         (facts(&[
             ("State", super::groups::running(schedule.paused)),
             ("When", plain(when(&schedule))),
-            ("Next", described.next_ms.map_or_else(|| plain("not again"), |next| show::ago(next, now))),
-            ("Last", last),
+            ("Next tick", described.next_ms.map_or_else(|| plain("none"), |next| show::ago(next, now))),
+            ("Last tick", last),
             ("Ticks", plain(described.ticks.map_or_else(|| show::UNKNOWN.into(), show::count))),
             ("Topic", to(query, &["topics", &schedule.topic], &schedule.topic)),
         ]))
         (forms(query, name, schedule.paused))
-        h2 { "What it publishes" }
+        h2 { "Event data" }
         pre tabindex="0" { (show::data(&event.data).1) }
     };
     Ok(Page::new(format!("Schedule {name}"), body).below("Schedules", query.link(&["schedules"])))
@@ -74,7 +74,7 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
 fn forms(query: &Query, name: &str, paused: bool) -> Markup {
     html! {
         div.actions {
-            form method="post" action=(query.link(&["schedules", name, "fire"])) { button { "Publish it now" } }
+            form method="post" action=(query.link(&["schedules", name, "fire"])) { button { "Publish now" } }
             form method="post" action=(query.link(&["schedules", name, "pause"])) {
                 @if paused { (button(Some("second"), "paused", "false", "Resume")) }
                 @else { (button(Some("second"), "paused", "true", "Pause")) }
@@ -96,6 +96,6 @@ pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &F
 pub(super) async fn fire(console: &Console, query: &Query, name: &str) -> Result<String, Refusal> {
     let topic = console.backend().schedule(asked(query, name)).await?.schedule.unwrap_or_default().topic;
     let receipt = console.backend().fire_schedule(asked(query, name)).await?;
-    let unknown = || Refusal::new(StatusCode::ACCEPTED, "It is published, and its offset is not known yet");
+    let unknown = || Refusal::new(StatusCode::ACCEPTED, "The event was published, but its offset is not known yet");
     Ok(super::events::place(query, &topic, receipt.partition, receipt.offset.ok_or_else(unknown)?))
 }

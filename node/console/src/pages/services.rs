@@ -43,17 +43,17 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .count("errors", |row| Some(row.calls.errors.values().sum::<f64>() as u64))
         .number("p50", |row| row.calls.within(0.5), show::seconds)
         .number("p99", |row| row.calls.within(0.99), show::seconds)
-        .count("tried again", |row| Some(row.calls.retries as u64));
+        .count("retries", |row| Some(row.calls.retries as u64));
     let body = html! {
         @if there_are_none {
-            (empty("There is no service yet. Any gRPC or Thrift server is one once it is registered:",
+            (empty("No services yet. To register a gRPC, HTTP or Thrift server:",
                 "weft service register shop.Cart --address 10.0.0.7:50051"))
         }
-        (search(query, "Services with"))
+        (search(query, "Filter by service"))
         @if !rows.is_empty() {
             (table.render(query, rows))
-            p.faint { "Calls are those of this node's clients, since it started. Half of them were over within p50, 99 % within p99." }
-        } @else if !there_are_none { p { "No service has a name like that." } }
+            p.faint { "Call counts and latency percentiles cover this node's clients since it started." }
+        } @else if !there_are_none { p { "No services match." } }
         (answers(&metrics))
     };
     Ok(Page::new("Services", body))
@@ -92,14 +92,14 @@ fn answers(metrics: &str) -> Markup {
         measures::read(metrics).filter(|it| it.name == "weft_calls_failures_total" && it.value > 0.0).collect();
     html! {
         @if below > 0.0 {
-            h2 { "Time until an answer began" }
-            div.scroll role="region" aria-label="Calls by time" tabindex="0" {
-                (plot::histogram("Calls by the time until their answer began", &classes))
+            h2 { "Time to first response" }
+            div.scroll role="region" aria-label="Calls by latency" tabindex="0" {
+                (plot::histogram("Calls by time to first response", &classes))
             }
-            p.faint { (show::counted(below as u64, "call")) " of all services, since this node started. Under each bar is its longest time." }
+            p.faint { (show::counted(below as u64, "call")) " to all services since this node started. Each bar is labelled with its upper bound." }
         }
         @if !failures.is_empty() {
-            h2 { "Calls that Weft ended" }
+            h2 { "Calls terminated by Weft" }
             (facts(&failures.iter().map(|it| (it.label("code"), plain(show::count(it.value as u64)))).collect::<Vec<_>>()))
         }
     }
@@ -123,20 +123,20 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
     let body = html! {
         (facts(&[
             ("State", health(&service).1),
-            ("Calls here", plain(show::count(calls.made as u64))),
-            ("Calls/s here", plain(show::rate(rate))),
-            ("p50 here", time(0.5)),
-            ("p99 here", time(0.99)),
-            ("Tried again", plain(show::count(calls.retries as u64))),
-            ("Balanced by", plain(balance(service.balance()))),
-            ("May run twice", plain(if service.idempotent_methods.is_empty() { "no method".into() } else { service.idempotent_methods.join(", ") })),
+            ("Calls (this node)", plain(show::count(calls.made as u64))),
+            ("Calls/s (this node)", plain(show::rate(rate))),
+            ("p50 (this node)", time(0.5)),
+            ("p99 (this node)", time(0.99)),
+            ("Retries", plain(show::count(calls.retries as u64))),
+            ("Load balancing", plain(balance(service.balance()))),
+            ("Idempotent methods", plain(if service.idempotent_methods.is_empty() { "none".into() } else { service.idempotent_methods.join(", ") })),
         ]))
         h2 { "Instances" }
         @if instances.is_empty() {
-            (empty("It has none. Register one:", &format!("weft service register {name} --address 10.0.0.7:50051")))
+            (empty("No instances. To register one:", &format!("weft service register {name} --address 10.0.0.7:50051")))
         } @else { (table(query, now, instances)) }
         @if !errors.is_empty() {
-            h2 { "Errors of calls here" }
+            h2 { "Call errors (this node)" }
             (facts(&errors))
         }
         @if is_called {
@@ -157,8 +157,8 @@ fn balance(balance: Balance) -> &'static str {
         Balance::Unspecified | Balance::LeastRequest => "least request",
         Balance::RoundRobin => "round robin",
         Balance::Random => "random",
-        Balance::Weighted => "weight",
-        Balance::Keyed => "key",
+        Balance::Weighted => "weighted",
+        Balance::Keyed => "keyed",
     }
 }
 

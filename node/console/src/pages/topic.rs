@@ -33,11 +33,11 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
             ("Size", plain(show::bytes(sum(|it| it.bytes)))),
             ("Events/s", plain(show::rate(rate))),
             ("Delayed", plain(show::count(sum(|it| it.delayed)))),
-            ("Largest event", plain(show::bytes(topic.event_bytes_max.into()))),
-            ("Events go", plain(goes(&topic.retention.unwrap_or_default()))),
-            ("Made", show::ago(topic.created_ms, now)),
+            ("Max event size", plain(show::bytes(topic.event_bytes_max.into()))),
+            ("Events deleted", plain(goes(&topic.retention.unwrap_or_default()))),
+            ("Created", show::ago(topic.created_ms, now)),
         ]))
-        h2 { "Newest events" }
+        h2 { "Latest events" }
         (newest(query, name, found, now))
         h2 { "Partitions" }
         (partitions_table(query, name, partitions))
@@ -59,7 +59,7 @@ fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, now: 
     };
     if found.is_empty() {
         return empty(
-            "It holds none. Publish one below, or by:",
+            "This topic is empty. Publish an event below, or run:",
             &format!("weft publish {topic} --data 'one espresso'"),
         );
     }
@@ -74,9 +74,9 @@ fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, now: 
 /// When the events of a topic go.
 fn goes(retention: &Retention) -> String {
     let age = retention.age_ms.map(|ms| format!("after {}", humantime::format_duration(Duration::from_millis(ms))));
-    let size = retention.partition_bytes.map(|bytes| format!("above {} in a partition", show::bytes(bytes)));
+    let size = retention.partition_bytes.map(|bytes| format!("above {} per partition", show::bytes(bytes)));
     let acked = retention.acked().then(|| "once handled".to_owned());
-    let compacted = retention.compacted().then(|| "once a newer one has their key".to_owned());
+    let compacted = retention.compacted().then(|| "by compaction".to_owned());
     let limits: Vec<String> = age.into_iter().chain(size).chain(acked).chain(compacted).collect();
     if limits.is_empty() { "never".to_owned() } else { limits.join(", or ") }
 }
@@ -93,7 +93,7 @@ fn partitions_table(query: &Query, topic: &str, partitions: Vec<PartitionDescrip
         .plain("why", move |it| why::link(query, &format!("{topic}/{}", it.partition), "why"))
         .count("epoch", |it| Some(it.epoch))
         .number("first offset", |it| Some(it.start_offset? as f64), super::offset)
-        .number("end", |it| Some(it.end_offset? as f64), super::offset)
+        .number("end offset", |it| Some(it.end_offset? as f64), super::offset)
         .number("size", |it| it.bytes.map(|bytes| bytes as f64), super::size)
         .count("shard", |it| Some(it.shard.into()))
         .text("replicas", |it| it.replicas.join(" "), |it| plain(it.replicas.join(", ")))
@@ -107,7 +107,7 @@ fn no_owner() -> Markup {
 fn groups_table(query: &Query, topic: &str, groups: Vec<GroupDescription>) -> Markup {
     if groups.is_empty() {
         return empty(
-            "Nobody consumes it. The first consumer makes a group:",
+            "No consumer groups yet. The first consumer creates its group:",
             &format!("weft subscribe {topic} --group billing"),
         );
     }
@@ -121,7 +121,7 @@ fn groups_table(query: &Query, topic: &str, groups: Vec<GroupDescription>) -> Ma
         )
         .text("state", |it| paused(it).to_string(), |it| super::groups::running(paused(it)))
         .count("lag", move |it| Some(lag(it)))
-        .count("waiting for a retry", move |it| Some(retrying(it)))
+        .count("awaiting retry", move |it| Some(retrying(it)))
         .count("consumers", |it| Some(it.members.len() as u64))
         .render(query, groups)
 }
@@ -172,6 +172,6 @@ mod tests {
         let limits = Retention { age_ms: Some(3_600_000), acked: Some(true), ..Retention::default() };
         assert_eq!(goes(&limits), "after 1h, or once handled");
         let compacted = Retention { compacted: Some(true), ..limits };
-        assert_eq!(goes(&compacted), "after 1h, or once handled, or once a newer one has their key");
+        assert_eq!(goes(&compacted), "after 1h, or once handled, or by compaction");
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     let selected = Table::new("Topics")
         .text("topic", |topic: &Topic| topic.name.clone(), |_| super::nothing())
         .count("partitions", |topic| Some(topic.partitions.into()))
-        .number("made", |topic| Some(topic.created_ms as f64), |_| String::new())
+        .number("created", |topic| Some(topic.created_ms as f64), |_| String::new())
         .select(query, topics);
     let totals = console.backend().totals(&selected.rows).await;
     let selected = selected.map(|topic| row(console, topic, &totals));
@@ -41,15 +41,15 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         .count("events", |row| row.totals.map(|totals| totals.events))
         .number("size", |row| row.totals.map(|totals| totals.bytes as f64), super::size)
         .number("events/s", |row| row.rate, |rate| show::rate(Some(rate)))
-        .text("made", |row| format!("{:020}", row.topic.created_ms), |row| show::ago(row.topic.created_ms, now));
+        .text("created", |row| format!("{:020}", row.topic.created_ms), |row| show::ago(row.topic.created_ms, now));
     let body = html! {
         @if there_are_none && query.get("q").is_empty() {
-            (empty("There is no topic yet. Make one, and publish to it:",
+            (empty("No topics yet. To create one and publish to it:",
                 "weft topic create orders --partitions 8\nweft publish orders --key customer-7 --data 'one espresso'"))
         }
-        (search(query, "Topics with"))
+        (search(query, "Filter by topic"))
         @if !selected.rows.is_empty() { (table.render_selected(query, selected)) }
-        @else if !there_are_none { p { "No topic has a name like that." } }
+        @else if !there_are_none { p { "No topics match." } }
     };
     Ok(Page::new("Topics", body))
 }

@@ -10,7 +10,8 @@ use crate::table::Table;
 use crate::{Console, Refusal, show};
 
 /// What the form is good for.
-const EXAMPLES: &str = "a partition as orders/3, an event as orders/3/17, a shard by its number, a service, a node, registry, or the id of a call's trace";
+const EXAMPLES: &str =
+    "a partition (orders/3), an event (orders/3/17), a shard number, a service, a node, registry, or a call's trace ID";
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
     let about = query.get("about").trim();
@@ -20,11 +21,11 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     };
     let body = html! {
         form.search method="get" role="search" {
-            label { "What is it about?" input type="search" name="about" value=(about); }
+            label { "Subject" input type="search" name="about" value=(about); }
             label { "Namespace" input name="namespace" value=(query.namespace()) placeholder="default"; }
-            button.second { "Ask" }
+            button.second { "Explain" }
         }
-        p.faint { "Ask about " (EXAMPLES) "." }
+        p.faint { "Enter " (EXAMPLES) "." }
         (found)
     };
     Ok(Page::new("Why", body))
@@ -35,7 +36,7 @@ pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Ma
     // Without it the page is still worth its while.
     let Ok(found) = console.backend().decisions(query.namespace(), about).await else { return nothing() };
     html! {
-        h2 { "Why it is so" }
+        h2 { "Recent decisions" }
         (told(console, query, found))
     }
 }
@@ -54,14 +55,14 @@ fn told(console: &Console, query: &Query, found: ListDecisionsResponse) -> Marku
     let table = Table::new("Decisions")
         .plain("when", move |it: &Decision| html! { (show::time(it.at_ms)) " (" (show::ago(it.at_ms, now)) ")" })
         .text("node", |it| it.node.clone(), |it| plain(&it.node))
-        .text("what it did or saw", text, move |it| plain(text(it)));
+        .text("decision", text, move |it| plain(text(it)));
     html! {
         @if !sentences.is_empty() { ul { @for sentence in &sentences { li { (sentence) } } } }
         @if decisions.is_empty() {
-            p { "No decision about it is known. Nodes remember the latest for as long as they run." }
+            p { "No decisions recorded. Each node keeps its latest decisions until it restarts." }
         } @else { (table.render(query, decisions)) }
         @if !silent.is_empty() {
-            p.faint { "No answer from " (silent.join(", ")) ": what was decided only there is missing." }
+            p.faint { "No response from " (silent.join(", ")) ". Decisions recorded only there are missing." }
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn section(console: &Console, query: &Query, services: &[Service], wi
     });
     let rows: Vec<_> = rows.collect();
     let name = |row: &Row<'_>| to(query, &["services", &row.service.name], &row.service.name);
-    let table = Table::new("Services that are called")
+    let table = Table::new("Service calls")
         .text("service", |row: &Row<'_>| row.service.name.clone(), name)
         .number("calls/s", |row| row.calls.as_ref().map(|calls| calls.made), |rate| show::rate(Some(rate)))
         .count("healthy instances", |row| Some(row.service.instances_healthy.into()))
@@ -61,18 +61,18 @@ pub(super) fn section(console: &Console, query: &Query, services: &[Service], wi
         .number("waiting", |row| Some(row.queue()?.waiting()), |calls| format!("{calls:.1}"))
         .number("p99", Row::measured_p99, show::seconds)
         .number("p99 predicted", Row::predicted_p99, show::seconds)
-        .number("off by", |row| off(row.measured_p99()?, row.predicted_p99()), difference);
+        .number("deviation", |row| off(row.measured_p99()?, row.predicted_p99()), difference);
     let table = match within {
-        Some(within) => table.count("needed", move |row| row.needed(within).map(u64::from)),
+        Some(within) => table.count("instances needed", move |row| row.needed(within).map(u64::from)),
         None => table,
     };
     html! {
         @if !rows.is_empty() {
-            h2 { "Services that are called" }
+            h2 { "Service calls" }
             (table.render_all(query, rows))
             p.faint {
-                "Calls of this node's clients, measured while somebody looks. Service time, utilisation and waiting calls are those of "
-                "an M/M/c queue with this response time, in which each instance works on one call at a time."
+                "Calls from this node's clients, measured while the page is open. Service time, utilisation and waiting calls are estimated from "
+                "an M/M/c queue with the measured response time, in which each instance handles one call at a time."
             }
         }
     }

@@ -18,8 +18,8 @@ pub(super) fn form(query: &Query) -> Markup {
     html! {
         form.search method="get" {
             @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
-            label { "99 % of events handled within" input name="within" value=(query.get("within")) placeholder="200ms"; }
-            button.second { "How many consumers?" }
+            label { "Target p99 response time" input name="within" value=(query.get("within")) placeholder="200ms"; }
+            button.second { "Estimate consumers" }
         }
     }
 }
@@ -28,8 +28,8 @@ pub(super) fn form(query: &Query) -> Markup {
 pub(super) fn needed(flow: &GroupFlow) -> String {
     match flow.consumers_needed {
         Some(consumers) => consumers.to_string(),
-        None if flow.service_ms == 0.0 => "not known: nothing is consumed".to_owned(),
-        None => "no number: the service alone takes longer".to_owned(),
+        None if flow.service_ms == 0.0 => "unknown: no events consumed".to_owned(),
+        None => "unattainable: the service time is too long".to_owned(),
     }
 }
 
@@ -39,13 +39,13 @@ pub(super) fn answer(flow: &GroupFlow, within: Option<Duration>) -> Markup {
     let bars = bars(flow);
     html! {
         @if let Some(limit_ms) = limit_ms {
-            p { "For 99 % of events within " (time(limit_ms)) ": " strong { (needed(flow)) } @if flow.consumers_needed.is_some() { ", and there are " (flow.consumers) } "." }
+            p { "Consumers needed for a p99 of " (time(limit_ms)) ": " strong { (needed(flow)) } @if flow.consumers_needed.is_some() { " (currently " (flow.consumers) ")" } "." }
         }
         @if !bars.is_empty() {
-            div.scroll role="region" aria-label="Time by the number of consumers" tabindex="0" {
-                (plot::bars("Within how long 99 % of events are handled, by the number of consumers", &bars, limit_ms, time))
+            div.scroll role="region" aria-label="Response time by consumer count" tabindex="0" {
+                (plot::bars("Predicted p99 response time by consumer count", &bars, limit_ms, time))
             }
-            p.faint { "Under each bar are the consumers, over it the time within which an M/M/c queue handles 99 % of events." }
+            p.faint { "Each bar shows the p99 response time that an M/M/c queue predicts for the number of consumers below it." }
         }
     }
 }

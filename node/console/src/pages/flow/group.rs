@@ -17,22 +17,22 @@ pub(in crate::pages) async fn one(console: &Console, query: &Query, topic: &str,
     let per_s = |rate| plain(show::rate(Some(rate)));
     let body = html! {
         (facts(&[
-            ("Events arrive/s", per_s(flow.arrivals_per_s)),
+            ("Arrivals/s", per_s(flow.arrivals_per_s)),
             ("Handled/s", per_s(flow.consumed_per_s)),
             ("Consumers", plain(flow.consumers.to_string())),
             ("Utilisation", html! { (percent(flow.utilisation)) (plot::share(flow.utilisation, 1.0)) }),
             ("Service time", plain(known(flow.service_ms))),
             ("In flight", plain(show::count(flow.in_flight))),
         ]))
-        @if flow.utilisation >= 1.0 { p.note { "More arrives than these consumers can handle: the lag grows." } }
+        @if flow.utilisation >= 1.0 { p.note { "Events arrive faster than the consumers can handle them, so the lag is growing." } }
         h2 { "Measured and predicted" }
         (beside(&flow))
-        h2 { "The way of an event" }
+        h2 { "Event lifecycle" }
         (way::drawn(&flow))
-        h2 { "How many consumers" }
+        h2 { "Consumers needed" }
         (consumers::form(query))
         (consumers::answer(&flow, within))
-        p { "All about " (to(query, &["groups", topic, name], "the group")) "." }
+        p { (to(query, &["groups", topic, name], "Group details")) }
     };
     let page = Page::new(format!("Flow of {name}"), body).below("Flow", query.link(&["flow"]));
     Ok(page.below(topic, query.link(&["topics", topic])))
@@ -52,15 +52,15 @@ fn beside(flow: &GroupFlow) -> Markup {
     let off = |measured: f64, predicted| off(measured, predicted).map_or_else(unknown, difference);
     let rows = [
         (
-            "events that wait",
+            "events waiting",
             show::count(flow.waiting),
             of(|it| it.waiting).map_or_else(unknown, |it| format!("{it:.1}")),
             off(waiting, of(|it| it.waiting)),
         ),
         ("waiting time", known(flow.wait_ms), shown(wait), off(flow.wait_ms, wait)),
         ("response time", known(flow.response_ms), shown(response), off(flow.response_ms, response)),
-        ("99 % are handled within", unknown(), shown(of(|it| it.response_p99_ms)), unknown()),
-        ("waits at all", unknown(), of(|it| it.waiting_probability).map_or_else(unknown, percent), unknown()),
+        ("p99 response time", unknown(), shown(of(|it| it.response_p99_ms)), unknown()),
+        ("probability of waiting", unknown(), of(|it| it.waiting_probability).map_or_else(unknown, percent), unknown()),
     ];
     let pairs = [
         Pair { name: "waiting time", measured: flow.wait_ms, predicted: wait },
@@ -69,14 +69,14 @@ fn beside(flow: &GroupFlow) -> Markup {
     html! {
         div.scroll role="region" aria-label="Measured and predicted" tabindex="0" {
             table {
-                thead { tr { th scope="col" { "mean" } th.n scope="col" { "measured" } th.n scope="col" { "M/M/c" } th.n scope="col" { "off by" } } }
+                thead { tr { th scope="col" { "mean" } th.n scope="col" { "measured" } th.n scope="col" { "M/M/c" } th.n scope="col" { "deviation" } } }
                 tbody { @for (name, measured, predicted, off) in rows {
                     tr { th scope="row" { (name) } td.n { (measured) } td.n { (predicted) } td.n { (off) } }
                 } }
             }
             (plot::pairs("Measured and predicted times", &pairs, time))
         }
-        @if flow.over_ms == 0 { p { "Nothing is measured: nobody consumes." } }
+        @if flow.over_ms == 0 { p { "No measurements: the group has no consumers." } }
         @else { p.faint { "Over the last " (time(flow.over_ms.into())) "." } }
     }
 }

@@ -53,14 +53,14 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     let rows: Vec<Row> = groups.into_iter().filter_map(known).collect();
     let body = html! {
         @if there_are_none {
-            (empty("There is no group yet, so nothing flows. The first consumer makes one:", "weft subscribe orders --group billing"))
+            (empty("No consumer groups yet. The first consumer creates its group:", "weft subscribe orders --group billing"))
         } @else {
             (consumers::form(query))
             (by_service(query, &rows, &services))
             h2 { "Groups" }
             (table(query, rows, within.is_some()))
-            @if left_out > 0 { p.faint { (show::counted(left_out as u64, "topic")) " more: their groups have pages of their own." } }
-            p.faint { "Measured over the last minute at most. Predicted is the response time of an M/M/c queue; what is not known was not measured." }
+            @if left_out > 0 { p.faint { (show::counted(left_out as u64, "topic")) " not shown. Each of their groups has its own flow page." } }
+            p.faint { "Measurements cover up to the last minute. The predicted response time is that of an M/M/c queue. A dash means not measured." }
         }
         (called::section(console, query, &services, within))
     };
@@ -75,7 +75,9 @@ fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
     }
     let is_some = |time: &Duration| (1..=u128::from(u32::MAX)).contains(&time.as_millis());
     let time = humantime::parse_duration(text).ok().filter(is_some);
-    let wrong = || Refusal::new(StatusCode::BAD_REQUEST, format!("{text:?} is no time; write it as 200ms or 5s"));
+    let wrong = || {
+        Refusal::new(StatusCode::BAD_REQUEST, format!("{text:?} is not a valid duration; use a form like 200ms or 5s"))
+    };
     time.map(Some).ok_or_else(wrong)
 }
 
@@ -112,7 +114,7 @@ fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
         .text("group", |row: &Row| row.group.name.clone(), link)
         .text("topic", |row| row.group.topic.clone(), |row| to(query, &["topics", &row.group.topic], &row.group.topic))
         .text("handler", |row| row.group.handler.clone(), |row| handler_link(query, &row.group.handler))
-        .number("arrive/s", |row| Some(row.flow.arrivals_per_s), |rate| show::rate(Some(rate)))
+        .number("arrivals/s", |row| Some(row.flow.arrivals_per_s), |rate| show::rate(Some(rate)))
         .number("handled/s", |row| Some(row.flow.consumed_per_s), |rate| show::rate(Some(rate)))
         .count("consumers", |row| Some(row.flow.consumers.into()))
         .text("utilisation", |row| format!("{:012.4}", row.flow.utilisation), busy)
@@ -120,8 +122,9 @@ fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
         .number("service time", |row| measured(row.flow.service_ms), time)
         .number("response time", |row| measured(row.flow.response_ms), time)
         .number("predicted", Row::predicted_ms, time)
-        .number("off by", |row| off(row.flow.response_ms, row.predicted_ms()), difference);
-    let table = if asked { table.plain("needed", |row| html! { (consumers::needed(&row.flow)) }) } else { table };
+        .number("deviation", |row| off(row.flow.response_ms, row.predicted_ms()), difference);
+    let table =
+        if asked { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow)) }) } else { table };
     table.render(query, rows)
 }
 
@@ -152,13 +155,13 @@ fn by_service(query: &Query, rows: &[Row], services: &[Service]) -> Markup {
     let table = Table::new("Services")
         .text("service", |it: &Load<'_>| it.service.to_owned(), |it| super::linked(&it.link, it.service))
         .count("groups", |it| Some(it.groups))
-        .number("arrive/s", |it| Some(it.arrivals_per_s), |rate| show::rate(Some(rate)))
+        .number("arrivals/s", |it| Some(it.arrivals_per_s), |rate| show::rate(Some(rate)))
         .number("service time", |it| measured(it.load * 1e3 / it.arrivals_per_s), time)
-        .number("worked on at once", |it| Some(it.load), |load| format!("{load:.2}"))
+        .number("concurrency", |it| Some(it.load), |load| format!("{load:.2}"))
         .count("healthy instances", |it| it.healthy.map(u64::from));
     html! {
         @if !loads.is_empty() {
-            h2 { "Services that handle events" }
+            h2 { "Handler services" }
             (table.render_all(query, loads.into_values().collect()))
         }
     }

@@ -1,4 +1,4 @@
-//! The way of an event as a Markov chain: each step with its mean time, and how likely the next one is.
+//! The event lifecycle as a Markov chain: the mean time in each state, and the transition probabilities.
 
 use maud::{Markup, html};
 use weft_proto::v1::{EventsWay, GroupFlow};
@@ -32,7 +32,7 @@ const HEIGHT: u32 = 46;
 
 /// The chain, drawn and as a table.
 pub(super) fn drawn(flow: &GroupFlow) -> Markup {
-    let Some(way) = &flow.way else { return html! { p { "No event has come to its end lately." } } };
+    let Some(way) = &flow.way else { return html! { p { "No event has reached a final state recently." } } };
     let Steps { expires, consumed, parked, returns } = Steps::of(way);
     let (transport, wait, work) = (time(way.transport_ms), time(flow.wait_ms), time(flow.service_ms));
     let rows = [
@@ -41,12 +41,12 @@ pub(super) fn drawn(flow: &GroupFlow) -> Markup {
         (
             "handled",
             &work,
-            format!("consumed {}, parked {}, back to wait {}", percent(consumed), percent(parked), percent(returns)),
+            format!("consumed {}, parked {}, requeued {}", percent(consumed), percent(parked), percent(returns)),
         ),
     ];
     html! {
-        div.scroll role="region" aria-label="The way of an event" tabindex="0" {
-            svg.chain width="790" height="210" viewBox="0 0 790 210" role="img" aria-label="The way of an event; the table below says the same" {
+        div.scroll role="region" aria-label="Event lifecycle" tabindex="0" {
+            svg.chain width="790" height="210" viewBox="0 0 790 210" role="img" aria-label="Event lifecycle; the table below has the same data" {
                 (step((130, 73), (220, 73), (175, 64), &percent(1.0)))
                 (step((350, 73), (440, 73), (395, 64), &percent(1.0 - expires)))
                 (step((570, 73), (660, 73), (615, 64), &percent(consumed)))
@@ -63,13 +63,13 @@ pub(super) fn drawn(flow: &GroupFlow) -> Markup {
                 (place((660, 162), "expired", ""))
             }
             table {
-                thead { tr { th scope="col" { "step" } th.n scope="col" { "mean time" } th scope="col" { "what follows" } } }
+                thead { tr { th scope="col" { "step" } th.n scope="col" { "mean time" } th scope="col" { "next state" } } }
                 tbody { @for (name, takes, next) in rows { tr { th scope="row" { (name) } td.n { (takes) } td { (next) } } } }
             }
         }
         p {
-            "Of all events " (percent(way.consumed)) " are consumed, " (percent(way.parked)) " parked, " (percent(way.expired)) " expire. Each is delivered "
-            (format!("{:.2}", way.deliveries)) " times and takes " (time(way.time_ms)) " in all, on average."
+            (percent(way.consumed)) " of events are consumed, " (percent(way.parked)) " are parked and " (percent(way.expired)) " expire. On average, an event is delivered "
+            (format!("{:.2}", way.deliveries)) " times and takes " (time(way.time_ms)) " in total."
         }
     }
 }
