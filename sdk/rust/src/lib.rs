@@ -151,3 +151,8 @@ pub fn traceparent(event: &Event) -> Option<&str> {
 pub fn tombstone(key: impl Into<bytes::Bytes>) -> Event {
     Event { key: key.into(), r#type: weft_batch::TOMBSTONE.to_owned(), ..Event::default() }
 }
+
+/// Compiles the code samples of the manual's SDK guide as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/clients/rust.md")]
+struct Guide;
