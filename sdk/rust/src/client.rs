@@ -117,6 +117,12 @@ impl Builder {
         self
     }
 
+    /// The former name of [`Builder::timeout`].
+    #[deprecated(note = "use `timeout`")]
+    pub fn patience(self, patience: Duration) -> Self {
+        self.timeout(patience)
+    }
+
     /// Sets the interval between HTTP/2 pings, which is also the timeout of each ping. Defaults to 2 seconds.
     ///
     /// If a ping times out, the client drops the connection and reconnects.

@@ -161,6 +161,12 @@ impl ProducerBuilder {
         self
     }
 
+    /// The former name of [`ProducerBuilder::timeout`].
+    #[deprecated(note = "use `timeout`")]
+    pub fn patience(self, patience: Duration) -> Self {
+        self.timeout(patience)
+    }
+
     /// Looks up the topic, obtains a producer ID and starts the producer.
     ///
     /// # Errors
