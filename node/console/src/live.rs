@@ -59,10 +59,14 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
 
 impl Live {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_console_live_pages", "Pages that are kept up to date now", self.open.clone());
+        registry.register(
+            "weft_console_live_pages",
+            "Number of console pages that are receiving live updates",
+            self.open.clone(),
+        );
         registry.register(
             "weft_console_live_refused",
-            "Pages that are not kept up to date because too many others are",
+            "Number of console pages denied live updates because the limit of live pages was reached",
             self.refused.clone(),
         );
     }
