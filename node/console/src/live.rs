@@ -59,10 +59,14 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
 
 impl Live {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_console_live_pages", "Pages that are kept up to date now", self.open.clone());
+        registry.register(
+            "weft_console_live_pages",
+            "Number of console pages that are receiving live updates",
+            self.open.clone(),
+        );
         registry.register(
             "weft_console_live_refused",
-            "Pages that are not kept up to date because too many others are",
+            "Number of console pages denied live updates because the limit of live pages was reached",
             self.refused.clone(),
         );
     }
@@ -72,7 +76,7 @@ impl Live {
         let Ok(permit) = self.places.clone().try_acquire_owned() else {
             self.refused.inc();
             let message =
-                format!("{STREAMS_MAX} pages are kept up to date already; this one is as old as its last load");
+                format!("The limit of {STREAMS_MAX} live pages is reached. Reload this page to see current data");
             return Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
         };
         self.open.inc();
