@@ -19,11 +19,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use weft_control::instances::Instances;
+use weft_control::instances::InstanceManager;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_net::endpoint::Dialer;
-use weft_replicas::Replicas;
+use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
 use weft_storage::Storage;
 
@@ -32,11 +32,16 @@ use crate::config::Config;
 // What the command line needs beside `run`.
 pub use crate::kubernetes::Set;
 pub use weft_api as wire;
-pub use weft_api::reflection;
 pub use weft_auth::{TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;
 pub use weft_telemetry::{LogLevels, VERSION, start_log};
+
+/// The gRPC reflection client of `weft-api`, under the names that earlier releases exported.
+pub mod reflection {
+    pub use weft_api::reflection::*;
+    pub use weft_api::reflection::{DescribeError as Undescribed, DynamicCodec as Dynamic, GrpcChannel as Grpc};
+}
 
 /// How long tasks may take to notice that they are cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,10 +108,10 @@ struct Node {
     storage: Storage,
     links: Links,
     gossip: Gossip,
-    replicas: Replicas,
-    instances: Instances,
-    door: weft_listener::Door,
-    thrift: weft_frontend_thrift::Door,
+    replicas: ReplicaManager,
+    instances: InstanceManager,
+    door: weft_listener::ClientListener,
+    thrift: weft_frontend_thrift::ThriftListener,
     stopping: Stopping,
 }
 

@@ -1,7 +1,7 @@
 //! Converts errors into the error type of a client protocol.
 
-use weft_proto::v1::Error;
 use tonic::Status;
+use weft_proto::v1::Error;
 
 /// The error type of a protocol's streams.
 pub trait ProtocolError: Send + 'static {

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use weft_cluster::errors::{code_of, error, reason, retry_name, retry_of, row_of};
-use weft_proto::v1::{Error, ErrorCode, Retry};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
+use weft_cluster::errors::{code_of, error, reason, retry_name, retry_of, row_of};
+use weft_proto::v1::{Error, ErrorCode, Retry};
 
 /// The domain of every google.rpc.ErrorInfo that Weft sends.
 pub const DOMAIN: &str = "weft";

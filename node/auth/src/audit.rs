@@ -4,6 +4,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::sync::mpsc;
 use weft_batch::codes::reason;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::{Caller, Proof};
@@ -11,10 +15,6 @@ use weft_cluster::ids::Millis;
 use weft_cluster::view::ClusterView;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::registry::Registry;
-use serde::Serialize;
-use tokio::sync::mpsc;
 
 /// Notes that wait to be published; what comes beyond them is counted alone.
 const WAITING_MAX: usize = 1_000;
@@ -23,7 +23,7 @@ const REFUSALS_PER_SECOND: u32 = 20;
 
 /// What somebody has done, or would have. No part of a token is in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Note {
+pub struct AuditRecord {
     /// When, in milliseconds since 1970.
     #[serde(skip)]
     pub at: Millis,
@@ -47,21 +47,24 @@ pub struct Note {
 
 /// Takes notes, and never waits. Cheap to clone; the default takes none.
 #[derive(Clone, Default)]
-pub struct Audit(Option<Arc<Inner>>);
+pub struct AuditLog(Option<Arc<Inner>>);
 
 struct Inner {
     host: Arc<dyn Host>,
-    notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<AuditRecord>,
     /// The second that it is, and the refusals that were noted in it.
     refusals: Mutex<(i64, u32)>,
     left_out: Counter,
 }
 
-impl Audit {
+impl AuditLog {
     /// An audit, and where its notes come out.
-    pub fn new(host: Arc<dyn Host>) -> (Audit, mpsc::Receiver<Note>) {
+    pub fn new(host: Arc<dyn Host>) -> (AuditLog, mpsc::Receiver<AuditRecord>) {
         let (notes, taken) = mpsc::channel(WAITING_MAX);
-        (Audit(Some(Arc::new(Inner { host, notes, refusals: Mutex::default(), left_out: Counter::default() }))), taken)
+        (
+            AuditLog(Some(Arc::new(Inner { host, notes, refusals: Mutex::default(), left_out: Counter::default() }))),
+            taken,
+        )
     }
 
     /// Makes visible what is left out.
@@ -99,7 +102,7 @@ impl Audit {
             inner.left_out.inc();
             return;
         }
-        let note = Note {
+        let note = AuditRecord {
             at,
             is_refusal,
             who: caller.principal.to_string(),
@@ -142,7 +145,7 @@ mod tests {
     #[test]
     fn refusals_are_noted_as_far_as_a_second_has_room() {
         let host = TestHost::new(MemoryDisk::default(), 1);
-        let (audit, mut notes) = Audit::new(host.clone());
+        let (audit, mut notes) = AuditLog::new(host.clone());
         let caller = Caller::anonymous().at(([10, 0, 0, 7], 5_000).into());
         let refusal = error(ErrorCode::PermissionDenied, "no");
         let mut noted = |failure: Option<&Error>, times: u32| {
@@ -163,11 +166,11 @@ mod tests {
 
     #[test]
     fn a_token_that_is_given_for_a_name_is_noted_by_its_id() {
-        let (audit, mut notes) = Audit::new(TestHost::new(MemoryDisk::default(), 1));
+        let (audit, mut notes) = AuditLog::new(TestHost::new(MemoryDisk::default(), 1));
         let token = access::Token::write(0xab, &[0xcd; 32]);
         let refusal = error(ErrorCode::NotFound, format!("there is no role \"{}\" nor weft_up", &token[..64]));
         audit.note(&Caller::anonymous(), "grant role", || format!("role r of {token}"), Some(&refusal));
-        let Note { on, why, .. } = notes.try_recv().expect("it is noted");
+        let AuditRecord { on, why, .. } = notes.try_recv().expect("it is noted");
         assert_eq!([on, why], ["role r of 00000000000000ab", "there is no role \"00000000000000ab\" nor weft_up"]);
     }
 }

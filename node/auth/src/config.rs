@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use weft_batch::shown_url;
 use http::Uri;
 use serde::{Deserialize, Serialize};
+use weft_batch::shown_url;
 
 /// The most that clocks may differ by.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);

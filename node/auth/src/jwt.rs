@@ -2,15 +2,15 @@
 //!
 //! Source: RFC 7519, and what RFC 8725 says of mistakes: the key says the algorithm, and all that is claimed is checked.
 
-use weft_cluster::caller::{Caller, Claims, Proof};
-use weft_cluster::ids::Millis;
-use weft_cluster::registry::check_principal;
-use weft_cluster::registry::names::shown;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prometheus_client::encoding::EncodeLabelValue;
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use weft_cluster::caller::{Caller, Claims, Proof};
+use weft_cluster::ids::Millis;
+use weft_cluster::registry::check_principal;
+use weft_cluster::registry::names::shown;
 
 use super::config::JwtConfig;
 use super::jwks::{ALGORITHMS, Key};

@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_host::{Connection, Disk, Host, Open};
-use weft_net::endpoint::{Dialer, Endpoint, Speaks};
 use bytes::Bytes;
 use http::header::{ACCEPT, HOST, USER_AGENT};
 use http::{Request, StatusCode, Uri};
@@ -14,6 +12,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::time::timeout;
+use weft_host::{Connection, Disk, Host, Open};
+use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
 
 use super::config::JwtConfig;
 
@@ -52,8 +52,9 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, tls_ca: PathBuf) -> Result<Bytes, 
     let port = url.port_u16().unwrap_or(if tls { 443 } else { 80 });
     let address = format!("{}:{port}", url.host().unwrap_or_default());
     let roots = if tls { roots(host, tls_ca).await? } else { RootCertStore::empty() };
-    let endpoint = Endpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
-    let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, Speaks::Http1).await?;
+    let endpoint =
+        InstanceEndpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
+    let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
     let text = |error: hyper::Error| error.to_string();
     let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
     let place = url.path_and_query().map_or("/", |place| place.as_str());

@@ -11,6 +11,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use weft_api::error;
 use weft_cluster::access::{self, Token, is_token};
 use weft_cluster::caller::{Caller, Proof};
@@ -20,14 +24,10 @@ use weft_cluster::view::ClusterView;
 use weft_host::Disk;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName};
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
-pub use audit::{Audit, Note, is_refusal};
+pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
-pub use provider::Provider;
+pub use provider::IdentityProvider;
 
 /// Where a token may be as well: for calls of services that have an `authorization` of their own.
 pub const TOKEN: &str = "weft-token";
@@ -41,7 +41,7 @@ const FILE_BYTES_MAX: u64 = 4 << 10;
 #[serde(default, deny_unknown_fields)]
 pub struct AccessConfig {
     /// Whether callers may do only what their roles allow.
-    pub mode: Mode,
+    pub mode: AccessMode,
     /// A file with a token that `weft token generate` has made: who shows it is `admin` and may do everything. Empty: none.
     pub admin_token_file: PathBuf,
     /// A topic, of the namespace `default`, for events that say what was refused and what administrators have changed. Nobody else can
@@ -70,7 +70,7 @@ impl AccessConfig {
 /// Whether access is enforced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub enum AccessMode {
     /// Everybody may do everything.
     #[default]
     Off,
@@ -99,7 +99,7 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
 /// Names the file and what is wrong with it.
 pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> {
     let jwks = &config.jwt.jwks;
-    if jwks.is_empty() || config.mode == Mode::Off || config.jwt.url().is_some() {
+    if jwks.is_empty() || config.mode == AccessMode::Off || config.jwt.url().is_some() {
         return Ok(());
     }
     let read =
@@ -109,48 +109,48 @@ pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> 
 
 /// Tells who asks. Cheap to clone.
 #[derive(Clone)]
-pub struct Access {
+pub struct Authenticator {
     view: watch::Receiver<Arc<ClusterView>>,
     is_enforced: bool,
-    provider: Option<Arc<Provider>>,
-    audit: Audit,
+    provider: Option<Arc<IdentityProvider>>,
+    audit: AuditLog,
     connections: Connections,
 }
 
-impl Access {
+impl Authenticator {
     /// Of a node that knows this.
-    pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Access {
+    pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Authenticator {
         let is_enforced = view.borrow().enforces_access;
         let connections = Connections::default();
-        Access { view, is_enforced, provider: None, audit: Audit::default(), connections }
+        Authenticator { view, is_enforced, provider: None, audit: AuditLog::default(), connections }
     }
 
     /// The same, that believes the tokens of a provider, too, and has noted whom it does not let in.
-    pub fn with(self, provider: Option<Arc<Provider>>, audit: Audit) -> Access {
-        Access { provider, audit, ..self }
+    pub fn with(self, provider: Option<Arc<IdentityProvider>>, audit: AuditLog) -> Authenticator {
+        Authenticator { provider, audit, ..self }
     }
 
     /// Of a node that does not enforce it.
     #[cfg(any(test, feature = "testing"))]
-    pub fn off() -> Access {
-        Access::over(ClusterView::empty(weft_cluster::ids::NodeId(1)))
+    pub fn off() -> Authenticator {
+        Authenticator::over(ClusterView::empty(weft_cluster::ids::NodeId(1)))
     }
 
     #[cfg(any(test, feature = "testing"))]
-    fn over(view: ClusterView) -> Access {
-        Access::new(watch::channel(Arc::new(view)).1)
+    fn over(view: ClusterView) -> Authenticator {
+        Authenticator::new(watch::channel(Arc::new(view)).1)
     }
 
     /// Of a node that enforces it, and knows this token of `alice`, who is an administrator.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of_alice(token: &str) -> Access {
+    pub fn of_alice(token: &str) -> Authenticator {
         use weft_proto::internal::v1::RegistryState;
         let tokens = vec![Token::read(token).expect("its form is right").record("alice".into(), vec![])];
         let grants = vec![weft_proto::v1::Grant { role: ADMIN.into(), to: "alice".into() }];
         let state = RegistryState { tokens, grants, ..RegistryState::default() };
         let registry = Arc::new(weft_cluster::registry::State::from_proto(state).expect("a good state"));
         let view = ClusterView::empty(weft_cluster::ids::NodeId(1));
-        Access::over(ClusterView { registry, enforces_access: true, ..view })
+        Authenticator::over(ClusterView { registry, enforces_access: true, ..view })
     }
 
     /// Who makes an HTTP or gRPC request from this address, over a connection that has shown a certificate of this name. A token for
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn a_token_names_its_holder_and_goes_no_further() {
         let token = Token::write(1, &[7; 32]);
-        let access = Access::of_alice(&token);
+        let access = Authenticator::of_alice(&token);
         let certified: Arc<str> = "bob".into();
         let who = |headers: &mut HeaderMap| {
             access.of_request(headers, Some(&certified), FROM).map(|caller| caller.principal.to_string())
@@ -279,10 +279,10 @@ mod tests {
         use super::jwt::tests::{Issuer, claims, config};
         let host = weft_host::testing::TestHost::new(weft_host::testing::MemoryDisk::default(), 1);
         let exp = weft_host::Host::wall(&*host).0 / 1_000 + 100;
-        let (issuer, provider) = (Issuer::new(1), Provider::new(host, config(), Arc::new(|_| {})));
+        let (issuer, provider) = (Issuer::new(1), IdentityProvider::new(host, config(), Arc::new(|_| {})));
         provider.believe(issuer.keys(), tokio::time::Instant::now());
         let own = Token::write(1, &[7; 32]);
-        let access = Access::of_alice(&own).with(Some(Arc::new(provider)), Audit::default());
+        let access = Authenticator::of_alice(&own).with(Some(Arc::new(provider)), AuditLog::default());
         let who =
             |headers: &mut HeaderMap| access.of_request(headers, None, FROM).map(|caller| caller.principal.to_string());
         let token = |changes| format!("Bearer {}", issuer.token(&claims(changes)));
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn no_certificate_makes_a_client_a_node_or_a_handler() {
-        let access = Access::of_alice(&Token::write(1, &[7; 32]));
+        let access = Authenticator::of_alice(&Token::write(1, &[7; 32]));
         for name in ["node:n1", "handler:default/orders", "group:ops", "anonymous"] {
             let caller = access.caller(None, Some(&name.into()), FROM).expect("nobody in particular");
             assert_eq!(caller, Caller::anonymous().at(FROM), "{name}");

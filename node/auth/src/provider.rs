@@ -6,12 +6,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_api::error;
-use weft_batch::shown_url;
-use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::ids::Millis;
-use weft_host::{Host, Tasks};
-use weft_proto::v1::{Error, ErrorCode};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -19,12 +13,18 @@ use prometheus_client::registry::Registry;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use weft_api::error;
+use weft_batch::shown_url;
+use weft_cluster::caller::{Caller, Proof};
+use weft_cluster::ids::Millis;
+use weft_host::{Host, Tasks};
+use weft_proto::v1::{Error, ErrorCode};
 
 use super::config::JwtConfig;
 use super::jwks::{self, Key};
 use super::jwt::{self, Fault, Refused};
 use super::key_source;
-use super::{AccessConfig, Mode};
+use super::{AccessConfig, AccessMode};
 
 /// How often the keys are looked at, and how soon again if they could not be had.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ const CALLERS_MAX: usize = 10_000;
 const TOLD_EVERY_MS: u64 = 1_000;
 
 /// Is told when the proof of a caller ends, so that what it has opened ends, too.
-pub(crate) type Ending = Arc<dyn Fn(Millis) + Send + Sync>;
+pub(crate) type CredentialExpiry = Arc<dyn Fn(Millis) + Send + Sync>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Why {
@@ -43,10 +43,10 @@ struct Why {
 }
 
 /// Whoever makes the JSON Web Tokens of callers.
-pub struct Provider {
+pub struct IdentityProvider {
     host: Arc<dyn Host>,
     config: JwtConfig,
-    ending: Ending,
+    ending: CredentialExpiry,
     known: Mutex<Option<Arc<Known>>>,
     /// A token names a key that is not here.
     missed: Notify,
@@ -63,7 +63,7 @@ struct Known {
     callers: Mutex<HashMap<[u8; 32], Caller>>,
 }
 
-impl Provider {
+impl IdentityProvider {
     /// Begins to follow the keys; each `reload` has them looked at. `None`: there is no provider, or nobody is asked who they are.
     ///
     /// # Errors
@@ -71,15 +71,15 @@ impl Provider {
     pub async fn start(
         host: &Arc<dyn Host>,
         config: &AccessConfig,
-        ending: Ending,
+        ending: CredentialExpiry,
         reload: Arc<Notify>,
         tasks: &Tasks,
-    ) -> Result<Option<Arc<Provider>>, String> {
+    ) -> Result<Option<Arc<IdentityProvider>>, String> {
         let AccessConfig { mode, jwt: config, .. } = config;
-        if config.jwks.is_empty() || *mode == Mode::Off {
+        if config.jwks.is_empty() || *mode == AccessMode::Off {
             return Ok(None);
         }
-        let provider = Arc::new(Provider::new(host.clone(), config.clone(), ending));
+        let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), ending));
         if config.url().is_none() {
             provider.look().await?;
         }
@@ -87,8 +87,8 @@ impl Provider {
         Ok(Some(provider))
     }
 
-    pub(super) fn new(host: Arc<dyn Host>, config: JwtConfig, ending: Ending) -> Provider {
-        Provider {
+    pub(super) fn new(host: Arc<dyn Host>, config: JwtConfig, ending: CredentialExpiry) -> IdentityProvider {
+        IdentityProvider {
             host,
             config,
             ending,
@@ -207,7 +207,7 @@ mod tests {
         let ends: Arc<Mutex<Vec<Millis>>> = Arc::default();
         let noted = ends.clone();
         let now = host.wall().0 / 1_000;
-        let provider = Provider::new(host, config(), Arc::new(move |end| noted.lock().push(end)));
+        let provider = IdentityProvider::new(host, config(), Arc::new(move |end| noted.lock().push(end)));
         let issuer = Issuer::new(1);
         let token = issuer.token(&claims(json!({"exp": now + 1_000_000})));
         assert_eq!(provider.caller(&token).expect_err("no keys yet").code(), ErrorCode::NotReady);
@@ -228,7 +228,7 @@ mod tests {
     async fn what_is_said_of_the_keys_url_lets_nobody_in() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = JwtConfig { jwks: "http://me:5ec2e7@127.0.0.1:1/keys?key=5ec2e7".into(), ..config() };
-        let provider = Provider::new(host, config, Arc::new(|_| {}));
+        let provider = IdentityProvider::new(host, config, Arc::new(|_| {}));
         let why = provider.look().await.expect_err("nobody is there");
         assert!(why.starts_with("access.jwt.jwks: http://") && why.contains("127.0.0.1:1/keys"), "{why}");
         assert!(!why.contains("5ec2e7"), "{why}");
@@ -237,9 +237,9 @@ mod tests {
     #[tokio::test]
     async fn a_file_without_keys_keeps_a_node_from_its_start() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
-        let config = AccessConfig { mode: Mode::Enforce, jwt: config(), ..AccessConfig::default() };
+        let config = AccessConfig { mode: AccessMode::Enforce, jwt: config(), ..AccessConfig::default() };
         let tasks = Tasks::new(host.clone());
-        let started = Provider::start(&host, &config, Arc::new(|_| {}), Arc::default(), &tasks).await;
+        let started = IdentityProvider::start(&host, &config, Arc::new(|_| {}), Arc::default(), &tasks).await;
         let why = started.map(drop).expect_err("there is no file");
         assert!(why.starts_with("access.jwt.jwks: keys.json: "), "{why}");
     }

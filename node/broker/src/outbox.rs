@@ -26,10 +26,10 @@ use weft_proto::internal::v1::{
     ConfigureTopic, CreateGroup, CreateTopic, GroupRecord, OutboxPlace, OutboxRecord, OutboxRoute, TopicRecord,
 };
 use weft_proto::v1::{Ack, ErrorCode, Event, StartAt};
-use weft_registry::Registry;
-use weft_shard::Shards;
+use weft_registry::RegistryHandle;
+use weft_shard::ShardManager;
 
-use crate::forward::Forward;
+use crate::forward::Forwarder;
 
 /// Records of a shard that are taken up at a time.
 const RECORDS_PER_TURN: usize = 256;
@@ -44,12 +44,12 @@ const HEADERS_BYTES: u32 = 16 << 10;
 
 /// What is counted.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct OutboxMetrics {
     published: Counter,
     failed: Counter,
 }
 
-impl Metrics {
+impl OutboxMetrics {
     /// Makes them visible under `weft_outbox_*`.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         registry.register("weft_outbox_published", "Events published from outboxes", self.published.clone());
@@ -58,19 +58,25 @@ impl Metrics {
 }
 
 /// Empties the outboxes of this node's shards for as long as the node runs.
-pub fn start(shards: Shards, forward: Forward, registry: Registry, name: &str, tasks: &Tasks) -> Metrics {
-    let metrics = Metrics::default();
+pub fn start(
+    shards: ShardManager,
+    forward: Forwarder,
+    registry: RegistryHandle,
+    name: &str,
+    tasks: &Tasks,
+) -> OutboxMetrics {
+    let metrics = OutboxMetrics::default();
     let outbox = OutboxRelay { shards, forward, registry, caller: Caller::node(name), metrics: metrics.clone() };
     tasks.spawn("outbox", outbox.run());
     metrics
 }
 
 struct OutboxRelay {
-    shards: Shards,
-    forward: Forward,
-    registry: Registry,
+    shards: ShardManager,
+    forward: Forwarder,
+    registry: RegistryHandle,
     caller: Caller,
-    metrics: Metrics,
+    metrics: OutboxMetrics,
 }
 
 impl OutboxRelay {

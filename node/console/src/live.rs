@@ -41,12 +41,12 @@ impl Default for Live {
 }
 
 /// A stream's place among those that may be open.
-struct Place {
+struct StreamPermit {
     open: Gauge,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Place {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         self.open.dec();
     }
@@ -80,7 +80,7 @@ impl Live {
             return Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message).into_page().response(&console, &query);
         };
         self.open.inc();
-        let place = Place { open: self.open.clone(), _permit: permit };
+        let place = StreamPermit { open: self.open.clone(), _permit: permit };
         let mut response = Response::new(StreamBody::new(changes(console, query, closing, place)).boxed_unsync());
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(KIND));
         response
@@ -91,7 +91,7 @@ fn changes(
     console: Console,
     query: Query,
     closing: CancellationToken,
-    place: Place,
+    place: StreamPermit,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
     stream::unfold((String::new(), place), move |(last, place)| {
         let (console, query, closing) = (console.clone(), query.clone(), closing.clone());

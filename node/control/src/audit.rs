@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use weft_auth::Note;
-use weft_broker::sessions::Sessions;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio::sync::mpsc::Receiver;
+use tokio::time::sleep;
+use weft_auth::AuditRecord;
+use weft_broker::sessions::SessionManager;
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::limits::EVENT_BYTES_MAX;
 use weft_proto::internal::v1::CreateTopic;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, PublishRequest, Retry, publish_result};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::registry::Registry;
-use tokio::sync::mpsc::Receiver;
-use tokio::time::sleep;
 
-use crate::metadata::Catalogue;
+use crate::metadata::MetadataStore;
 
 /// Events that are published together.
 const EVENTS_MAX: usize = 100;
@@ -22,9 +22,9 @@ const EVENTS_MAX: usize = 100;
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// The way into the topic.
-pub struct Publisher {
-    pub sessions: Sessions,
-    pub catalogue: Catalogue,
+pub struct AuditPublisher {
+    pub sessions: SessionManager,
+    pub catalogue: MetadataStore,
     /// A topic of the namespace `default`. It is made when there is something to publish.
     pub topic: String,
     /// This node.
@@ -33,7 +33,7 @@ pub struct Publisher {
     pub refused: Counter,
 }
 
-impl Publisher {
+impl AuditPublisher {
     /// Makes visible what it counts.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_audit_published", "Events published to access.audit_topic", self.published.clone());
@@ -46,7 +46,7 @@ impl Publisher {
 
     /// Publishes notes for as long as the node runs. While that fails they wait, and then new ones are left out. What is refused for
     /// good holds up no others.
-    pub async fn run(self, mut notes: Receiver<Note>) {
+    pub async fn run(self, mut notes: Receiver<AuditRecord>) {
         while let Some(first) = notes.recv().await {
             let mut events = vec![self.event(&first)];
             while events.len() < EVENTS_MAX
@@ -72,7 +72,7 @@ impl Publisher {
         tracing::warn!(why = failure.message, topic = self.topic, events, "events of the audit are not taken");
     }
 
-    fn event(&self, note: &Note) -> Event {
+    fn event(&self, note: &AuditRecord) -> Event {
         let kind = if note.is_refusal { "weft.audit.refusal" } else { "weft.audit.change" };
         Event {
             key: note.who.clone().into(),
@@ -139,26 +139,26 @@ mod tests {
     use weft_proto::v1::Quota;
 
     use super::*;
-    use weft_auth::Audit;
-    use weft_broker::forward::testing::{Node, node};
-    use weft_broker::sessions::{EventsConfig, Inboxes};
+    use weft_auth::AuditLog;
+    use weft_broker::forward::testing::{TestNode, node};
+    use weft_broker::sessions::{EventsConfig, ReplyInboxes};
 
     /// Publishes two notes to a topic; how many of them are there, and how many were refused.
-    async fn published(node: &Node, topic: &str) -> (u64, u64) {
+    async fn published(node: &TestNode, topic: &str) -> (u64, u64) {
         let (registry, host) = (node.registry.clone(), node.host.clone());
         let (config, stop) = (EventsConfig::default(), CancellationToken::new());
-        let sessions = Sessions::new(
+        let sessions = SessionManager::new(
             node.forward.clone(),
             registry.clone(),
             config,
             host,
-            Inboxes::default(),
+            ReplyInboxes::default(),
             stop,
-            Audit::default(),
+            AuditLog::default(),
         );
-        let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
+        let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
         let (published, refused) = (Counter::default(), Counter::default());
-        let publisher = Publisher {
+        let publisher = AuditPublisher {
             sessions,
             catalogue,
             topic: topic.to_owned(),
@@ -168,7 +168,7 @@ mod tests {
         };
         let (notes, taken) = mpsc::channel(2);
         for who in ["alice", "bob"] {
-            let note = Note {
+            let note = AuditRecord {
                 at: Millis(1),
                 is_refusal: true,
                 who: who.to_owned(),

@@ -69,12 +69,12 @@ pub struct ConnectionLimits {
 pub struct Acceptor {
     door: &'static str,
     listener: Box<dyn Listener>,
-    places: Arc<Places>,
+    places: Arc<Permits>,
     stop: CancellationToken,
 }
 
 /// The places of a door.
-struct Places {
+struct Permits {
     room: ConnectionLimits,
     metrics: AcceptMetrics,
     taken: Mutex<Occupancy>,
@@ -98,13 +98,13 @@ struct Handshake {
 }
 
 /// Held for as long as a connection is open. Its client begins with a handshake.
-pub struct Place {
-    places: Arc<Places>,
+pub struct ConnectionPermit {
+    places: Arc<Permits>,
     number: u64,
     displaced: CancellationToken,
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Waits for the client's handshake. `None`: it does not end `within` this time, or a newer client needs its place.
     pub async fn handshake<T>(&self, within: Duration, handshake: impl Future<Output = T>) -> Option<T> {
         let made = tokio::select! {
@@ -124,7 +124,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.settle();
         self.places.taken.lock().connections -= 1;
@@ -133,9 +133,9 @@ impl Drop for Place {
     }
 }
 
-impl Places {
+impl Permits {
     /// Waits for a place. Only one may wait.
-    async fn next(self: &Arc<Places>) -> Place {
+    async fn next(self: &Arc<Permits>) -> ConnectionPermit {
         loop {
             match self.take(Instant::now()) {
                 Ok(place) => return place,
@@ -148,7 +148,7 @@ impl Places {
     }
 
     /// Takes a place. Without one the oldest handshake has to go, or is the next to go at the time that is returned.
-    fn take(self: &Arc<Places>, now: Instant) -> Result<Place, Option<Instant>> {
+    fn take(self: &Arc<Permits>, now: Instant) -> Result<ConnectionPermit, Option<Instant>> {
         let ConnectionLimits { connections_max, handshakes_max } = self.room;
         let mut taken = self.taken.lock();
         if taken.connections < connections_max && taken.handshakes.len() < handshakes_max as usize {
@@ -158,7 +158,7 @@ impl Places {
             taken.handshakes.insert(number, Handshake { since: now, displaced: displaced.clone() });
             self.metrics.open.inc();
             self.metrics.handshakes.inc();
-            return Ok(Place { places: self.clone(), number, displaced });
+            return Ok(ConnectionPermit { places: self.clone(), number, displaced });
         }
         let Some((_, Handshake { since, displaced })) = taken.handshakes.first_key_value() else { return Err(None) };
         let until = *since + HANDSHAKE_TIME_MIN;
@@ -182,12 +182,12 @@ impl Acceptor {
         metrics: AcceptMetrics,
         stop: CancellationToken,
     ) -> Acceptor {
-        let places = Places { room, metrics, taken: Mutex::default(), freed: Notify::new() };
+        let places = Permits { room, metrics, taken: Mutex::default(), freed: Notify::new() };
         Acceptor { door, listener, places: Arc::new(places), stop }
     }
 
     /// The next connection, once there is room for it; `None` when the node stops. Dropped before, it may lose one.
-    pub async fn next(&mut self) -> Option<(Connection, Place)> {
+    pub async fn next(&mut self) -> Option<(Connection, ConnectionPermit)> {
         let stop = self.stop.clone();
         tokio::select! {
             biased;
@@ -196,7 +196,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&mut self) -> (Connection, Place) {
+    async fn accept(&mut self) -> (Connection, ConnectionPermit) {
         let mut refused = 0u32;
         loop {
             match self.listener.accept().await {
@@ -257,7 +257,7 @@ mod tests {
         let (_, first) = door.next().await.expect("one after the refusal");
         let (_, second) = door.next().await.expect("another");
         assert_eq!((metrics.refused.get(), metrics.accepted.get(), metrics.open.get()), (1, 2, 2));
-        [&first, &second].into_iter().for_each(Place::settle);
+        [&first, &second].into_iter().for_each(ConnectionPermit::settle);
         {
             let mut third = std::pin::pin!(door.next());
             assert!(third.as_mut().now_or_never().is_none(), "the door is full");

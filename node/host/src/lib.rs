@@ -26,7 +26,7 @@ pub mod threads;
 mod turn;
 mod volatile;
 
-pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, Place};
+pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
 pub use stage::Stage;

@@ -11,7 +11,7 @@ use http::Response;
 use http_body::Frame;
 use prometheus_client::metrics::counter::Counter;
 use tonic::Status;
-use weft_net::http2::{Broken, SendBody};
+use weft_net::http2::{BodySendError, SendBody};
 
 use super::split::SplitMessages;
 
@@ -98,7 +98,7 @@ pub(super) async fn send(
     answer: Response<impl http_body::Body<Data = Bytes>>,
     respond: &mut SendResponse<Bytes>,
     timeout: Duration,
-) -> Result<(), Broken> {
+) -> Result<(), BodySendError> {
     let (head, body) = answer.into_parts();
     let end = body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), end)?;

@@ -1,7 +1,7 @@
 //! The door's memory: one budget for all connections, from which each takes its share.
 
 use bytesize::ByteSize;
-use weft_net::budget::{Budget, Grant};
+use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_net::http2::GATHERED_BYTES_MAX;
 
 use super::ApiConfig;
@@ -19,20 +19,20 @@ const REQUEST_BYTES: u64 = 4 << 10;
 
 /// A connection's share: what it costs, and the window that it may grant its client.
 pub(super) struct Share {
-    grant: Grant,
+    grant: MemoryGrant,
     window: u32,
     window_max: u32,
 }
 
 /// What a request costs while it is served: its headers, what may wait in its send buffer, and its state.
-pub(super) fn request(budget: &Budget, headers_bytes: usize, config: &ApiConfig) -> Option<Grant> {
+pub(super) fn request(budget: &MemoryBudget, headers_bytes: usize, config: &ApiConfig) -> Option<MemoryGrant> {
     budget.take(REQUEST_BYTES + headers_bytes as u64 + config.send_buffer_max.as_u64())
 }
 
 impl Share {
     /// The share of a new connection: with a small window when less than half of the budget is left, none when all is
     /// gone.
-    pub(super) fn new(budget: &Budget, config: &ApiConfig) -> Option<Share> {
+    pub(super) fn new(budget: &MemoryBudget, config: &ApiConfig) -> Option<Share> {
         let window_max = bytes(config.connection_window);
         let start = if budget.left() > budget.bytes_max() / 2 { WINDOW_BYTES_START } else { WINDOW_BYTES_MIN };
         let window = start.min(window_max);
@@ -41,7 +41,7 @@ impl Share {
     }
 
     /// What is left of it for a connection without HTTP/2, which has no windows.
-    pub(super) fn without_window(mut self) -> Grant {
+    pub(super) fn without_window(mut self) -> MemoryGrant {
         // It is less than before.
         self.grant.resize(u64::from(CONNECTION_BYTES));
         self.grant
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn windows_shrink_as_the_budget_does_and_all_comes_back() {
         let config = ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() };
-        let budget = Budget::new(config.memory_max.as_u64(), Gauge::default());
+        let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
         let mut shares: Vec<Share> = std::iter::from_fn(|| Share::new(&budget, &config)).collect();
         let windows: Vec<u32> = shares.iter().map(Share::window).collect();
         assert_eq!(windows[..4], [WINDOW_BYTES_START; 4]);
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn what_nobody_reads_widens_the_window_and_narrows_the_streams() {
         let config = ApiConfig::default();
-        let budget = Budget::new(config.memory_max.as_u64(), Gauge::default());
+        let budget = MemoryBudget::new(config.memory_max.as_u64(), Gauge::default());
         let mut share = Share::new(&budget, &config).expect("there is room");
         let mut seen = Vec::new();
         loop {

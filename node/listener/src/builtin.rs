@@ -12,11 +12,11 @@ use http::{Request, Response};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::Service;
-use weft_auth::Access;
+use weft_auth::Authenticator;
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names;
 use weft_net::http2;
-use weft_net::http2::Broken;
+use weft_net::http2::BodySendError;
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::Inner;
@@ -52,8 +52,8 @@ pub fn is_own(path: &str) -> bool {
 /// Refuses requests to Weft's own API of callers that may not even look. Health and reflection are for everybody.
 ///
 /// # Errors
-/// As of `Access::check_known`.
-pub fn check_known(access: &Access, caller: &Caller, path: &str) -> Result<(), Error> {
+/// As of `Authenticator::check_known`.
+pub fn check_known(access: &Authenticator, caller: &Caller, path: &str) -> Result<(), Error> {
     let is_api = || path.strip_prefix('/').is_some_and(|path| path.starts_with(OWN_PACKAGE));
     if access.is_enforced() && is_api() { access.check_known(caller) } else { Ok(()) }
 }
@@ -108,7 +108,7 @@ pub(super) async fn serve(
             }
         },
     };
-    if outcome == Err(Broken::Stalled) {
+    if outcome == Err(BodySendError::Stalled) {
         door.metrics.stalled.inc();
         if path == SUBSCRIBE_PATH {
             door.metrics.slow_consumers.inc();

@@ -15,7 +15,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_cluster::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
 use weft_host::{Bundle, Stage, YieldOnce, hang_up};
-use weft_net::http2::{IoStats, Traffic, WriteBuffer};
+use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 
 use super::budget::{Share, bytes};
 use super::handshake::{Client, Peer};
@@ -33,7 +33,7 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
     debug_assert_eq!(first.bytes(), PREFACE);
-    let wire = Traffic::new(io).after(first.bytes()).of_http2_client();
+    let wire = MeteredIo::new(io).after(first.bytes()).of_http2_client();
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
     let handshake = builder(&door.config, &share).handshake::<_, Bytes>(wire);
     let connection = match tokio::time::timeout(door.config.handshake_timeout, handshake).await {
@@ -85,7 +85,7 @@ const GATHERED_REQUESTS_MIN: u32 = 4;
 /// A connection that is served.
 struct Served<'a> {
     door: &'a Arc<Inner>,
-    connection: server::Connection<Traffic, Bytes>,
+    connection: server::Connection<MeteredIo, Bytes>,
     ping_pong: PingPong,
     stats: Arc<IoStats>,
     outbox: WriteBuffer,
@@ -117,7 +117,7 @@ enum Step {
 impl<'a> Served<'a> {
     fn new(
         door: &'a Arc<Inner>,
-        mut connection: server::Connection<Traffic, Bytes>,
+        mut connection: server::Connection<MeteredIo, Bytes>,
         stats: Arc<IoStats>,
         outbox: WriteBuffer,
         share: Share,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
 use weft_host::hang_up;
-use weft_net::http2::Traffic;
+use weft_net::http2::MeteredIo;
 
 use super::budget::Share;
 use super::handshake::{Client, Peer};
@@ -43,7 +43,7 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
     let remote = peer.remote;
     let _grant = share.without_window();
     let dropped = CancellationToken::new();
-    let wire = Traffic::new(io).after(first.bytes()).until(&dropped);
+    let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
     let talk = Arc::new(Talk::default());
     let (served, talked) = (door.clone(), talk.clone());
@@ -122,7 +122,7 @@ impl Talk {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.unread.store(false, Ordering::Relaxed);
         let busy = Busy(self.clone());
-        let request = request.map(|body| Asked { body, talk: self.clone() });
+        let request = request.map(|body| RequestBody { body, talk: self.clone() });
         // A request may say its length and be in chunks: what a proxy takes for its end is another place then than what is
         // taken for it here, and what comes behind is not read as a request (RFC 9112 §6.1).
         let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
@@ -156,9 +156,9 @@ impl Talk {
         is_answered.then(|| self.requests())
     }
 
-    fn seen(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> Seen {
+    fn seen(&self, read_bytes: u64, written_bytes: u64, blocked: bool) -> ConnectionSnapshot {
         let busy = self.open.load(Ordering::Relaxed) > 0;
-        Seen { read_bytes, written_bytes, blocked, busy, requests: self.requests() }
+        ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests: self.requests() }
     }
 }
 
@@ -178,12 +178,12 @@ impl Drop for Busy {
 }
 
 /// A request's body.
-struct Asked {
+struct RequestBody {
     body: Incoming,
     talk: Arc<Talk>,
 }
 
-impl Drop for Asked {
+impl Drop for RequestBody {
     fn drop(&mut self) {
         if !http_body::Body::is_end_stream(&self.body) {
             self.talk.unread.store(true, Ordering::Relaxed);
@@ -191,7 +191,7 @@ impl Drop for Asked {
     }
 }
 
-impl http_body::Body for Asked {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -234,7 +234,7 @@ impl http_body::Body for Held {
 
 /// What is seen of a connection at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct ConnectionSnapshot {
     read_bytes: u64,
     written_bytes: u64,
     /// Bytes wait that the system does not take.
@@ -261,7 +261,7 @@ struct Watch {
     handshake_timeout: Duration,
     idle_timeout: Duration,
     write_timeout: Duration,
-    last: Seen,
+    last: ConnectionSnapshot,
     idle_since: Instant,
     /// When the head of a request was seen to have begun.
     begun_at: Option<Instant>,
@@ -277,7 +277,7 @@ impl Watch {
             handshake_timeout: config.handshake_timeout,
             idle_timeout: config.idle_timeout,
             write_timeout: config.write_timeout,
-            last: Seen::default(),
+            last: ConnectionSnapshot::default(),
             idle_since: now,
             begun_at: Some(now),
             stalled_at: None,
@@ -290,7 +290,7 @@ impl Watch {
         self.handshake_timeout.min(self.idle_timeout).min(self.write_timeout) / 2
     }
 
-    fn look(&mut self, now: Instant, seen: Seen) -> Verdict {
+    fn look(&mut self, now: Instant, seen: ConnectionSnapshot) -> Verdict {
         let stalls = seen.blocked && self.last.blocked && seen.written_bytes == self.last.written_bytes;
         self.stalled_at = stalls.then(|| self.stalled_at.unwrap_or(now));
         if seen.busy || seen.requests != self.last.requests {
@@ -319,7 +319,7 @@ mod tests {
         let start = Instant::now();
         let mut watch = Watch::new(&config, start);
         let mut at = |seconds, (read_bytes, written_bytes, blocked, busy, requests)| {
-            let seen = Seen { read_bytes, written_bytes, blocked, busy, requests };
+            let seen = ConnectionSnapshot { read_bytes, written_bytes, blocked, busy, requests };
             watch.look(start + Duration::from_secs(seconds), seen)
         };
         assert_eq!(at(5, (100, 0, false, false, 0)), Verdict::Well, "the head is coming");

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use weft_api::Problem;
-use weft_net::http2::Traffic;
+use weft_net::http2::MeteredIo;
 
 use super::http1::Talk;
 
@@ -20,7 +20,7 @@ const START: &[u8] = b"HTTP/1.1 ";
 
 /// A connection whose bare refusals become problem documents.
 pub(super) struct Explained {
-    wire: Traffic,
+    wire: MeteredIo,
     talk: Arc<Talk>,
     /// The requests so far when the last answer had gone out. Until there is another one, all that is written is hyper's own: what
     /// services say may look the same.
@@ -30,7 +30,7 @@ pub(super) struct Explained {
 }
 
 impl Explained {
-    pub(super) fn new(wire: Traffic, talk: Arc<Talk>) -> Explained {
+    pub(super) fn new(wire: MeteredIo, talk: Arc<Talk>) -> Explained {
         Explained { wire, talk, answered: 0, left: Bytes::new() }
     }
 }

@@ -17,7 +17,7 @@ use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tower::ServiceExt;
 use weft_api::{Problem, over};
-use weft_net::http2::Broken;
+use weft_net::http2::BodySendError;
 use weft_net::http2::headers::request_bytes;
 use weft_proto::v1::ErrorCode;
 
@@ -81,7 +81,7 @@ pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut resp
             }
             Err(refusal) => (refusal.into_response(), None),
         };
-        if body::send(response, &mut respond, timeout).await == Err(Broken::Stalled) {
+        if body::send(response, &mut respond, timeout).await == Err(BodySendError::Stalled) {
             door.metrics.stalled.inc();
             respond.send_reset(h2::Reason::CANCEL);
         }

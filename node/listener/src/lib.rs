@@ -1,7 +1,7 @@
 //! The door for clients: gRPC, and the port that other HTTP requests come to as well.
 //!
 //! gRPC requests to Weft's own services go to `events`, `topics`, `services` and `cluster`; every other gRPC path is a call of a
-//! user's service and goes to `Calls`. What is no gRPC goes to a router. The door owns the connections: their limits, their
+//! user's service and goes to `CallHandler`. What is no gRPC goes to a router. The door owns the connections: their limits, their
 //! memory and their end.
 
 mod body;
@@ -35,14 +35,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use weft_auth::Access;
+use weft_auth::Authenticator;
 use weft_cluster::caller::Caller;
-use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionLimits, Listener, Place, Tasks, hang_up};
-use weft_net::budget::Budget;
+use weft_host::{
+    AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks, hang_up,
+};
+use weft_net::budget::MemoryBudget;
 use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
-pub use metrics::Metrics;
+pub use metrics::ListenerMetrics;
 
 use budget::Share;
 use handshake::{Client, Silence, greet};
@@ -52,23 +54,24 @@ use throttle::Refusals;
 
 /// Serves one call of a user's service, from the request's head to the end of its answer. Dropping the future resets
 /// the stream.
-pub type Calls = Arc<dyn Fn(Request<RecvStream>, SendResponse<Bytes>, Caller) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type CallHandler =
+    Arc<dyn Fn(Request<RecvStream>, SendResponse<Bytes>, Caller) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Whether an HTTP service of a user takes a request.
-pub type Takes = Arc<dyn Fn(&Uri, &HeaderMap) -> bool + Send + Sync>;
+pub type HttpRouteMatcher = Arc<dyn Fn(&Uri, &HeaderMap) -> bool + Send + Sync>;
 
 /// What requests go to.
-pub struct Serves {
+pub struct ClientRoutes {
     /// Those to Weft's own services.
     pub routes: Routes,
     /// Those to users' services.
-    pub calls: Calls,
+    pub calls: CallHandler,
     /// Those that are no gRPC. Each has its `Caller` in the extensions.
     pub http: axum::Router,
     /// Which of these have paths as gRPC has them.
-    pub takes: Takes,
+    pub takes: HttpRouteMatcher,
     /// Who makes them.
-    pub access: Access,
+    pub access: Authenticator,
 }
 
 /// How often it is looked whether all calls have ended.
@@ -84,19 +87,19 @@ pub const REFUSALS_MAX: u32 = 64;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
+pub struct ClientListener {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     routes: Routes,
-    calls: Calls,
+    calls: CallHandler,
     http: axum::Router,
-    takes: Takes,
+    takes: HttpRouteMatcher,
     config: ApiConfig,
-    metrics: Metrics,
+    metrics: ListenerMetrics,
     accept_metrics: AcceptMetrics,
-    budget: Budget,
+    budget: MemoryBudget,
     refusals: Refusals,
     tasks: Tasks,
     /// Connections that are served.
@@ -107,13 +110,19 @@ struct Inner {
     tls: Option<Arc<ServerTls>>,
     /// That a client has tried TLS is in the log.
     tls_told: AtomicBool,
-    access: Access,
+    access: Authenticator,
 }
 
-impl Door {
+impl ClientListener {
     /// A door that has requests served by `serves`. `budget`: `api.memory_max`; `tls`: what `api.tls` names.
-    pub fn new(serves: Serves, budget: Budget, config: ApiConfig, tls: Option<Arc<ServerTls>>, tasks: Tasks) -> Door {
-        let metrics = Metrics::over(&budget);
+    pub fn new(
+        serves: ClientRoutes,
+        budget: MemoryBudget,
+        config: ApiConfig,
+        tls: Option<Arc<ServerTls>>,
+        tasks: Tasks,
+    ) -> ClientListener {
+        let metrics = ListenerMetrics::over(&budget);
         let inner = Inner {
             routes: serves.routes.prepare(),
             calls: serves.calls,
@@ -131,7 +140,7 @@ impl Door {
             access: serves.access,
             config,
         };
-        Door { inner: Arc::new(inner) }
+        ClientListener { inner: Arc::new(inner) }
     }
 
     /// Makes what it counts visible under `weft_api_*`.
@@ -198,7 +207,7 @@ impl Door {
         requests()
     }
 
-    async fn converse(&self, connection: Connection, place: &Place, stop: CancellationToken) {
+    async fn converse(&self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
         let (door, remote) = (&self.inner, connection.remote);
         // Without room for them it is served all the same: the next one is refused.
         let records = door.budget.take(RECORDS_BYTES);

@@ -6,7 +6,7 @@ use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
 use weft_batch::HEADERS_MAX;
 use weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX;
-use weft_net::budget::{Budget, Grant};
+use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 
 /// Bytes of a message's head: whether it is compressed, and its length. Source: the gRPC over HTTP/2 specification.
@@ -48,7 +48,7 @@ const SUBSCRIBE: &[Rule] = &[
 
 /// Where a request's body is, in its messages.
 pub(super) struct Messages {
-    budget: Budget,
+    budget: MemoryBudget,
     limit: &'static str,
     bytes_max: u64,
     head: [u8; HEAD_BYTES],
@@ -57,12 +57,12 @@ pub(super) struct Messages {
     left: usize,
     entries: Entries,
     /// Room for the bytes of a large message, until the next one begins: then it is out of the door's hands.
-    held: Option<Grant>,
+    held: Option<MemoryGrant>,
 }
 
 impl Messages {
     /// Of a request to `path`, whose large messages are held in `budget`.
-    pub(super) fn new(path: &str, message_bytes_max: u64, budget: &Budget) -> Messages {
+    pub(super) fn new(path: &str, message_bytes_max: u64, budget: &MemoryBudget) -> Messages {
         let rules = match path.strip_prefix(EVENTS) {
             Some("Publish") => PUBLISH,
             Some("PublishStream") => PUBLISH_STREAM,
@@ -272,7 +272,7 @@ mod tests {
         let length = u32::try_from(message.encoded_len()).expect("a small one").to_be_bytes();
         let bytes = [&[0], &length[..], &message.encode_to_vec()].concat();
         let said = [1, 3, 7, 1_000, bytes.len()].map(|size| {
-            let budget = Budget::new(1 << 20, Gauge::default());
+            let budget = MemoryBudget::new(1 << 20, Gauge::default());
             let mut messages = Messages::new(path, 9 << 20, &budget);
             // The second one is counted anew.
             let read = bytes.chunks(size).chain(bytes.chunks(size)).try_for_each(|chunk| messages.read(chunk));
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn large_messages_are_refused_by_their_head_or_for_lack_of_room() {
-        let budget = Budget::new(1 << 20, Gauge::default());
+        let budget = MemoryBudget::new(1 << 20, Gauge::default());
         let said = |path: &str, length: u32, bytes: usize| {
             let mut messages = Messages::new(path, 9 << 20, &budget);
             messages.read(&[&[0], &length.to_be_bytes()[..]].concat())?;
@@ -370,7 +370,7 @@ mod tests {
         weft_fuzz::run(&seeds, |input| {
             for path in ["/weft.v1.Events/PublishStream", "/weft.v1.Events/Subscribe", "/weft.v1.Topics/CreateTopic"] {
                 let said = [1, 7, usize::MAX].map(|size| {
-                    let budget = Budget::new(1 << 20, Gauge::default());
+                    let budget = MemoryBudget::new(1 << 20, Gauge::default());
                     let mut messages = Messages::new(path, 9 << 20, &budget);
                     let read = input.chunks(size).try_for_each(|chunk| messages.read(chunk));
                     read.map_err(|status| (status.code(), status.message().to_owned()))

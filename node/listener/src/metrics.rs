@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_net::budget::Budget;
+use weft_net::budget::MemoryBudget;
 use weft_tls::CertificateMetrics;
 
 /// Why a connection is not served.
@@ -53,7 +53,7 @@ struct Ended {
 
 /// Metrics of the door. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct ListenerMetrics {
     refused: Family<Refused, Counter>,
     ended: Family<Ended, Counter>,
     /// Requests of Weft's own services.
@@ -84,10 +84,10 @@ pub struct Metrics {
     pub certificate: CertificateMetrics,
 }
 
-impl Metrics {
+impl ListenerMetrics {
     /// Those of a door with this memory.
-    pub(super) fn over(budget: &Budget) -> Metrics {
-        Metrics { memory_bytes: budget.shown(), ..Metrics::default() }
+    pub(super) fn over(budget: &MemoryBudget) -> ListenerMetrics {
+        ListenerMetrics { memory_bytes: budget.shown(), ..ListenerMetrics::default() }
     }
 
     pub(super) fn refused(&self, reason: Refusal) {

@@ -9,10 +9,10 @@ use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderName, Request, Response};
 use weft_cluster::caller::{Caller, Trace};
 use weft_host::{Bundle, Stage};
-use weft_net::budget::Grant;
+use weft_net::budget::MemoryGrant;
 use weft_net::http2::headers::request_bytes;
 use weft_proto::v1::{Error, ErrorCode};
-use weft_telemetry::Counted;
+use weft_telemetry::GaugeGuard;
 
 use super::handshake::Peer;
 use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
@@ -89,14 +89,14 @@ pub(super) fn dispatch(
 /// Held while a request is open.
 pub(super) struct Open {
     door: Arc<Inner>,
-    _counted: Counted,
-    _grant: Grant,
+    _counted: GaugeGuard,
+    _grant: MemoryGrant,
 }
 
 impl Open {
-    pub(super) fn new(door: Arc<Inner>, grant: Grant) -> Open {
+    pub(super) fn new(door: Arc<Inner>, grant: MemoryGrant) -> Open {
         door.requests.fetch_add(1, Ordering::Relaxed);
-        Open { _counted: Counted::new(door.metrics.open.clone()), _grant: grant, door }
+        Open { _counted: GaugeGuard::new(door.metrics.open.clone()), _grant: grant, door }
     }
 
     async fn during(self, work: impl Future<Output = ()>) {

@@ -11,7 +11,7 @@ use h2::{Reason, SendStream};
 use http::Response;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
-use weft_auth::Access;
+use weft_auth::Authenticator;
 use weft_host::Host;
 use weft_host::testing::{MemoryDisk, TestHost};
 use weft_net::http2::SendBody;
@@ -56,7 +56,7 @@ impl Listener for Streams {
 
 /// A door with a health service of its own; calls are echoed (`ECHO`), answered without end (`POUR`), or not read (`DEAF`).
 struct House {
-    door: Door,
+    door: ClientListener,
     connect: mpsc::Sender<DuplexStream>,
     stop: CancellationToken,
     /// Closes the connections of all clients.
@@ -70,14 +70,14 @@ impl House {
     }
 
     fn open_with(config: ApiConfig, tls: Option<Arc<ServerTls>>) -> House {
-        House::open_for(config, tls, Access::off())
+        House::open_for(config, tls, Authenticator::off())
     }
 
-    fn open_for(config: ApiConfig, tls: Option<Arc<ServerTls>>, access: Access) -> House {
+    fn open_for(config: ApiConfig, tls: Option<Arc<ServerTls>>, access: Authenticator) -> House {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host);
         let (_, health) = tonic_health::server::health_reporter();
-        let calls: Calls = Arc::new(|request, respond, caller| Box::pin(call(request, respond, caller)));
+        let calls: CallHandler = Arc::new(|request, respond, caller| Box::pin(call(request, respond, caller)));
         config.check().expect("a good configuration");
         let http = axum::Router::new()
             .route("/", axum::routing::get(async || "This is Weft\n"))
@@ -87,9 +87,9 @@ impl House {
                 "/ws",
                 axum::routing::get(async |asked: WebSocketUpgrade| asked.protocols(["chat"]).on_upgrade(talk)),
             );
-        let budget = Budget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
-        let serves = Serves { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
-        let door = Door::new(serves, budget, config, tls, tasks.clone());
+        let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
+        let serves = ClientRoutes { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
+        let door = ClientListener::new(serves, budget, config, tls, tasks.clone());
         let (connect, streams) = mpsc::channel(1);
         let stop = CancellationToken::new();
         door.serve(Box::new(Streams(streams)), stop.clone());
@@ -111,7 +111,7 @@ impl House {
         client.ready().await.expect("ready")
     }
 
-    fn metrics(&self) -> &Metrics {
+    fn metrics(&self) -> &ListenerMetrics {
         &self.door.inner.metrics
     }
 

@@ -23,7 +23,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio_util::io::ReaderStream;
 use weft_api::{Problem, over};
-use weft_net::http2::Broken;
+use weft_net::http2::BodySendError;
 use weft_net::http2::headers::OF_CONNECTION;
 use weft_proto::v1::ErrorCode;
 
@@ -61,7 +61,7 @@ pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut resp
             Ok(_held) => serve(&door, request, &mut respond, peer).await,
             Err(refusal) => body::send(refusal.into_response(), &mut respond, door.config.stream_write_timeout).await,
         };
-        if ended == Err(Broken::Stalled) {
+        if ended == Err(BodySendError::Stalled) {
             door.metrics.stalled.inc();
             respond.send_reset(h2::Reason::CANCEL);
         }
@@ -84,7 +84,7 @@ async fn serve(
     request: Request<RecvStream>,
     respond: &mut SendResponse<Bytes>,
     peer: Peer,
-) -> Result<(), Broken> {
+) -> Result<(), BodySendError> {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
     let (served, timeout) = (door.clone(), door.config.stream_write_timeout);
     let service = service_fn(move |request: Request<Incoming>| {
@@ -93,7 +93,7 @@ async fn serve(
     });
     let server = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
     let client = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
-    let Ok((mut requests, client)) = client else { return Err(Broken::Gone) };
+    let Ok((mut requests, client)) = client else { return Err(BodySendError::Gone) };
     // Both ends go on while the talk does, and are through with it once it is a WebSocket.
     let plumbing = async {
         let _ended = tokio::join!(server.with_upgrades(), client.with_upgrades());
@@ -102,7 +102,7 @@ async fn serve(
     let talking = async {
         let (request, said) = to_http1(request);
         let asked = requests.send_request(request);
-        match http_requests::unless_gone(asked, respond).await.ok_or(Broken::Gone)? {
+        match http_requests::unless_gone(asked, respond).await.ok_or(BodySendError::Gone)? {
             Ok(answer) => talk(answer, said, respond, timeout).await,
             Err(error) => {
                 let message = format!("the request is not good: {error}");
@@ -141,7 +141,7 @@ async fn talk(
     said: Received,
     respond: &mut SendResponse<Bytes>,
     timeout: std::time::Duration,
-) -> Result<(), Broken> {
+) -> Result<(), BodySendError> {
     let opened = match answer.status() {
         StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(&mut answer).await.ok(),
         _ => None,

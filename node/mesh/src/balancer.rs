@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use prometheus_client::metrics::counter::Counter;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::registry::Service;
 use weft_cluster::route::{self, Budget, Candidate, Latency};
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
-use prometheus_client::metrics::counter::Counter;
 
-use super::callers::{Called, Callers};
+use super::callers::{CallerStats, Callers};
 use super::config::CallsConfig;
-use super::metrics::{Metrics, Times};
+use super::metrics::{MeshMetrics, Times};
 use super::sampling::Turns;
 
 /// What this node has seen of an instance. The parts are read and written one by one: a choice may be a sample behind.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct InstanceStats {
     in_flight: AtomicU32,
     latency_us: AtomicU64,
     latency_at_us: AtomicU64,
@@ -46,7 +46,7 @@ pub(super) struct Member {
     pub(super) instance: Arc<InstanceRecord>,
     pub(super) home: NodeId,
     hash: u64,
-    pub(super) seen: Arc<Seen>,
+    pub(super) seen: Arc<InstanceStats>,
 }
 
 /// The instances of a service as of one view.
@@ -61,17 +61,17 @@ type ByName<T> = BTreeMap<String, BTreeMap<String, Arc<T>>>;
 
 /// The rotations of all services that are called here; made again when the view has changed.
 pub(super) struct Rotations {
-    metrics: Metrics,
+    metrics: MeshMetrics,
     config: CallsConfig,
     /// By namespace and gRPC service.
     made: RwLock<ByName<Rotation>>,
     /// By namespace and service.
     tallies: Mutex<ByName<Tally>>,
-    seen: Mutex<BTreeMap<InstanceId, Arc<Seen>>>,
+    seen: Mutex<BTreeMap<InstanceId, Arc<InstanceStats>>>,
 }
 
 impl Rotations {
-    pub(super) fn new(config: CallsConfig, metrics: Metrics) -> Self {
+    pub(super) fn new(config: CallsConfig, metrics: MeshMetrics) -> Self {
         Rotations { metrics, config, made: RwLock::default(), tallies: Mutex::default(), seen: Mutex::default() }
     }
 
@@ -132,7 +132,7 @@ impl Rotations {
     }
 
     /// Who has called the services of a namespace, by service and name.
-    pub(super) fn callers(&self, namespace: &str) -> Vec<Called> {
+    pub(super) fn callers(&self, namespace: &str) -> Vec<CallerStats> {
         let tallies = self.tallies.lock();
         let of = tallies.get(namespace).into_iter().flatten();
         of.flat_map(|(service, tally)| tally.callers.of(service)).collect()
@@ -202,7 +202,7 @@ impl Tally {
     }
 }
 
-impl Seen {
+impl InstanceStats {
     fn look(&self, instance: &InstanceRecord, now_us: u64) -> Candidate {
         let in_flight = self.in_flight.load(Ordering::Relaxed);
         Candidate { open: true, weight: instance.weight, in_flight, latency_us: self.latency().at(now_us), hash: 0 }
@@ -238,7 +238,7 @@ impl Seen {
 }
 
 /// A call on its way to an instance.
-pub(super) struct InFlight<'a>(&'a Seen);
+pub(super) struct InFlight<'a>(&'a InstanceStats);
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {

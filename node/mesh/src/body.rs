@@ -6,12 +6,12 @@ use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::time::Duration;
 
-use weft_proto::v1::ErrorCode;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
+use weft_proto::v1::ErrorCode;
 
-use super::failure::Failure;
+use super::failure::CallError;
 use super::protocol::Protocol;
 
 /// Bytes of a request that are kept until its answer begins, so that it can be sent again. A request that is all here
@@ -22,7 +22,7 @@ pub(super) const KEPT_BYTES_MAX: usize = 64 << 10;
 const LEFT_MIN: Duration = Duration::from_micros(1);
 
 /// A piece of a body.
-pub enum Part<P: Protocol> {
+pub enum BodyPart<P: Protocol> {
     /// Bytes; true: they are the last, and nothing follows.
     Data(Bytes, bool),
     /// The end, with trailers.
@@ -32,44 +32,44 @@ pub enum Part<P: Protocol> {
 }
 
 /// Where a body comes from.
-pub trait Source<P: Protocol>: Send {
+pub trait BodySource<P: Protocol>: Send {
     /// The next part, until the end. Cancel-safe.
     ///
     /// # Errors
     /// It will not come to its end.
-    fn next(&mut self) -> impl Future<Output = Result<Part<P>, Failure>> + Send;
+    fn next(&mut self) -> impl Future<Output = Result<BodyPart<P>, CallError>> + Send;
 
     /// So many bytes have been passed on: as many more may come.
     fn release(&mut self, bytes: usize);
 
     /// Takes in what comes while nobody can take parts. Ends only if there will be no more. Cancel-safe.
-    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         pending()
     }
 }
 
 /// Where a body goes.
-pub trait Target<P: Protocol>: Send {
+pub trait BodySink<P: Protocol>: Send {
     /// Sends a part; waits for room.
     ///
     /// # Errors
     /// The other end takes no more.
-    fn put(&mut self, part: Part<P>) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn put(&mut self, part: BodyPart<P>) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Resolves when there is something to do for this end: an error if it takes no more, else `attend` is due.
     /// Cancel-safe.
-    fn due(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn due(&mut self) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Does what is due. Not cancel-safe.
-    fn attend(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn attend(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         async { Ok(()) }
     }
 }
 
 /// Who made the call: where the answer goes.
-pub trait Client<P: Protocol>: Target<P> {
+pub trait CallClient<P: Protocol>: BodySink<P> {
     /// Begins the answer; `end`: there is no body.
-    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), Failure>> + Send;
+    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Whether a part of the answer has gone out.
     fn is_answered(&self) -> bool;
@@ -78,7 +78,7 @@ pub trait Client<P: Protocol>: Target<P> {
 /// Which end of a body has failed, and why.
 #[derive(Debug)]
 pub(super) enum Cut {
-    Source(Failure),
+    Source(CallError),
     Target,
 }
 
@@ -86,7 +86,10 @@ pub(super) enum Cut {
 ///
 /// # Errors
 /// What kept it from coming to its end.
-pub(super) async fn pass<P: Protocol>(source: &mut impl Source<P>, target: &mut impl Target<P>) -> Result<(), Cut> {
+pub(super) async fn pass<P: Protocol>(
+    source: &mut impl BodySource<P>,
+    target: &mut impl BodySink<P>,
+) -> Result<(), Cut> {
     loop {
         let part = tokio::select! {
             biased;
@@ -98,8 +101,8 @@ pub(super) async fn pass<P: Protocol>(source: &mut impl Source<P>, target: &mut 
             }
         };
         let (bytes, end) = match &part {
-            Part::Data(data, end) => (data.len(), *end),
-            Part::Trailers(_) | Part::End => (0, true),
+            BodyPart::Data(data, end) => (data.len(), *end),
+            BodyPart::Trailers(_) | BodyPart::End => (0, true),
         };
         tokio::select! {
             biased;
@@ -119,10 +122,10 @@ pub(super) async fn pass<P: Protocol>(source: &mut impl Source<P>, target: &mut 
 /// Ends only when the request will not come to its end. A target that takes no more says why in its answer, and what the client
 /// says meanwhile is still heard: room for that answer, too.
 pub(super) async fn pass_and_stay<P: Protocol>(
-    source: &mut impl Source<P>,
-    target: &mut impl Target<P>,
+    source: &mut impl BodySource<P>,
+    target: &mut impl BodySink<P>,
     ended: bool,
-) -> Failure {
+) -> CallError {
     match carry_and_stay(source, target, ended).await {
         Err(Cut::Source(failure)) => failure,
         Err(Cut::Target) => source.read_ahead().await,
@@ -130,8 +133,8 @@ pub(super) async fn pass_and_stay<P: Protocol>(
 }
 
 async fn carry_and_stay<P: Protocol>(
-    source: &mut impl Source<P>,
-    target: &mut impl Target<P>,
+    source: &mut impl BodySource<P>,
+    target: &mut impl BodySink<P>,
     ended: bool,
 ) -> Result<Infallible, Cut> {
     if !ended {
@@ -158,7 +161,7 @@ enum End<T> {
 }
 
 /// A request whose head and first bytes are kept, so that it can be sent again.
-pub struct Opening<'a, P: Protocol, S> {
+pub struct ReplayableRequest<'a, P: Protocol, S> {
     head: &'a P::Request,
     deadline: Option<Instant>,
     source: S,
@@ -174,9 +177,9 @@ pub struct Opening<'a, P: Protocol, S> {
     end: End<P::Trailers>,
 }
 
-impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
+impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
     pub(super) fn new(head: &'a P::Request, deadline: Option<Instant>, source: S) -> Self {
-        Opening {
+        ReplayableRequest {
             head,
             deadline,
             source,
@@ -204,10 +207,10 @@ impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
     ///
     /// # Errors
     /// Nothing is left.
-    pub(super) fn left(&self, now: Instant) -> Result<Option<Duration>, Failure> {
+    pub(super) fn left(&self, now: Instant) -> Result<Option<Duration>, CallError> {
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
         match left {
-            Some(left) if left < LEFT_MIN => Err(Failure::refused(
+            Some(left) if left < LEFT_MIN => Err(CallError::refused(
                 ErrorCode::Deadline,
                 "the call's deadline passed before it was sent to an instance",
             )),
@@ -216,7 +219,7 @@ impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
     }
 
     /// Takes what has come already, without waiting.
-    pub(super) fn gather(&mut self) -> Result<(), Failure> {
+    pub(super) fn gather(&mut self) -> Result<(), CallError> {
         while matches!(self.end, End::Open) && self.kept_bytes < KEPT_BYTES_MAX {
             let Some(part) = self.source.next().now_or_never() else { return Ok(()) };
             self.keep(part?);
@@ -224,15 +227,15 @@ impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
         Ok(())
     }
 
-    fn keep(&mut self, part: Part<P>) {
+    fn keep(&mut self, part: BodyPart<P>) {
         match part {
-            Part::Data(data, end) => {
+            BodyPart::Data(data, end) => {
                 self.kept_bytes += data.len();
                 self.kept.push_back(data);
                 self.end = if end { End::Plain } else { End::Open };
             }
-            Part::Trailers(trailers) => self.end = End::Trailers(trailers),
-            Part::End => self.end = End::Plain,
+            BodyPart::Trailers(trailers) => self.end = End::Trailers(trailers),
+            BodyPart::End => self.end = End::Plain,
         }
     }
 
@@ -265,23 +268,23 @@ impl<'a, P: Protocol, S: Source<P>> Opening<'a, P, S> {
     }
 
     /// The next part that is kept, or the end if it is known.
-    fn next_kept(&mut self) -> Option<Part<P>> {
+    fn next_kept(&mut self) -> Option<BodyPart<P>> {
         if self.given < self.kept.len() {
             let data = self.kept[self.given].clone();
             self.given += 1;
             let last = self.given == self.kept.len() && matches!(self.end, End::Plain);
-            return Some(Part::Data(data, last));
+            return Some(BodyPart::Data(data, last));
         }
         match &self.end {
-            End::Trailers(trailers) => Some(Part::Trailers(trailers.clone())),
-            End::Plain => Some(Part::End),
+            End::Trailers(trailers) => Some(BodyPart::Trailers(trailers.clone())),
+            End::Plain => Some(BodyPart::End),
             End::Open => None,
         }
     }
 }
 
-impl<P: Protocol, S: Source<P>> Source<P> for Opening<'_, P, S> {
-    async fn next(&mut self) -> Result<Part<P>, Failure> {
+impl<P: Protocol, S: BodySource<P>> BodySource<P> for ReplayableRequest<'_, P, S> {
+    async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
         if let Some(part) = self.next_kept() {
             return Ok(part);
         }
@@ -289,7 +292,7 @@ impl<P: Protocol, S: Source<P>> Source<P> for Opening<'_, P, S> {
         if self.lost {
             return Ok(part);
         }
-        if let Part::Data(data, _) = &part
+        if let BodyPart::Data(data, _) = &part
             && self.kept_bytes + data.len() > KEPT_BYTES_MAX
         {
             self.lost = true;
@@ -309,7 +312,7 @@ impl<P: Protocol, S: Source<P>> Source<P> for Opening<'_, P, S> {
         }
     }
 
-    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         self.source.read_ahead()
     }
 }

@@ -1,11 +1,11 @@
 //! A call, as far as anything is decided by it.
 
-use weft_cluster::caller::{ANONYMOUS, Caller, Trace};
 use tokio::time::Instant;
+use weft_cluster::caller::{ANONYMOUS, Caller, Trace};
 
 /// Whom a call is for, and what its client allows. Its head and its body go beside it.
 #[derive(Clone, Debug)]
-pub struct Call<'a> {
+pub struct CallSpec<'a> {
     /// Who asks.
     pub caller: Caller,
     /// What its client calls itself; empty: it does not say.
@@ -28,10 +28,10 @@ pub struct Call<'a> {
     pub hops: u32,
 }
 
-impl<'a> Call<'a> {
+impl<'a> CallSpec<'a> {
     /// The same call, as part of this trace.
-    pub(super) fn traced(&self, trace: &Trace) -> Call<'a> {
-        Call { caller: self.caller.traced(trace.clone()), ..self.clone() }
+    pub(super) fn traced(&self, trace: &Trace) -> CallSpec<'a> {
+        CallSpec { caller: self.caller.traced(trace.clone()), ..self.clone() }
     }
 
     /// The name that its client goes by: the one that it gives itself, or has proved. A node that acts by itself has none.

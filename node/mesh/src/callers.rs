@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// Calls of a service by one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Called {
+pub struct CallerStats {
     /// The name that the client goes by.
     pub caller: String,
     /// The service, as it is registered.
@@ -40,9 +40,9 @@ impl Callers {
     }
 
     /// All that are kept, by name.
-    pub(super) fn of(&self, service: &str) -> Vec<Called> {
+    pub(super) fn of(&self, service: &str) -> Vec<CallerStats> {
         let callers = self.0.lock();
-        let called = callers.iter().map(|(caller, made)| Called {
+        let called = callers.iter().map(|(caller, made)| CallerStats {
             caller: caller.to_string(),
             service: service.to_owned(),
             made: *made,

@@ -4,19 +4,19 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
-use weft_host::BoxFuture;
-use weft_proto::v1::Error;
 use futures::FutureExt;
 use futures::future::Shared;
+use weft_host::BoxFuture;
+use weft_proto::v1::Error;
 
 type Index = Result<u64, Error>;
 
 /// Asks the registry's leader for the index of the newest committed entry.
-pub type Newest = Arc<dyn Fn() -> BoxFuture<'static, Index> + Send + Sync>;
+pub type CommitIndexSource = Arc<dyn Fn() -> BoxFuture<'static, Index> + Send + Sync>;
 
 /// Questions to the leader: one at a time, however many calls wait for an answer.
 pub(super) struct News {
-    newest: Newest,
+    newest: CommitIndexSource,
     last: Mutex<Question>,
 }
 
@@ -27,7 +27,7 @@ struct Question {
 }
 
 impl News {
-    pub(super) fn new(newest: Newest) -> News {
+    pub(super) fn new(newest: CommitIndexSource) -> News {
         News { newest, last: Mutex::default() }
     }
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use weft_cluster::errors::over;
-use weft_net::endpoint::Endpoint;
-use weft_proto::v1::ErrorCode;
-use weft_telemetry::Counted;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use weft_cluster::errors::over;
+use weft_net::endpoint::InstanceEndpoint;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::GaugeGuard;
 
-use super::Shared;
-use super::failure::Failure;
+use super::PoolContext;
+use super::failure::CallError;
 
 /// How many calls may be on their way to an instance at a time; others wait.
 pub(super) struct ConcurrencyLimit {
@@ -37,14 +37,18 @@ impl ConcurrencyLimit {
     ///
     /// # Errors
     /// `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`. Not a byte was sent.
-    pub(super) async fn enter(&self, shared: &Shared, endpoint: &Endpoint) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(super) async fn enter(
+        &self,
+        shared: &PoolContext,
+        endpoint: &InstanceEndpoint,
+    ) -> Result<OwnedSemaphorePermit, CallError> {
         if let Ok(place) = self.places.clone().try_acquire_owned() {
             return Ok(place);
         }
         let config = &shared.config;
         let overloaded = |limit: &str, max: usize, message: String| {
             shared.metrics.overloaded.inc();
-            Failure::from(over(ErrorCode::Overloaded, limit, max as u64, message))
+            CallError::from(over(ErrorCode::Overloaded, limit, max as u64, message))
         };
         let _waiting = Waiting::enter(self, shared);
         if self.waiting.load(Ordering::Relaxed) > config.waiting_max {
@@ -67,13 +71,13 @@ impl ConcurrencyLimit {
 /// Counted among those that wait.
 struct Waiting<'a> {
     waiting: &'a AtomicUsize,
-    _queued: Counted,
+    _queued: GaugeGuard,
 }
 
 impl Waiting<'_> {
-    fn enter<'a>(room: &'a ConcurrencyLimit, shared: &Shared) -> Waiting<'a> {
+    fn enter<'a>(room: &'a ConcurrencyLimit, shared: &PoolContext) -> Waiting<'a> {
         room.waiting.fetch_add(1, Ordering::Relaxed);
-        Waiting { waiting: &room.waiting, _queued: Counted::new(shared.metrics.queued.clone()) }
+        Waiting { waiting: &room.waiting, _queued: GaugeGuard::new(shared.metrics.queued.clone()) }
     }
 }
 

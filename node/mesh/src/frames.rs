@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::InstanceId;
 use weft_link::Parts;
@@ -9,11 +12,8 @@ use weft_proto::internal::v1::{
     CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, call_answer, call_frame,
     call_open,
 };
-use bytes::{Bytes, BytesMut};
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use super::failure::{Failed, Failure};
+use super::failure::{CallError, ProxyFailure};
 use super::protocol::{Fields, Head};
 
 /// Field numbers of call.proto.
@@ -168,15 +168,15 @@ pub(super) fn continued(id: u64) -> Parts {
 }
 
 /// A failure as the peer is told it.
-pub(super) fn failure(failed: Failed) -> CallFailure {
+pub(super) fn failure(failed: ProxyFailure) -> CallFailure {
     CallFailure { error: Some(failed.error), not_sent: failed.not_sent, homeless: failed.homeless }
 }
 
 /// A failure as the peer tells it. It is the home node that knows whether the instance could be reached.
-pub(super) fn failed(failure: CallFailure) -> Failure {
+pub(super) fn failed(failure: CallFailure) -> CallError {
     let error = failure.error.unwrap_or_default();
     let unreachable = failure.not_sent && error.code() == weft_proto::v1::ErrorCode::Unreachable;
-    Failure::Failed(Failed { error, not_sent: failure.not_sent, unreachable, homeless: failure.homeless })
+    CallError::Failed(ProxyFailure { error, not_sent: failure.not_sent, unreachable, homeless: failure.homeless })
 }
 
 /// The head of a request.

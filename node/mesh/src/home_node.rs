@@ -5,22 +5,22 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_host::{BoxFuture, Stage};
 use weft_link::{Lane, LinkStream, Parts};
 use weft_proto::internal::v1::{CallHead, InstanceRecord, call_answer};
 use weft_proto::v1::ErrorCode;
-use weft_telemetry::{Counted, Kind, Span};
-use bytes::Bytes;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
 
-use super::body::{Client, Opening, Part, Source, Target};
-use super::failure::Failure;
+use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest};
+use super::failure::CallError;
 use super::link_stream::{LinkClient, LinkSource};
 use super::protocol::Head;
-use super::{Calls, Protocol, Router, frames, link_stream};
+use super::{CallProxy, CallRouter, Protocol, frames, link_stream};
 
 /// The largest answer that goes back as one frame.
 const WHOLE_ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -30,9 +30,9 @@ const CANCELLED: u32 = 8;
 const WHOLE_ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// A call that a peer has brought.
-type Accepted<P> = (<P as Protocol>::Request, Option<Instant>, Arc<InstanceRecord>, Option<Span>);
+type Accepted<P> = (<P as Protocol>::Request, Option<Instant>, Arc<InstanceRecord>, Option<TraceSpan>);
 
-impl<P: Protocol> Calls<P> {
+impl<P: Protocol> CallProxy<P> {
     /// Serves a whole call of another node: a request of the call lane.
     pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
         let calls = self.clone();
@@ -48,7 +48,7 @@ impl<P: Protocol> Calls<P> {
             let mut work = Box::pin(async move {
                 // It lasts until the call is over.
                 let _span = span;
-                let request = Opening::new(&request, deadline, Whole(Some(body)));
+                let request = ReplayableRequest::new(&request, deadline, Whole(Some(body)));
                 let ended = serving.serve(&instance, request, &mut client).await;
                 client.end(ended).await
             });
@@ -75,7 +75,7 @@ impl<P: Protocol> Calls<P> {
         let mut client = LinkClient::new(target);
         let ended = match self.accept(head).await {
             Ok((request, deadline, instance, _span)) => {
-                self.serve(&instance, Opening::new(&request, deadline, source), &mut client).await
+                self.serve(&instance, ReplayableRequest::new(&request, deadline, source), &mut client).await
             }
             Err(failure) => Err(failure),
         };
@@ -87,7 +87,7 @@ impl<P: Protocol> Calls<P> {
     ///
     /// # Errors
     /// `UNREACHABLE` if the instance is gone; not sent.
-    async fn accept(&self, mut head: CallHead) -> Result<Accepted<P>, Failure> {
+    async fn accept(&self, mut head: CallHead) -> Result<Accepted<P>, CallError> {
         let now = Instant::now();
         let id = InstanceId(head.instance);
         let caller = Caller::from_wire(head.caller.take());
@@ -98,12 +98,12 @@ impl<P: Protocol> Calls<P> {
             // A box of its own, so that it takes no room in calls that do not wait.
             None => Box::pin(self.router.learn(id, now, deadline)).await.ok_or_else(|| {
                 tracing::debug!(%caller, instance = %id, "a call comes for an instance that is not known here");
-                Failure::homeless(format!("instance {id} is not known at its home node (any more)"))
+                CallError::homeless(format!("instance {id} is not known at its home node (any more)"))
             })?,
         };
         let request = frames::request_of(&mut head);
-        let request: P::Request = request.map_err(|reason| Failure::refused(ErrorCode::InvalidArgument, reason))?;
-        let span = self.router.tracer.follow(&caller.trace, Kind::Client, || "call an instance".into());
+        let request: P::Request = request.map_err(|reason| CallError::refused(ErrorCode::InvalidArgument, reason))?;
+        let span = self.router.tracer.follow(&caller.trace, SpanKind::Client, || "call an instance".into());
         let span = span.map(|span| span.with("server.address", instance.address.as_str()));
         let within = span.as_ref().and_then(|span| request.traced(span.trace()));
         Ok((within.unwrap_or(request), deadline, instance, span))
@@ -112,23 +112,23 @@ impl<P: Protocol> Calls<P> {
     async fn serve(
         &self,
         instance: &InstanceRecord,
-        mut request: Opening<'_, P, impl Source<P>>,
-        client: &mut impl Client<P>,
-    ) -> Result<(), Failure> {
+        mut request: ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
         let counted = self.metrics();
         counted.served.inc();
-        let _open = Counted::new(&counted.served_open);
+        let _open = GaugeGuard::new(&counted.served_open);
         request.gather()?;
         let deadline = request.deadline();
         let local = pin!(self.local(instance, &mut request, client, || {}));
         match deadline {
-            Some(deadline) => timeout_at(deadline, local).await.unwrap_or_else(|_| Err(Failure::late())),
+            Some(deadline) => timeout_at(deadline, local).await.unwrap_or_else(|_| Err(CallError::late())),
             None => local.await,
         }
     }
 }
 
-impl Router {
+impl CallRouter {
     /// An instance that this node does not know of. If its copy of the registry is too old for it (a node that has just
     /// started), it waits as long as a call waits for an instance.
     async fn learn(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {
@@ -141,23 +141,23 @@ impl Router {
     }
 }
 
-fn answer_of(failure: Failure) -> Parts {
+fn answer_of(failure: CallError) -> Parts {
     frames::answer(match failure {
-        Failure::Failed(failed) => call_answer::Answer::Failure(frames::failure(failed)),
-        Failure::Reset(code) => call_answer::Answer::Reset(code),
+        CallError::Failed(failed) => call_answer::Answer::Failure(frames::failure(failed)),
+        CallError::Reset(code) => call_answer::Answer::Reset(code),
         // Nobody reads it.
-        Failure::Gone => call_answer::Answer::Reset(CANCELLED),
+        CallError::Gone => call_answer::Answer::Reset(CANCELLED),
     })
 }
 
 /// A whole body.
 struct Whole(Option<Bytes>);
 
-impl<P: Protocol> Source<P> for Whole {
-    async fn next(&mut self) -> Result<Part<P>, Failure> {
+impl<P: Protocol> BodySource<P> for Whole {
+    async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
         match self.0.take().filter(|data| !data.is_empty()) {
-            Some(data) => Ok(Part::Data(data, true)),
-            None => Ok(Part::End),
+            Some(data) => Ok(BodyPart::Data(data, true)),
+            None => Ok(BodyPart::End),
         }
     }
     fn release(&mut self, _bytes: usize) {}
@@ -166,7 +166,7 @@ impl<P: Protocol> Source<P> for Whole {
 /// The client's node of a whole call: its answer is gathered, and goes back as one frame if it is short and quick.
 /// Otherwise a stream of its own takes it.
 struct WholeClient<P: Protocol> {
-    router: Arc<Router>,
+    router: Arc<CallRouter>,
     from: NodeId,
     id: u64,
     state: State<P>,
@@ -181,12 +181,12 @@ enum State<P: Protocol> {
 }
 
 impl<P: Protocol> WholeClient<P> {
-    fn new(router: Arc<Router>, from: NodeId, id: u64, tell: oneshot::Sender<()>) -> Self {
+    fn new(router: Arc<CallRouter>, from: NodeId, id: u64, tell: oneshot::Sender<()>) -> Self {
         WholeClient { router, from, id, state: State::Waiting, tell: Some(tell) }
     }
 
     /// The answer to the lane's request, unless it goes on in a stream.
-    async fn end(self, ended: Result<(), Failure>) -> Option<Parts> {
+    async fn end(self, ended: Result<(), CallError>) -> Option<Parts> {
         match (self.state, ended) {
             (State::Streaming { client, .. }, ended) => {
                 client.end(ended).await;
@@ -201,12 +201,12 @@ impl<P: Protocol> WholeClient<P> {
     }
 
     /// Opens a stream for what is here and what follows.
-    async fn stream(&mut self) -> Result<(), Failure> {
+    async fn stream(&mut self) -> Result<(), CallError> {
         let State::Gathering { head, data, .. } = std::mem::replace(&mut self.state, State::Waiting) else {
             unreachable!("only a gathered answer is streamed")
         };
         let opened = self.router.links.open(self.from, Lane::Call).await;
-        let (back, mut target) = link_stream::ends(opened.map_err(|_| Failure::Gone)?, true);
+        let (back, mut target) = link_stream::ends(opened.map_err(|_| CallError::Gone)?, true);
         target.say(frames::continued(self.id)).await?;
         if let Some(tell) = self.tell.take() {
             let _ = tell.send(());
@@ -215,14 +215,14 @@ impl<P: Protocol> WholeClient<P> {
         client.head(head, false).await?;
         // Within the first credit: nothing has to come back for it.
         for data in data {
-            client.put(Part::Data(data, false)).await?;
+            client.put(BodyPart::Data(data, false)).await?;
         }
         self.state = State::Streaming { client, back: Box::new(back) };
         Ok(())
     }
 
     /// Passes a part on, on the stream.
-    async fn pass_on(&mut self, part: Part<P>) -> Result<(), Failure> {
+    async fn pass_on(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         let State::Streaming { client, back } = &mut self.state else { unreachable!("the stream is open") };
         tokio::select! {
             biased;
@@ -232,31 +232,31 @@ impl<P: Protocol> WholeClient<P> {
     }
 }
 
-impl<P: Protocol> Target<P> for WholeClient<P> {
-    async fn put(&mut self, part: Part<P>) -> Result<(), Failure> {
+impl<P: Protocol> BodySink<P> for WholeClient<P> {
+    async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match &mut self.state {
             State::Waiting => unreachable!("an answer begins with its head"),
             State::Gathering { data, bytes, trailers, .. } => match part {
-                Part::Data(more, _) if *bytes + more.len() <= WHOLE_ANSWER_BYTES_MAX => {
+                BodyPart::Data(more, _) if *bytes + more.len() <= WHOLE_ANSWER_BYTES_MAX => {
                     *bytes += more.len();
                     data.push(more);
                     Ok(())
                 }
-                Part::Data(..) => {
+                BodyPart::Data(..) => {
                     self.stream().await?;
                     self.pass_on(part).await
                 }
-                Part::Trailers(last) => {
+                BodyPart::Trailers(last) => {
                     *trailers = Some(last);
                     Ok(())
                 }
-                Part::End => Ok(()),
+                BodyPart::End => Ok(()),
             },
             State::Streaming { .. } => self.pass_on(part).await,
         }
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         match &mut self.state {
             State::Waiting => pending().await,
             State::Gathering { since, .. } => {
@@ -271,7 +271,7 @@ impl<P: Protocol> Target<P> for WholeClient<P> {
         }
     }
 
-    async fn attend(&mut self) -> Result<(), Failure> {
+    async fn attend(&mut self) -> Result<(), CallError> {
         match &mut self.state {
             State::Waiting => Ok(()),
             State::Gathering { .. } => self.stream().await,
@@ -280,8 +280,8 @@ impl<P: Protocol> Target<P> for WholeClient<P> {
     }
 }
 
-impl<P: Protocol> Client<P> for WholeClient<P> {
-    async fn head(&mut self, head: P::Response, _end: bool) -> Result<(), Failure> {
+impl<P: Protocol> CallClient<P> for WholeClient<P> {
+    async fn head(&mut self, head: P::Response, _end: bool) -> Result<(), CallError> {
         let since = Instant::now();
         self.state = State::Gathering { head, since, data: Vec::new(), bytes: 0, trailers: None };
         Ok(())

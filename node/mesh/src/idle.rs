@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_net::endpoint::Endpoint;
 use tokio::time::Instant;
+use weft_net::endpoint::InstanceEndpoint;
 
 use super::CallsConfig;
 
@@ -18,7 +18,7 @@ pub(super) struct Age {
 
 impl Age {
     /// Of one that was just opened.
-    pub(super) fn new(endpoint: &Endpoint, config: &CallsConfig) -> Age {
+    pub(super) fn new(endpoint: &InstanceEndpoint, config: &CallsConfig) -> Age {
         let now = Instant::now();
         Age { idle_since: now, until: endpoint.is_named().then(|| now + config.resolve_interval) }
     }

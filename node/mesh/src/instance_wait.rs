@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::body::{Part, Source};
-use super::failure::Failure;
+use super::body::{BodyPart, BodySource};
+use super::failure::CallError;
 use super::protocol::Protocol;
 
 /// When the newest piece of a request's body was passed on.
@@ -33,8 +33,8 @@ pub(super) struct Watched<'a, S> {
     pub(super) passed: &'a LastPassed,
 }
 
-impl<P: Protocol, S: Source<P>> Source<P> for Watched<'_, S> {
-    fn next(&mut self) -> impl Future<Output = Result<Part<P>, Failure>> + Send {
+impl<P: Protocol, S: BodySource<P>> BodySource<P> for Watched<'_, S> {
+    fn next(&mut self) -> impl Future<Output = Result<BodyPart<P>, CallError>> + Send {
         self.source.next()
     }
 
@@ -43,7 +43,7 @@ impl<P: Protocol, S: Source<P>> Source<P> for Watched<'_, S> {
         self.source.release(bytes);
     }
 
-    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         self.source.read_ahead()
     }
 }

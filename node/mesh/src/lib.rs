@@ -37,7 +37,12 @@ mod tests;
 mod thrift;
 
 use parking_lot::Mutex;
-use weft_auth::Audit;
+use prometheus_client::metrics::gauge::Gauge;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use weft_auth::AuditLog;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::quota::Rates;
 use weft_cluster::registry::names;
@@ -46,38 +51,33 @@ use weft_cluster::{rng, route};
 use weft_host::instants::interval;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
-use weft_net::budget::Budget;
+use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::InstanceRecord;
-use weft_telemetry::decisions::Decisions;
-use weft_telemetry::{Counted, Telemetry, Tracer};
-use prometheus_client::metrics::gauge::Gauge;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use weft_telemetry::decisions::DecisionLog;
+use weft_telemetry::{GaugeGuard, Telemetry, Tracer};
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-pub use body::{Client, Part, Source, Target};
-pub use buffered::Whole;
-pub use call::Call;
-pub use callers::Called;
-pub use commit_index::Newest;
+pub use body::{BodyPart, BodySink, BodySource, CallClient};
+pub use buffered::BufferedResponse;
+pub use call::CallSpec;
+pub use callers::CallerStats;
+pub use commit_index::CommitIndexSource;
 pub use config::CallsConfig;
-pub use failure::Failure;
-pub use http1::bodies::{Answering, Given, Taker, answer};
+pub use failure::CallError;
+pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, answer};
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
-pub use http1::{Found, Http, Request as HttpRequest, TIMEOUT as HTTP_TIMEOUT};
-pub use http2::pool::Http2;
-pub use http2::unary::Unanswered;
-pub use metrics::Metrics;
+pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT};
+pub use http2::pool::Http2Pool;
+pub use http2::unary::UnaryError;
+pub use metrics::MeshMetrics;
 #[cfg(any(test, feature = "testing"))]
 pub use metrics::ServiceLabel;
 pub use protocol::Protocol;
-pub use thrift::{Answer as ThriftAnswer, Request as ThriftRequest, Thrift};
+pub use thrift::{ThriftAnswer, ThriftPool, ThriftRequest};
 
 use balancer::Rotations;
 use commit_index::News;
@@ -89,7 +89,7 @@ use sampling::Turns;
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// What calls need of the node.
-pub struct Parts {
+pub struct MeshParts {
     /// The world.
     pub host: Arc<dyn Host>,
     /// Where its tasks run.
@@ -101,7 +101,7 @@ pub struct Parts {
     /// Who is there, and who serves what.
     pub view: watch::Receiver<Arc<ClusterView>>,
     /// The way to the registry's leader.
-    pub newest: Newest,
+    pub newest: CommitIndexSource,
     /// Settings.
     pub config: CallsConfig,
     /// `thrift.message_bytes_max`.
@@ -111,37 +111,37 @@ pub struct Parts {
     /// Told when an instance whose home is here could not be reached, or a connection to it broke. Must not block.
     pub failed: OnFailed,
     /// Where a few calls are noted.
-    pub decisions: Decisions,
+    pub decisions: DecisionLog,
     /// Notes calls that their callers may not make.
-    pub audit: Audit,
+    pub audit: AuditLog,
 }
 
 /// How the room of the instances is told that one could not be reached.
 pub type OnFailed = Arc<dyn Fn(InstanceId, &str) + Send + Sync>;
 
 /// Calls in one protocol. Cheap to clone.
-pub struct Calls<P: Protocol> {
-    router: Arc<Router>,
+pub struct CallProxy<P: Protocol> {
+    router: Arc<CallRouter>,
     /// The connections to instances whose home is here.
     pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
 }
 
 /// What decides about calls, in whatever protocol they are: all choose by the same state and keep the same limits.
-pub struct Router {
+pub struct CallRouter {
     me: NodeId,
     /// `access.mode`.
     enforces_access: bool,
-    audit: Audit,
+    audit: AuditLog,
     /// What clients have taken of the quotas of their namespaces.
     quotas: Rates,
-    shared: Arc<Shared>,
+    shared: Arc<PoolContext>,
     tracer: Tracer,
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
     news: News,
     rotations: Rotations,
     continuations: Continuations,
-    decisions: Decisions,
+    decisions: DecisionLog,
     /// Of failed calls that are noted.
     failures: Turns,
     rng: AtomicU64,
@@ -151,24 +151,24 @@ pub struct Router {
 }
 
 /// What connections need.
-pub struct Shared {
+pub struct PoolContext {
     dialer: Dialer,
     tasks: Tasks,
     config: CallsConfig,
     /// `thrift.message_bytes_max`.
     thrift_bytes_max: u64,
-    metrics: Metrics,
+    metrics: MeshMetrics,
     /// What calls may hold of what nobody reads.
-    unread: Budget,
+    unread: MemoryBudget,
     /// One for each connection to an instance that there may be.
     places: Arc<Semaphore>,
     failed: OnFailed,
 }
 
-impl Router {
+impl CallRouter {
     /// A router that has seen nothing yet.
-    pub fn new(parts: Parts) -> Arc<Router> {
-        let Parts {
+    pub fn new(parts: MeshParts) -> Arc<CallRouter> {
+        let MeshParts {
             host,
             tasks,
             links,
@@ -182,12 +182,12 @@ impl Router {
             decisions,
             audit,
         } = parts;
-        let metrics = Metrics::new(telemetry.label_sets_max);
+        let metrics = MeshMetrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
         let rotations = Rotations::new(config.clone(), metrics.clone());
-        let unread = Budget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
+        let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
         let places = Arc::new(Semaphore::new(config.connections_total_max as usize));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PoolContext {
             dialer,
             tasks: tasks.clone(),
             config,
@@ -198,7 +198,7 @@ impl Router {
             failed,
         });
         let enforces_access = view.borrow().enforces_access;
-        Arc::new(Router {
+        Arc::new(CallRouter {
             me: links.me().id,
             enforces_access,
             audit,
@@ -220,7 +220,7 @@ impl Router {
 
     /// One more call waits until the guard drops; `None` if `calls.waiting_max` do already.
     fn wait_in_line(&self) -> Option<InLine<'_>> {
-        let counted = Counted::new(&self.shared.metrics.waiting);
+        let counted = GaugeGuard::new(&self.shared.metrics.waiting);
         let line = InLine { waiting: &self.waiting, _counted: counted };
         (self.waiting.fetch_add(1, Ordering::Relaxed) < self.shared.config.waiting_max).then_some(line)
     }
@@ -234,28 +234,28 @@ impl Router {
     }
 }
 
-impl<P: Protocol> Clone for Calls<P> {
+impl<P: Protocol> Clone for CallProxy<P> {
     fn clone(&self) -> Self {
-        Calls { router: self.router.clone(), pools: self.pools.clone() }
+        CallProxy { router: self.router.clone(), pools: self.pools.clone() }
     }
 }
 
-impl<P: Protocol> Calls<P> {
+impl<P: Protocol> CallProxy<P> {
     /// Starts to carry calls as `router` decides.
-    pub fn start(router: Arc<Router>) -> Calls<P> {
+    pub fn start(router: Arc<CallRouter>) -> CallProxy<P> {
         let tasks = router.shared.tasks.clone();
-        let calls = Calls { router, pools: Arc::default() };
+        let calls = CallProxy { router, pools: Arc::default() };
         tasks.spawn("calls sweep", calls.clone().sweep());
         calls
     }
 
     /// What it counts.
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &MeshMetrics {
         &self.router.shared.metrics
     }
 
     /// Who has called the services of a namespace through this node, in whatever protocol; clients without a name left out.
-    pub fn callers(&self, namespace: &str) -> Vec<Called> {
+    pub fn callers(&self, namespace: &str) -> Vec<CallerStats> {
         self.router.rotations.callers(names::namespace_or_default(namespace))
     }
 
@@ -266,7 +266,7 @@ impl<P: Protocol> Calls<P> {
     }
 
     /// The fields that lead to the key of a call in its arguments, where its service says so: see `Service::key_fields`.
-    pub fn key_fields(&self, call: &Call<'_>) -> Option<Vec<i16>> {
+    pub fn key_fields(&self, call: &CallSpec<'_>) -> Option<Vec<i16>> {
         let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service).ok()?;
         service.key_fields(call.service, call.method)
@@ -309,7 +309,7 @@ impl<P: Protocol> Calls<P> {
 /// A call that waits.
 struct InLine<'a> {
     waiting: &'a AtomicUsize,
-    _counted: Counted<&'a Gauge>,
+    _counted: GaugeGuard<&'a Gauge>,
 }
 
 impl Drop for InLine<'_> {

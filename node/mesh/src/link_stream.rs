@@ -9,14 +9,14 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use weft_link::{FrameReceiver, FrameSender, LinkStream, Parts};
-use weft_proto::internal::v1::{CallFrame, call_frame};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore};
+use weft_link::{FrameReceiver, FrameSender, LinkStream, Parts};
+use weft_proto::internal::v1::{CallFrame, call_frame};
 
-use super::body::{Client, Part, Source, Target};
-use super::failure::Failure;
+use super::body::{BodyPart, BodySink, BodySource, CallClient};
+use super::failure::CallError;
 use super::frames;
 use super::protocol::Protocol;
 
@@ -53,8 +53,8 @@ pub(super) struct LinkSource<P: Protocol> {
 
 enum Item<P: Protocol> {
     Head(P::Response, bool),
-    Part(Part<P>),
-    Failure(Failure),
+    Part(BodyPart<P>),
+    Failure(CallError),
 }
 
 /// What goes out on a call's stream.
@@ -82,7 +82,7 @@ pub(super) fn ends<P: Protocol>(stream: LinkStream, from_client: bool) -> (LinkS
 
 impl<P: Protocol> LinkSource<P> {
     /// The head of the answer, and whether it is all. Cancel-safe.
-    async fn head(&mut self) -> Result<(P::Response, bool), Failure> {
+    async fn head(&mut self) -> Result<(P::Response, bool), CallError> {
         match self.item().await? {
             Item::Head(head, end) => Ok((head, end)),
             Item::Failure(failure) => Err(failure),
@@ -91,12 +91,12 @@ impl<P: Protocol> LinkSource<P> {
     }
 
     /// The answer: its head, its body, and whether that is empty.
-    pub(super) async fn begin(mut self) -> Result<(P::Response, LinkSource<P>, bool), Failure> {
+    pub(super) async fn begin(mut self) -> Result<(P::Response, LinkSource<P>, bool), CallError> {
         let (head, end) = self.head().await?;
         Ok((head, self, end))
     }
 
-    async fn item(&mut self) -> Result<Item<P>, Failure> {
+    async fn item(&mut self) -> Result<Item<P>, CallError> {
         loop {
             if let Some(item) = self.items.pop_front() {
                 return Ok(item);
@@ -140,13 +140,13 @@ impl<P: Protocol> LinkSource<P> {
             call_frame::Frame::Data(data) if data.is_empty() => return Ok(()),
             call_frame::Frame::Data(data) => {
                 self.window = self.window.checked_sub(data.len()).ok_or("more data than its credit")?;
-                Item::Part(Part::Data(data, false))
+                Item::Part(BodyPart::Data(data, false))
             }
             call_frame::Frame::Trailers(trailers) => {
                 self.ended = true;
                 match trailers.trailers.is_empty() {
-                    true => Item::Part(Part::End),
-                    false => Item::Part(Part::Trailers(frames::trailers_of(trailers.trailers)?)),
+                    true => Item::Part(BodyPart::End),
+                    false => Item::Part(BodyPart::Trailers(frames::trailers_of(trailers.trailers)?)),
                 }
             }
             call_frame::Frame::Response(head) => {
@@ -159,7 +159,7 @@ impl<P: Protocol> LinkSource<P> {
             }
             call_frame::Frame::Reset(code) => {
                 self.ended = true;
-                Item::Failure(Failure::Reset(code))
+                Item::Failure(CallError::Reset(code))
             }
             call_frame::Frame::Credit(_) => unreachable!("it is handled above"),
         };
@@ -168,20 +168,20 @@ impl<P: Protocol> LinkSource<P> {
     }
 
     /// What it means that the stream ended before the body did.
-    fn lost(&self) -> Failure {
+    fn lost(&self) -> CallError {
         match self.from_client {
-            true => Failure::Gone,
-            false => Failure::unknown("the link to the instance's home node was lost before the answer was whole"),
+            true => CallError::Gone,
+            false => CallError::unknown("the link to the instance's home node was lost before the answer was whole"),
         }
     }
 }
 
-fn broken(reason: &str) -> Failure {
-    Failure::unknown(format!("the instance's home node broke the rules of calls: {reason}"))
+fn broken(reason: &str) -> CallError {
+    CallError::unknown(format!("the instance's home node broke the rules of calls: {reason}"))
 }
 
-impl<P: Protocol> Source<P> for LinkSource<P> {
-    async fn next(&mut self) -> Result<Part<P>, Failure> {
+impl<P: Protocol> BodySource<P> for LinkSource<P> {
+    async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
         match self.item().await? {
             Item::Part(part) => Ok(part),
             Item::Failure(failure) => Err(failure),
@@ -197,12 +197,12 @@ impl<P: Protocol> Source<P> for LinkSource<P> {
         }
     }
 
-    async fn read_ahead(&mut self) -> Failure {
+    async fn read_ahead(&mut self) -> CallError {
         while !self.closed {
             self.read().await;
         }
         match self.from_client {
-            true => Failure::Gone,
+            true => CallError::Gone,
             // What has come is still to be passed on.
             false => pending().await,
         }
@@ -211,8 +211,8 @@ impl<P: Protocol> Source<P> for LinkSource<P> {
 
 impl<P: Protocol> LinkTarget<P> {
     /// Sends the first frame, or one that is no part of a body.
-    pub(super) async fn say(&mut self, frame: Parts) -> Result<(), Failure> {
-        self.send.send(frame).await.map_err(|_| Failure::Gone)
+    pub(super) async fn say(&mut self, frame: Parts) -> Result<(), CallError> {
+        self.send.send(frame).await.map_err(|_| CallError::Gone)
     }
 
     /// Ends the stream in order.
@@ -221,13 +221,13 @@ impl<P: Protocol> LinkTarget<P> {
     }
 
     /// Waits for credit for some of `wanted` bytes, and takes it.
-    async fn take(&mut self, wanted: usize) -> Result<usize, Failure> {
+    async fn take(&mut self, wanted: usize) -> Result<usize, CallError> {
         let bytes = wanted.min(DATA_BYTES_MAX);
         loop {
             tokio::select! {
                 biased;
                 taken = self.credit.granted.acquire_many(bytes as u32) => {
-                    taken.map_err(|_| Failure::Gone)?.forget();
+                    taken.map_err(|_| CallError::Gone)?.forget();
                     return Ok(bytes);
                 }
                 () = self.credit.due.notified() => {}
@@ -237,10 +237,10 @@ impl<P: Protocol> LinkTarget<P> {
     }
 }
 
-impl<P: Protocol> Target<P> for LinkTarget<P> {
-    async fn put(&mut self, part: Part<P>) -> Result<(), Failure> {
+impl<P: Protocol> BodySink<P> for LinkTarget<P> {
+    async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
-            Part::Data(mut data, end) => {
+            BodyPart::Data(mut data, end) => {
                 while !data.is_empty() {
                     let bytes = self.take(data.len()).await?;
                     let frame = frames::data(data.split_to(bytes));
@@ -248,17 +248,17 @@ impl<P: Protocol> Target<P> for LinkTarget<P> {
                 }
                 if end { self.say(frames::end()).await } else { Ok(()) }
             }
-            Part::Trailers(trailers) => self.say(frames::trailers(&trailers)).await,
-            Part::End => self.say(frames::end()).await,
+            BodyPart::Trailers(trailers) => self.say(frames::trailers(&trailers)).await,
+            BodyPart::End => self.say(frames::end()).await,
         }
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         self.credit.due.notified().await;
         Ok(())
     }
 
-    async fn attend(&mut self) -> Result<(), Failure> {
+    async fn attend(&mut self) -> Result<(), CallError> {
         match self.credit.owed.swap(0, Ordering::AcqRel) {
             0 => Ok(()),
             bytes => self.say(frames::frame(call_frame::Frame::Credit(bytes))).await,
@@ -278,12 +278,12 @@ impl<P: Protocol> LinkClient<P> {
     }
 
     /// Ends the stream as the call has ended. A client's node that is gone is told nothing.
-    pub(super) async fn end(mut self, ended: Result<(), Failure>) {
+    pub(super) async fn end(mut self, ended: Result<(), CallError>) {
         let last = match ended {
             Ok(()) => None,
-            Err(Failure::Failed(failed)) => Some(call_frame::Frame::Failure(frames::failure(failed))),
-            Err(Failure::Reset(code)) => Some(call_frame::Frame::Reset(code)),
-            Err(Failure::Gone) => return,
+            Err(CallError::Failed(failed)) => Some(call_frame::Frame::Failure(frames::failure(failed))),
+            Err(CallError::Reset(code)) => Some(call_frame::Frame::Reset(code)),
+            Err(CallError::Gone) => return,
         };
         let said = match last {
             Some(frame) => self.target.say(frames::frame(frame)).await,
@@ -295,20 +295,20 @@ impl<P: Protocol> LinkClient<P> {
     }
 }
 
-impl<P: Protocol> Target<P> for LinkClient<P> {
-    fn put(&mut self, part: Part<P>) -> impl Future<Output = Result<(), Failure>> + Send {
+impl<P: Protocol> BodySink<P> for LinkClient<P> {
+    fn put(&mut self, part: BodyPart<P>) -> impl Future<Output = Result<(), CallError>> + Send {
         self.target.put(part)
     }
-    fn due(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn due(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         self.target.due()
     }
-    fn attend(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn attend(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         self.target.attend()
     }
 }
 
-impl<P: Protocol> Client<P> for LinkClient<P> {
-    async fn head(&mut self, head: P::Response, end: bool) -> Result<(), Failure> {
+impl<P: Protocol> CallClient<P> for LinkClient<P> {
+    async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         self.answered = true;
         self.target.say(frames::response(&head, end)).await
     }

@@ -2,11 +2,11 @@
 
 use weft_proto::internal::v1::InstanceRecord;
 
-use super::body::{Client, Opening, Source};
-use super::failure::Failure;
-use super::{Calls, Protocol};
+use super::body::{BodySource, CallClient, ReplayableRequest};
+use super::failure::CallError;
+use super::{CallProxy, Protocol};
 
-impl<P: Protocol> Calls<P> {
+impl<P: Protocol> CallProxy<P> {
     /// Brings a request to `instance`. `on_head` is told when its answer begins.
     ///
     /// # Errors
@@ -14,15 +14,15 @@ impl<P: Protocol> Calls<P> {
     pub(super) async fn local(
         &self,
         instance: &InstanceRecord,
-        request: &mut Opening<'_, P, impl Source<P>>,
-        client: &mut impl Client<P>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
         mut on_head: impl FnMut() + Send,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         let mut again = true;
         loop {
             match self.pool(instance).carry(request, client, &mut on_head).await {
                 // A connection that had ended unseen says nothing about the instance: once more, over another.
-                Err(Failure::Failed(failed)) if again && failed.is_stale() && request.is_replayable() => {
+                Err(CallError::Failed(failed)) if again && failed.is_stale() && request.is_replayable() => {
                     request.rewind();
                     again = false;
                 }

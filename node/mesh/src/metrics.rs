@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use weft_cluster::errors::reason;
-use weft_proto::v1::ErrorCode;
-use weft_telemetry::{Labels, OTHER};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use weft_cluster::errors::reason;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::{LabelLimiter, OTHER};
 
-use super::failure::Failure;
+use super::failure::CallError;
 use super::outcome::OK;
 
 /// Seconds until an answer begins.
@@ -86,12 +86,12 @@ pub struct CodeLabel {
 
 /// Metrics of calls. Cheap to clone.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct MeshMetrics {
     /// Calls of clients of this node, by service.
     pub calls: Family<ServiceLabel, Counter>,
     /// Until calls were over, by service and code.
     seconds: Family<OutcomeLabels, Histogram>,
-    services: Labels<ServiceLabel>,
+    services: LabelLimiter<ServiceLabel>,
     /// Calls tried again, by service.
     pub retries: Family<ServiceLabel, Counter>,
     /// Calls whose client is not kept among its service's callers.
@@ -136,12 +136,12 @@ pub struct Metrics {
     pub unread_bytes: Gauge,
 }
 
-impl Metrics {
+impl MeshMetrics {
     /// Nothing counted yet. `label_sets_max`: services that are counted by name.
     pub(super) fn new(label_sets_max: usize) -> Self {
-        Metrics {
+        MeshMetrics {
             seconds: Family::new_with_constructor(|| Histogram::new(SECONDS)),
-            services: Labels::new(label_sets_max),
+            services: LabelLimiter::new(label_sets_max),
             calls: Family::default(),
             retries: Family::default(),
             callers_left_out: Counter::default(),
@@ -267,16 +267,16 @@ impl Metrics {
     }
 
     /// Counts how a call has ended.
-    pub fn ended(&self, ended: &Result<(), Failure>) {
+    pub fn ended(&self, ended: &Result<(), CallError>) {
         match ended {
             Ok(()) => {}
-            Err(Failure::Gone) => {
+            Err(CallError::Gone) => {
                 self.cancelled.inc();
             }
-            Err(Failure::Reset(_)) => {
+            Err(CallError::Reset(_)) => {
                 self.reset.inc();
             }
-            Err(Failure::Failed(failed)) => self.failed(failed.error.code()),
+            Err(CallError::Failed(failed)) => self.failed(failed.error.code()),
         }
     }
 

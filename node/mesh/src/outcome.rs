@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use weft_cluster::errors::reason;
 use weft_proto::v1::ErrorCode;
-use weft_telemetry::Span;
-use tokio::time::Instant;
+use weft_telemetry::TraceSpan;
 
 use super::balancer::Tally;
-use super::body::{Client, Part, Target};
-use super::failure::Failure;
+use super::body::{BodyPart, BodySink, CallClient};
+use super::failure::CallError;
 use super::protocol::{Head, Protocol};
 
 /// The code of a call that its instance has answered without a complaint.
@@ -32,12 +32,12 @@ impl<'a, C> Told<'a, C> {
     }
 
     /// How the call has ended: a code of the instance's protocol, or of docs/errors.md.
-    pub(super) fn code(&self, ended: &Result<(), Failure>) -> &'static str {
+    pub(super) fn code(&self, ended: &Result<(), CallError>) -> &'static str {
         match ended {
             Ok(()) => self.code,
-            Err(Failure::Gone) => CANCELLED,
-            Err(Failure::Reset(_)) => RESET,
-            Err(Failure::Failed(failed)) => reason(failed.error.code()),
+            Err(CallError::Gone) => CANCELLED,
+            Err(CallError::Reset(_)) => RESET,
+            Err(CallError::Failed(failed)) => reason(failed.error.code()),
         }
     }
 }
@@ -47,14 +47,14 @@ pub(super) struct Timed {
     began: Instant,
     deadline: Option<Instant>,
     code: Option<&'static str>,
-    span: Option<Span>,
+    span: Option<TraceSpan>,
     /// Its service's, once that is known: the call is counted there.
     pub(super) tally: Option<Arc<Tally>>,
 }
 
 impl Timed {
     /// Begins now. `span`: what is seen of it in its trace.
-    pub(super) fn new(deadline: Option<Instant>, span: Option<Span>) -> Timed {
+    pub(super) fn new(deadline: Option<Instant>, span: Option<TraceSpan>) -> Timed {
         Timed { began: Instant::now(), deadline, code: None, span, tally: None }
     }
 
@@ -81,25 +81,25 @@ impl Drop for Timed {
     }
 }
 
-impl<P: Protocol, C: Client<P>> Target<P> for Told<'_, C> {
-    fn put(&mut self, part: Part<P>) -> impl Future<Output = Result<(), Failure>> + Send {
-        if let Part::Trailers(trailers) = &part {
+impl<P: Protocol, C: CallClient<P>> BodySink<P> for Told<'_, C> {
+    fn put(&mut self, part: BodyPart<P>) -> impl Future<Output = Result<(), CallError>> + Send {
+        if let BodyPart::Trailers(trailers) = &part {
             self.code = trailers.code().unwrap_or(self.code);
         }
         self.client.put(part)
     }
 
-    fn due(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn due(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         self.client.due()
     }
 
-    fn attend(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn attend(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         self.client.attend()
     }
 }
 
-impl<P: Protocol, C: Client<P>> Client<P> for Told<'_, C> {
-    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), Failure>> + Send {
+impl<P: Protocol, C: CallClient<P>> CallClient<P> for Told<'_, C> {
+    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), CallError>> + Send {
         self.code = head.code().unwrap_or(OK);
         self.client.head(head, end)
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use weft_cluster::caller::Trace;
 use weft_proto::internal::v1::{CallHeader, CallProtocol, InstanceRecord};
 
-use super::Shared;
-use super::body::{Client, Opening, Source};
-use super::failure::Failure;
+use super::PoolContext;
+use super::body::{BodySource, CallClient, ReplayableRequest};
+use super::failure::CallError;
 
 /// A protocol that calls are carried in: its connections to one instance, and the heads that nobody else understands.
 pub trait Protocol: Sized + Send + Sync + 'static {
@@ -20,7 +20,7 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     type Trailers: Head + Clone;
 
     /// No connection yet: they are opened when they are needed.
-    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Self>;
+    fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Self>;
 
     /// Whether its connections go where the record says.
     fn fits(&self, instance: &InstanceRecord) -> bool;
@@ -32,10 +32,10 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     /// Honest about what came to the instance.
     fn carry(
         self: &Arc<Self>,
-        request: &mut Opening<'_, Self, impl Source<Self>>,
-        client: &mut impl Client<Self>,
+        request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
+        client: &mut impl CallClient<Self>,
         on_head: &mut (impl FnMut() + Send),
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    ) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// The regular look at the connections: closes those that are idle, and all of an instance that is not `healthy`.
     /// What comes back after that may be another process.

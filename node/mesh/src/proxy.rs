@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::time::{Instant, timeout_at};
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Proof;
 use weft_cluster::errors::{error, over};
@@ -13,19 +14,18 @@ use weft_cluster::registry::names::{self, shown};
 use weft_cluster::route::{self, Failed as Try};
 use weft_cluster::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Permission, Retry};
-use weft_telemetry::{Counted, Kind, Span};
-use tokio::time::{Instant, timeout_at};
+use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
 
 use super::balancer::{Member, Rotation};
-use super::body::{Client, Opening, Source};
-use super::call::Call;
-use super::failure::{Failed, Failure};
+use super::body::{BodySource, CallClient, ReplayableRequest};
+use super::call::CallSpec;
+use super::failure::{CallError, ProxyFailure};
 use super::instance_wait::{LastPassed, Watched};
 use super::outcome::{Timed, Told};
 use super::protocol::Head;
 use super::relay::beside;
 use super::sampling::Open;
-use super::{Calls, Protocol, Router};
+use super::{CallProxy, CallRouter, Protocol};
 
 /// What one call has tried so far.
 pub(super) struct Tries {
@@ -44,7 +44,7 @@ pub(super) struct Tries {
 }
 
 impl Tries {
-    fn new(deadline: Option<Instant>, span: Option<Span>) -> Tries {
+    fn new(deadline: Option<Instant>, span: Option<TraceSpan>) -> Tries {
         let timed = Timed::new(deadline, span);
         Tries { attempts: 0, instances: Vec::new(), at: None, timed, until: None, sent: false, up_to_date: false }
     }
@@ -56,7 +56,7 @@ impl Tries {
     }
 }
 
-impl<P: Protocol> Calls<P> {
+impl<P: Protocol> CallProxy<P> {
     /// Brings a call, which begins with `head`, to an instance of its service, and the answer to `client`. Dropped, it
     /// cancels the call.
     ///
@@ -64,11 +64,11 @@ impl<P: Protocol> Calls<P> {
     /// Why there is no answer, or no whole one; `client` may have had a part of it.
     pub async fn carry(
         &self,
-        call: &Call<'_>,
+        call: &CallSpec<'_>,
         head: &P::Request,
-        body: impl Source<P>,
-        client: &mut impl Client<P>,
-    ) -> Result<(), Failure> {
+        body: impl BodySource<P>,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
         let span = self.router.span(call);
         // A box, so that it takes no room in calls without a span.
         let within = span.as_ref().map(|span| Box::new((call.traced(span.trace()), head.traced(span.trace()))));
@@ -86,18 +86,18 @@ impl<P: Protocol> Calls<P> {
 
     async fn carry_on(
         &self,
-        call: &Call<'_>,
+        call: &CallSpec<'_>,
         head: &P::Request,
-        body: impl Source<P>,
-        client: &mut impl Client<P>,
+        body: impl BodySource<P>,
+        client: &mut impl CallClient<P>,
         tries: &mut Tries,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         let router = &self.router;
-        let _open = Counted::new(&router.shared.metrics.open);
+        let _open = GaugeGuard::new(&router.shared.metrics.open);
         router.check_hops(call)?;
         router.check_quota(call)?;
         let passed = LastPassed::new();
-        let mut request = Opening::new(head, call.deadline, Watched { source: body, passed: &passed });
+        let mut request = ReplayableRequest::new(head, call.deadline, Watched { source: body, passed: &passed });
         request.gather()?;
         let ended = {
             let mut trying = pin!(self.try_again(call, &mut request, &passed, client, tries));
@@ -111,8 +111,8 @@ impl<P: Protocol> Calls<P> {
         };
         match ended {
             // That the last try has not run says nothing of those before it.
-            Err(Failure::Failed(last)) if last.not_sent && tries.sent => {
-                Err(Failure::unknown(format!("a first try may have run; the last one: {}", last.error.message)))
+            Err(CallError::Failed(last)) if last.not_sent && tries.sent => {
+                Err(CallError::unknown(format!("a first try may have run; the last one: {}", last.error.message)))
             }
             ended => ended,
         }
@@ -121,12 +121,12 @@ impl<P: Protocol> Calls<P> {
     /// Tries until there is an outcome: that of the last try.
     async fn try_again(
         &self,
-        call: &Call<'_>,
-        request: &mut Opening<'_, P, impl Source<P>>,
+        call: &CallSpec<'_>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         passed: &LastPassed,
-        client: &mut impl Client<P>,
+        client: &mut impl CallClient<P>,
         tries: &mut Tries,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         let router = &self.router;
         loop {
             let view = router.view.borrow().clone();
@@ -156,7 +156,7 @@ impl<P: Protocol> Calls<P> {
             tries.attempts += 1;
             tries.at = Some(member.id());
             let failed = match self.attempt(member, call, request, passed, client).await {
-                Err(Failure::Failed(failed)) => failed,
+                Err(CallError::Failed(failed)) => failed,
                 other => return other,
             };
             let (replayable, answered) = (request.is_replayable(), client.is_answered());
@@ -164,13 +164,13 @@ impl<P: Protocol> Calls<P> {
             // It has waited for room already, where there was any.
             let full = failed.error.code() == ErrorCode::Overloaded && rotation.is_tried(&tries.instances);
             if full || !router.may_retry(&failed, tries.attempts, call, &rotation, replayable, answered) {
-                return Err(Failure::Failed(failed));
+                return Err(CallError::Failed(failed));
             }
             tries.sent |= !failed.not_sent;
             if failed.homeless && rotation.is_tried(&tries.instances) {
                 // The home node or the link to it knows before the view does that it is gone. This was no try at an instance.
                 tries.attempts -= 1;
-                Box::pin(router.wait(&view, call, tries, Failure::Failed(failed), client)).await?;
+                Box::pin(router.wait(&view, call, tries, CallError::Failed(failed), client)).await?;
             } else {
                 rotation.tally.retries_metric.inc();
             }
@@ -182,11 +182,11 @@ impl<P: Protocol> Calls<P> {
     async fn attempt(
         &self,
         member: &Member,
-        call: &Call<'_>,
-        request: &mut Opening<'_, P, impl Source<P>>,
+        call: &CallSpec<'_>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         passed: &LastPassed,
-        client: &mut impl Client<P>,
-    ) -> Result<(), Failure> {
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
         let router = &self.router;
         let began = Instant::now();
         request.left(began)?;
@@ -201,7 +201,7 @@ impl<P: Protocol> Calls<P> {
             // A box of its own, so that it takes no room in calls that stay here.
             false => Box::pin(self.remote(member, &call.caller, request, client, on_head)).await,
         };
-        if let Err(Failure::Failed(failed)) = &ended
+        if let Err(CallError::Failed(failed)) = &ended
             && failed.unreachable
         {
             let (now_us, backoff) = (router.now_us(), router.shared.config.instance_backoff);
@@ -214,24 +214,24 @@ impl<P: Protocol> Calls<P> {
 }
 
 /// Whether the caller may call the service. One that is not known here is for the rest to refuse.
-fn allowed(view: &ClusterView, call: &Call<'_>) -> Result<(), Error> {
+fn allowed(view: &ClusterView, call: &CallSpec<'_>) -> Result<(), Error> {
     let service = route::service(view, call.namespace, call.service);
     let on = service.map_or(On::Anything, |service| On::Service(call.namespace, &service.record().name));
     access::check(view, &call.caller, Permission::Call, on)
 }
 
-impl Router {
+impl CallRouter {
     /// What is seen of a call in its trace.
-    fn span(&self, call: &Call<'_>) -> Option<Span> {
+    fn span(&self, call: &CallSpec<'_>) -> Option<TraceSpan> {
         let span =
-            self.tracer.begin(&call.caller.trace, Kind::Server, || format!("{}/{}", call.service, call.method))?;
+            self.tracer.begin(&call.caller.trace, SpanKind::Server, || format!("{}/{}", call.service, call.method))?;
         let namespace = names::namespace_or_default(call.namespace);
         let span = span.with("rpc.service", call.service).with("rpc.method", call.method);
         Some(span.with("service.namespace", namespace).with("weft.caller", call.client_name().unwrap_or_default()))
     }
 
     /// Resolves when the caller may not make the call any more.
-    async fn refused(&self, call: &Call<'_>) -> Error {
+    async fn refused(&self, call: &CallSpec<'_>) -> Error {
         let mut view = self.view.clone();
         loop {
             if let Err(refusal) = allowed(&view.borrow_and_update(), call) {
@@ -245,7 +245,7 @@ impl Router {
     }
 
     /// Takes a call from the quota of its namespace, for which its connection counts if it is the first over it.
-    fn check_quota(&self, call: &Call<'_>) -> Result<(), Error> {
+    fn check_quota(&self, call: &CallSpec<'_>) -> Result<(), Error> {
         let (view, caller) = (self.view.borrow(), &call.caller);
         // Nodes call handlers. And whoever may not call takes nothing from those who may: that is refused in its turn.
         let takes = view.registry.quota(call.namespace).is_some() || caller.via.is_new();
@@ -259,7 +259,7 @@ impl Router {
         })
     }
 
-    fn check_hops(&self, call: &Call<'_>) -> Result<(), Failure> {
+    fn check_hops(&self, call: &CallSpec<'_>) -> Result<(), CallError> {
         let hops_max = self.shared.config.hops_max;
         if call.hops < hops_max {
             return Ok(());
@@ -269,14 +269,14 @@ impl Router {
              itself",
             call.hops, call.service,
         );
-        Err(Failure::refused(ErrorCode::Loop, message))
+        Err(CallError::refused(ErrorCode::Loop, message))
     }
 
     /// The instance that a call goes to next: its place in the rotation.
     fn choose(
         &self,
         view: &Arc<ClusterView>,
-        call: &Call<'_>,
+        call: &CallSpec<'_>,
         tries: &mut Tries,
     ) -> Result<(Arc<Rotation>, usize), Error> {
         let rotation = self.rotations.get(view, call.namespace, call.service)?;
@@ -304,11 +304,11 @@ impl Router {
     async fn wait<P: Protocol>(
         &self,
         view: &Arc<ClusterView>,
-        call: &Call<'_>,
+        call: &CallSpec<'_>,
         tries: &mut Tries,
-        failure: Failure,
-        client: &mut impl Client<P>,
-    ) -> Result<(), Failure> {
+        failure: CallError,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
         let config = &self.shared.config;
         let (now, deadline) = (Instant::now(), call.deadline);
         let until = *tries.until.get_or_insert_with(|| {
@@ -348,9 +348,9 @@ impl Router {
 
     fn may_retry(
         &self,
-        failed: &Failed,
+        failed: &ProxyFailure,
         attempts: u32,
-        call: &Call<'_>,
+        call: &CallSpec<'_>,
         rotation: &Rotation,
         replayable: bool,
         answered: bool,

@@ -5,8 +5,8 @@
 use std::future::Future;
 use std::pin::{Pin, pin};
 
-use super::body::{Client, Cut, Source, pass};
-use super::failure::Failure;
+use super::body::{BodySource, CallClient, Cut, pass};
+use super::failure::CallError;
 use super::protocol::Protocol;
 
 /// Drives a call until its answer is whole. `up` carries the request and ends only if that will not come to its end; `begin` waits
@@ -14,12 +14,12 @@ use super::protocol::Protocol;
 ///
 /// # Errors
 /// Why there is no answer, or no whole one.
-pub(super) async fn relay<P: Protocol, A: Source<P>>(
-    mut up: Pin<&mut impl Future<Output = Failure>>,
-    mut begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), Failure>>>,
-    client: &mut impl Client<P>,
+pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
+    mut up: Pin<&mut impl Future<Output = CallError>>,
+    mut begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), CallError>>>,
+    client: &mut impl CallClient<P>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let (head, mut answer, end) = loop {
         tokio::select! {
             biased;
@@ -40,7 +40,7 @@ pub(super) async fn relay<P: Protocol, A: Source<P>>(
         done = &mut down => match done {
             Ok(()) => Ok(()),
             Err(Cut::Source(failure)) => Err(failure),
-            Err(Cut::Target) => Err(Failure::Gone),
+            Err(Cut::Target) => Err(CallError::Gone),
         },
         failure = &mut up => Err(failure),
     }
@@ -51,9 +51,9 @@ pub(super) async fn relay<P: Protocol, A: Source<P>>(
 /// # Errors
 /// `Gone`.
 pub(super) async fn beside<P: Protocol, T>(
-    client: &mut impl Client<P>,
+    client: &mut impl CallClient<P>,
     mut work: Pin<&mut impl Future<Output = T>>,
-) -> Result<T, Failure> {
+) -> Result<T, CallError> {
     loop {
         tokio::select! {
             biased;

@@ -4,21 +4,21 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::pin::pin;
 
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::{CallAnswer, CallWhole, call_answer};
 use weft_proto::v1::ErrorCode;
-use bytes::Bytes;
-use prost::Message;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::balancer::Member;
-use super::body::{Client, Opening, Part, Source, pass_and_stay};
-use super::failure::Failure;
+use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use super::failure::CallError;
 use super::relay::{beside, relay};
-use super::{Calls, Protocol, Router, frames, link_stream};
+use super::{CallProxy, CallRouter, Protocol, frames, link_stream};
 
 /// Whole calls whose answer may go on in a stream of its own.
 #[derive(Default)]
@@ -33,20 +33,20 @@ struct Waiting {
 }
 
 /// A call's place among them.
-struct Place<'a> {
+struct ContinuationSlot<'a> {
     of: &'a Continuations,
     id: u64,
     stream: oneshot::Receiver<LinkStream>,
 }
 
 impl Continuations {
-    fn enter(&self, home: NodeId) -> Place<'_> {
+    fn enter(&self, home: NodeId) -> ContinuationSlot<'_> {
         let (tell, stream) = oneshot::channel();
         let mut waiting = self.lock();
         waiting.last += 1;
         let id = waiting.last;
         waiting.streams.insert(id, (home, tell));
-        Place { of: self, id, stream }
+        ContinuationSlot { of: self, id, stream }
     }
 
     /// A stream from `home` goes on with a call. One that nobody waits for is dropped, which resets it.
@@ -71,13 +71,13 @@ impl Continuations {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for ContinuationSlot<'_> {
     fn drop(&mut self) {
         self.of.lock().streams.remove(&self.id);
     }
 }
 
-impl<P: Protocol> Calls<P> {
+impl<P: Protocol> CallProxy<P> {
     /// Brings a request to the home node of an instance: as one frame if all of it is here and small, else on a stream of
     /// its own.
     ///
@@ -87,10 +87,10 @@ impl<P: Protocol> Calls<P> {
         &self,
         member: &Member,
         caller: &Caller,
-        request: &mut Opening<'_, P, impl Source<P>>,
-        client: &mut impl Client<P>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
         mut on_head: impl FnMut() + Send,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         match request.take_whole() {
             Some(body) => self.remote_whole(member, caller, request, body, client, &mut on_head).await,
             None => self.remote_stream(member, caller, request, client, &mut on_head).await,
@@ -101,11 +101,11 @@ impl<P: Protocol> Calls<P> {
         &self,
         member: &Member,
         caller: &Caller,
-        request: &mut Opening<'_, P, impl Source<P>>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         body: Vec<Bytes>,
-        client: &mut impl Client<P>,
+        client: &mut impl CallClient<P>,
         on_head: &mut impl FnMut(),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         let router = &self.router;
         let mut place = router.continuations.enter(member.home);
         let now = Instant::now();
@@ -123,7 +123,7 @@ impl<P: Protocol> Calls<P> {
                 pass_whole(whole, client).await
             }
             Some(call_answer::Answer::Failure(failure)) => Err(frames::failed(failure)),
-            Some(call_answer::Answer::Reset(code)) => Err(Failure::Reset(code)),
+            Some(call_answer::Answer::Reset(code)) => Err(CallError::Reset(code)),
             Some(call_answer::Answer::Continued(_)) => {
                 let stream = tokio::time::timeout(router.shared.config.connect_timeout, &mut place.stream);
                 let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
@@ -142,58 +142,58 @@ impl<P: Protocol> Calls<P> {
         &self,
         member: &Member,
         caller: &Caller,
-        request: &mut Opening<'_, P, impl Source<P>>,
-        client: &mut impl Client<P>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
         on_head: &mut impl FnMut(),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         let opened = beside(client, pin!(self.router.links.open(member.home, Lane::Call))).await?;
         let opened = opened.map_err(|error| self.router.of_link(member, error))?;
         let (answer, mut target) = link_stream::ends(opened, false);
         let left = request.left(Instant::now())?;
         let head = frames::open(InstanceId(member.instance.id), caller, request.head(), left);
-        let lost = |_| Failure::unknown("the link to the instance's home node was lost while the call was sent");
+        let lost = |_| CallError::unknown("the link to the instance's home node was lost while the call was sent");
         target.say(head).await.map_err(lost)?;
         relay(pin!(pass_and_stay(request, &mut target, false)), pin!(answer.begin()), client, on_head).await
     }
 }
 
-async fn pass_whole<P: Protocol>(whole: CallWhole, client: &mut impl Client<P>) -> Result<(), Failure> {
+async fn pass_whole<P: Protocol>(whole: CallWhole, client: &mut impl CallClient<P>) -> Result<(), CallError> {
     let head = frames::response_of(whole.status, whole.headers).map_err(|reason| unreadable(&reason))?;
     let (no_data, no_trailers) = (whole.data.is_empty(), whole.trailers.is_empty());
     let trailers = frames::trailers_of(whole.trailers).map_err(|reason| unreadable(&reason))?;
     client.head(head, no_data && no_trailers).await?;
     if !no_data {
-        client.put(Part::Data(whole.data, no_trailers)).await?;
+        client.put(BodyPart::Data(whole.data, no_trailers)).await?;
     }
-    if no_trailers { Ok(()) } else { client.put(Part::Trailers(trailers)).await }
+    if no_trailers { Ok(()) } else { client.put(BodyPart::Trailers(trailers)).await }
 }
 
 /// A request that has been sent already.
 struct NoMore;
 
-impl<P: Protocol> Source<P> for NoMore {
-    async fn next(&mut self) -> Result<Part<P>, Failure> {
-        Ok(Part::End)
+impl<P: Protocol> BodySource<P> for NoMore {
+    async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
+        Ok(BodyPart::End)
     }
     fn release(&mut self, _bytes: usize) {}
 }
 
-fn unreadable(reason: &str) -> Failure {
-    Failure::unknown(format!("the answer of the instance's home node is not readable: {reason}"))
+fn unreadable(reason: &str) -> CallError {
+    CallError::unknown(format!("the answer of the instance's home node is not readable: {reason}"))
 }
 
-impl Router {
+impl CallRouter {
     /// What the failure of the link to an instance's home node says about a call.
-    fn of_link(&self, member: &Member, error: LinkError) -> Failure {
+    fn of_link(&self, member: &Member, error: LinkError) -> CallError {
         let home = || format!("{}'s home node {}", member.instance.address, self.view.borrow().name_of(member.home));
         match error {
-            LinkError::NotSent(_) => Failure::homeless(format!("there is no link to {}", home())),
+            LinkError::NotSent(_) => CallError::homeless(format!("there is no link to {}", home())),
             LinkError::Refused(_, why) => {
-                Failure::refused(ErrorCode::Unreachable, format!("{} refused: {why}", home()))
+                CallError::refused(ErrorCode::Unreachable, format!("{} refused: {why}", home()))
             }
-            LinkError::TooLarge { .. } => Failure::refused(ErrorCode::TooLarge, error.to_string()),
-            LinkError::Lost(_) => Failure::unknown(format!("the link to {} was lost before the answer", home())),
-            LinkError::Deadline(_) => Failure::late(),
+            LinkError::TooLarge { .. } => CallError::refused(ErrorCode::TooLarge, error.to_string()),
+            LinkError::Lost(_) => CallError::unknown(format!("the link to {} was lost before the answer", home())),
+            LinkError::Deadline(_) => CallError::late(),
         }
     }
 }

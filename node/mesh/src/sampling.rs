@@ -4,16 +4,16 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_cluster::route;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::DecisionRecord;
 use weft_proto::v1::Balance;
-use tokio::time::Instant;
 
-use super::Router;
+use super::CallRouter;
 use super::balancer::{Member, Rotation};
-use super::call::Call;
-use super::failure::Failure;
+use super::call::CallSpec;
+use super::failure::CallError;
 use super::proxy::Tries;
 
 /// Between two calls of a service of which it is noted where they go.
@@ -35,9 +35,9 @@ impl Turns {
     }
 }
 
-impl Router {
+impl CallRouter {
     /// Notes where a call goes first, and why there, if its service has a turn.
-    pub(super) fn note_choice(&self, call: &Call<'_>, rotation: &Rotation, chosen: usize, now_us: u64) {
+    pub(super) fn note_choice(&self, call: &CallSpec<'_>, rotation: &Rotation, chosen: usize, now_us: u64) {
         if !rotation.tally.choices.take(now_us, CHOICES_EVERY) {
             return;
         }
@@ -56,13 +56,13 @@ impl Router {
     }
 
     /// Notes that an instance gets no calls for a while.
-    pub(super) fn note_left_out(&self, call: &Call<'_>, member: &Member, why: &str) {
+    pub(super) fn note_left_out(&self, call: &CallSpec<'_>, member: &Member, why: &str) {
         let (address, backoff) = (&member.instance.address, self.shared.config.instance_backoff);
         let text = format!("sends no calls to {address} for {backoff:?}: {why}");
         self.note(&self.view.borrow().clone(), call, text);
     }
 
-    fn note(&self, view: &ClusterView, call: &Call<'_>, text: String) {
+    fn note(&self, view: &ClusterView, call: &CallSpec<'_>, text: String) {
         let service = route::service(view, call.namespace, call.service);
         let service = service.map_or(call.service, |service| &service.record().name).to_owned();
         let namespace = weft_cluster::registry::names::namespace_or_default(call.namespace).to_owned();
@@ -74,21 +74,21 @@ impl Router {
 
 /// A call that is not over. Who makes it drops it at its deadline.
 pub(super) struct Open<'a> {
-    router: &'a Router,
-    call: &'a Call<'a>,
+    router: &'a CallRouter,
+    call: &'a CallSpec<'a>,
     pub(super) tries: Tries,
     is_over: bool,
 }
 
 impl<'a> Open<'a> {
-    pub(super) fn new(router: &'a Router, call: &'a Call<'a>, tries: Tries) -> Open<'a> {
+    pub(super) fn new(router: &'a CallRouter, call: &'a CallSpec<'a>, tries: Tries) -> Open<'a> {
         Open { router, call, tries, is_over: false }
     }
 
     /// It is over; a failure may be noted.
-    pub(super) fn end(&mut self, ended: &Result<(), Failure>) {
+    pub(super) fn end(&mut self, ended: &Result<(), CallError>) {
         self.is_over = true;
-        if let Err(Failure::Failed(failed)) = ended {
+        if let Err(CallError::Failed(failed)) = ended {
             self.note_failure(&failed.error.message);
         }
     }

@@ -7,31 +7,36 @@ mod line;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::ErrorCode;
-use bytes::Bytes;
 
-use super::body::{Opening, Part, Source};
+use super::body::{BodyPart, BodySource, ReplayableRequest};
 use super::buffered::Body;
 use super::instance_wait::{LastPassed, Watched};
-use super::testing::{MemoryNet, Node, SERVICE, address, authority, pair, record, view};
-use super::{Call, Called, CallsConfig, Failure, ServiceLabel};
+use super::testing::{MemoryNet, MeshTestNode, SERVICE, address, authority, pair, record, view};
+use super::{CallError, CallSpec, CallerStats, CallsConfig, ServiceLabel};
 use line::{Line, Word, serve};
 
 /// A node with instances at home on these ports.
-async fn world(ports: &[u16]) -> (Arc<MemoryNet>, Node<Line>) {
+async fn world(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<Line>) {
     let net = MemoryNet::new();
     // What cannot be reached is left out for as long as the test takes.
     let config = CallsConfig { instance_backoff: Duration::from_secs(3_600), ..CallsConfig::default() };
-    let node = Node::start(&authority(), net.clone(), 1, config).await;
+    let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let records: Vec<_> = ports.iter().map(|port| record((*port).into(), node.id(), *port)).collect();
     node.view.send_replace(Arc::new(view(node.id(), &records, &[])));
     (net, node)
 }
 
-async fn call(node: &Node<Line>, method: &str, idempotent: bool, body: impl Into<Bytes>) -> Result<String, Failure> {
-    let call = Call {
+async fn call(
+    node: &MeshTestNode<Line>,
+    method: &str,
+    idempotent: bool,
+    body: impl Into<Bytes>,
+) -> Result<String, CallError> {
+    let call = CallSpec {
         caller: Caller::anonymous(),
         client: "shop.Orders",
         namespace: "",
@@ -47,9 +52,9 @@ async fn call(node: &Node<Line>, method: &str, idempotent: bool, body: impl Into
     Ok(String::from_utf8(whole.data.into()).expect("text"))
 }
 
-fn code(answer: Result<String, Failure>) -> ErrorCode {
+fn code(answer: Result<String, CallError>) -> ErrorCode {
     match answer {
-        Err(Failure::Failed(failed)) => failed.error.code(),
+        Err(CallError::Failed(failed)) => failed.error.code(),
         other => panic!("Weft's own failure, not {other:?}"),
     }
 }
@@ -65,7 +70,7 @@ async fn calls_go_round_and_past_instances_that_do_not_answer() {
     assert_eq!((one.lock().len(), two.lock().len()), (20, 10));
     let label = ServiceLabel { namespace: "default".into(), service: "echo".into() };
     assert_eq!(node.calls.metrics().retries.get_or_create(&label).get(), 1);
-    let called = Called { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
+    let called = CallerStats { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
     assert_eq!(node.calls.callers(""), [called], "a call that is made again counts once");
 }
 
@@ -104,7 +109,7 @@ async fn calls_go_one_hop() {
     for body in ["x".to_owned(), "x".repeat(300_000)] {
         assert_eq!(call(&near, "Echo", false, body.clone()).await, Ok(format!("80 {body}")));
     }
-    assert_eq!(call(&near, "Cut", true, "x").await, Err(Failure::Reset(7)));
+    assert_eq!(call(&near, "Cut", true, "x").await, Err(CallError::Reset(7)));
     assert_eq!(code(call(&near, "Vanish", false, "x").await), ErrorCode::OutcomeUnknown);
     assert_eq!(*called.lock(), ["Echo", "Echo", "Cut", "Vanish"]);
 }
@@ -113,10 +118,10 @@ async fn calls_go_one_hop() {
 async fn an_instance_does_not_answer_for_the_time_that_a_request_took() {
     let (passed, head) = (LastPassed::new(), Word("Echo".into()));
     let source = Watched { source: Body(Some(Bytes::from_static(b"late"))), passed: &passed };
-    let mut request = Opening::<Line, _>::new(&head, None, source);
+    let mut request = ReplayableRequest::<Line, _>::new(&head, None, source);
     tokio::time::advance(Duration::from_secs(10)).await;
     assert_eq!(passed.elapsed(), Duration::from_secs(10));
-    assert!(matches!(request.next().await, Ok(Part::Data(..))));
+    assert!(matches!(request.next().await, Ok(BodyPart::Data(..))));
     request.release(4);
     tokio::time::advance(Duration::from_millis(3)).await;
     assert_eq!(passed.elapsed(), Duration::from_millis(3));

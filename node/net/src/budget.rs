@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 /// Bytes that may be taken. Cheap to clone.
 #[derive(Clone)]
-pub struct Budget {
+pub struct MemoryBudget {
     bytes_max: i64,
     used: Arc<AtomicI64>,
     /// What is taken, for people to see; nothing is decided by it.
@@ -15,24 +15,24 @@ pub struct Budget {
 }
 
 /// Bytes taken from a budget; given back when it drops.
-pub struct Grant {
-    budget: Budget,
+pub struct MemoryGrant {
+    budget: MemoryBudget,
     bytes: i64,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// A budget of `bytes_max`; `shown` shows what is taken.
-    pub fn new(bytes_max: u64, shown: Gauge) -> Budget {
-        Budget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown }
+    pub fn new(bytes_max: u64, shown: Gauge) -> MemoryBudget {
+        MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown }
     }
 
     /// A grant of nothing yet.
-    pub fn grant(&self) -> Grant {
-        Grant { budget: self.clone(), bytes: 0 }
+    pub fn grant(&self) -> MemoryGrant {
+        MemoryGrant { budget: self.clone(), bytes: 0 }
     }
 
     /// So many bytes, if there are.
-    pub fn take(&self, bytes: u64) -> Option<Grant> {
+    pub fn take(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut grant = self.grant();
         grant.resize(bytes).then_some(grant)
     }
@@ -53,7 +53,7 @@ impl Budget {
     }
 }
 
-impl Grant {
+impl MemoryGrant {
     /// Takes or gives back, so that it holds so many bytes. False if there are not so many: then it stays as it is.
     pub fn resize(&mut self, bytes: u64) -> bool {
         let Ok(bytes) = i64::try_from(bytes) else { return false };
@@ -83,12 +83,12 @@ impl Grant {
     }
 
     /// Where it was taken.
-    pub fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &MemoryBudget {
         &self.budget
     }
 }
 
-impl Drop for Grant {
+impl Drop for MemoryGrant {
     fn drop(&mut self) {
         self.resize(0);
     }

@@ -48,11 +48,12 @@ impl Acked {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Place;
+    use crate::types::ReplicaAddress;
 
     /// The witnesses of entry 10 of term 2. Replicas 1 to 5 are on the nodes of these numbers; `told`: replica, term, index.
     fn witnesses(voters: &[&[u64]], told: &[(u64, u64, u64)]) -> Vec<u64> {
-        let places: BTreeMap<u64, Place> = (1..=5).map(|id| (id, Place { node: NodeId(id) })).collect();
+        let places: BTreeMap<u64, ReplicaAddress> =
+            (1..=5).map(|id| (id, ReplicaAddress { node: NodeId(id) })).collect();
         let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
         let members = Membership::new(voters, places).expect("each voter has a node");
         let acked = Acked::default();

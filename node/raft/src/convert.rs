@@ -13,7 +13,8 @@ use weft_cluster::ids::{LogPosition, NodeId};
 use weft_proto::internal::v1 as wire;
 
 use super::types::{
-    Command, Committed, Entry, LogId, Membership, Payload, Place, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    Command, Committed, Entry, LogId, Membership, Payload, ReplicaAddress, SnapshotMeta, StoredMembership, TypeConfig,
+    Vote,
 };
 use weft_link::Parts;
 use weft_storage::{LogEntry, StoredVote};
@@ -74,8 +75,8 @@ pub(super) fn membership_from_wire(membership: &wire::Membership) -> io::Result<
         return Ok(Membership::default());
     }
     let configs = membership.configs.iter().map(|set| set.replica_ids.iter().copied().collect()).collect();
-    let replicas: BTreeMap<u64, Place> =
-        membership.replicas.iter().map(|(id, replica)| (*id, Place { node: NodeId(replica.node) })).collect();
+    let replicas: BTreeMap<u64, ReplicaAddress> =
+        membership.replicas.iter().map(|(id, replica)| (*id, ReplicaAddress { node: NodeId(replica.node) })).collect();
     Membership::new(configs, replicas).map_err(|error| bad(&format!("membership: {error}")))
 }
 

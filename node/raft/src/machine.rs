@@ -42,7 +42,7 @@ impl Snapshot {
 /// A write that a state machine has asked for.
 type Write = BoxFuture<'static, io::Result<()>>;
 
-type Made = openraft::Snapshot<super::types::Committed, u64, super::types::Place, Snapshot>;
+type Made = openraft::Snapshot<super::types::Committed, u64, super::types::ReplicaAddress, Snapshot>;
 
 struct Shared {
     host: Arc<dyn Host>,

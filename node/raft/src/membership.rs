@@ -11,7 +11,7 @@ use openraft::errors::RaftError;
 use weft_cluster::ids::NodeId;
 use weft_cluster::quorum::Members;
 
-use super::types::Place;
+use super::types::ReplicaAddress;
 use super::{RaftReplica, offline};
 
 /// A learner this many entries behind counts as caught up.
@@ -73,7 +73,8 @@ impl RaftReplica {
 
     /// Gives a new group its first membership. Safe on several replicas, if it is the same.
     pub async fn initialize(&self, voters: &BTreeMap<u64, NodeId>) -> io::Result<()> {
-        let voters: BTreeMap<u64, Place> = voters.iter().map(|(id, node)| (*id, Place { node: *node })).collect();
+        let voters: BTreeMap<u64, ReplicaAddress> =
+            voters.iter().map(|(id, node)| (*id, ReplicaAddress { node: *node })).collect();
         match self.inner.raft.initialize(voters).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
@@ -83,7 +84,7 @@ impl RaftReplica {
 
     /// At the leader: adds a replica that receives the log and does not vote.
     pub async fn add_learner(&self, replica: u64, node: NodeId) -> io::Result<()> {
-        let adding = self.inner.raft.add_learner(replica, Place { node }, false);
+        let adding = self.inner.raft.add_learner(replica, ReplicaAddress { node }, false);
         self.change(adding).await
     }
 

@@ -29,7 +29,7 @@ use super::convert;
 use super::machine::Snapshot;
 use super::pipeline::pipeline;
 use super::probe::Probes;
-use super::types::{Append, Committed, LogId, Place, TypeConfig, Vote};
+use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
 use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
 
 /// How long the answer to entries may take. A link loses nothing, and says when it has ended: to send them again on the same one only
@@ -111,7 +111,7 @@ impl Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, to: u64, place: &Place) -> Client {
+    async fn new_client(&mut self, to: u64, place: &ReplicaAddress) -> Client {
         self.client(to, place.node)
     }
 }
@@ -254,7 +254,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::Snapshot<Committed, u64, Place, Snapshot>,
+        snapshot: openraft::Snapshot<Committed, u64, ReplicaAddress, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

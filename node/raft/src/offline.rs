@@ -12,7 +12,7 @@ use weft_cluster::quorum::Members;
 use weft_storage::{GroupLog, LogEntry};
 
 use super::convert::{payload_from_bytes, payload_to_bytes, stored_from_bytes};
-use super::types::{Command, Membership, Payload, Place};
+use super::types::{Command, Membership, Payload, ReplicaAddress};
 
 /// Bytes of entries read at a time.
 const READ_BYTES: usize = 4 << 20;
@@ -72,7 +72,7 @@ pub(super) fn members(membership: &Membership) -> Members {
 /// # Errors
 /// The disk's.
 pub async fn go_on_alone(log: &GroupLog, me: NodeId, commands: Vec<Bytes>) -> io::Result<()> {
-    let places = BTreeMap::from([(log.replica(), Place { node: me })]);
+    let places = BTreeMap::from([(log.replica(), ReplicaAddress { node: me })]);
     let alone = Membership::new(vec![BTreeSet::from([log.replica()])], places).map_err(io::Error::other)?;
     let alone = Payload::Membership(alone);
     let payloads = commands.iter().map(|command| EntryPayload::Normal(Command::wrap(command)));

@@ -24,7 +24,7 @@ openraft::declare_raft_types!(
     pub(super) TypeConfig:
         D = Command,
         R = Response,
-        Node = Place,
+        Node = ReplicaAddress,
         // One leader per term, and log ids of 16 bytes.
         LeaderId = openraft::impls::leader_id_std::LeaderId<Self::Term, Self::NodeId>,
         AsyncRuntime = NodeRuntime,
@@ -35,7 +35,7 @@ pub(super) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(super) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(super) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(super) type Payload = openraft::alias::PayloadOf<TypeConfig>;
-pub(super) type Membership = openraft::Membership<u64, Place>;
+pub(super) type Membership = openraft::Membership<u64, ReplicaAddress>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type Committed = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
@@ -43,7 +43,7 @@ pub(super) type Raft = openraft::Raft<TypeConfig, super::machine::Machine>;
 
 /// Where a replica lives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ReplicaAddress {
     /// The node.
     pub(super) node: NodeId,
 }

@@ -15,8 +15,8 @@ use weft_link::{Lane, LinkError, LinkStream};
 use weft_proto::internal::v1::watch_response::Item;
 use weft_proto::internal::v1::{WatchRequest, WatchResponse};
 
-use super::Registry;
-use crate::owners::Owners;
+use super::RegistryHandle;
+use crate::owners::ShardOwners;
 
 /// Between two tries to follow.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -24,14 +24,14 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 const UNLED_MAX: Duration = Duration::from_secs(2);
 
 /// Serves one follower until the stream or the node ends, or this node has nothing new to tell. `first`: its `WatchRequest`.
-pub async fn serve_watch(registry: &Registry, from: NodeId, first: Bytes, stream: LinkStream) {
+pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) {
     let Ok(request) = WatchRequest::decode(first) else { return };
     if registry.inner.links.me().edge {
         // Two edge nodes would follow each other and learn nothing.
         return;
     }
     let is_edge = request.edge;
-    let _place = is_edge.then(|| Place::take(registry, from));
+    let _place = is_edge.then(|| FollowerGuard::take(registry, from));
     let silent = async { if is_edge { unfed(registry).await } else { unled(registry).await } };
     tokio::select! {
         biased;
@@ -41,19 +41,19 @@ pub async fn serve_watch(registry: &Registry, from: NodeId, first: Bytes, stream
 }
 
 /// An edge node that follows this one, for as long as it does.
-struct Place<'a> {
-    registry: &'a Registry,
+struct FollowerGuard<'a> {
+    registry: &'a RegistryHandle,
     node: NodeId,
 }
 
-impl<'a> Place<'a> {
-    fn take(registry: &'a Registry, node: NodeId) -> Place<'a> {
+impl<'a> FollowerGuard<'a> {
+    fn take(registry: &'a RegistryHandle, node: NodeId) -> FollowerGuard<'a> {
         registry.inner.followers.lock().push(node);
-        Place { registry, node }
+        FollowerGuard { registry, node }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for FollowerGuard<'_> {
     fn drop(&mut self) {
         let mut followers = self.registry.inner.followers.lock();
         if let Some(place) = followers.iter().position(|node| *node == self.node) {
@@ -62,7 +62,7 @@ impl Drop for Place<'_> {
     }
 }
 
-async fn serve(registry: &Registry, request: WatchRequest, mut stream: LinkStream) {
+async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: LinkStream) {
     let (mut states, mut view) = (registry.states(), registry.view());
     let (mut next, mut told) = (request.from_index, Bytes::new());
     loop {
@@ -97,7 +97,7 @@ async fn serve(registry: &Registry, request: WatchRequest, mut stream: LinkStrea
 
 /// Follows a member while this node has no replica of its own, or one that knows no leader: nobody else tells a replica that
 /// it was taken out of its group while its node was away. `owners` hear what an edge node is told of them.
-pub async fn follow(registry: Registry, owners: Owners) {
+pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
     let is_edge = registry.inner.links.me().edge;
     let (mut failed, mut turn) = (false, 0);
     loop {
@@ -139,7 +139,7 @@ pub async fn follow(registry: Registry, owners: Owners) {
 
 /// Waits until an edge node should follow another one: the one that it has `chosen` does not answer, or there is one to choose, now
 /// that the first who has answered has told it of all.
-async fn better_elsewhere(registry: &Registry, chosen: Option<NodeId>) {
+async fn better_elsewhere(registry: &RegistryHandle, chosen: Option<NodeId>) {
     let mut view = registry.view();
     let is_over = |view: &Arc<ClusterView>| match chosen {
         Some(chosen) => !view.usable(chosen),
@@ -150,7 +150,7 @@ async fn better_elsewhere(registry: &Registry, chosen: Option<NodeId>) {
 }
 
 /// Waits until this node hears nothing of the registry, neither by a replica nor from whom it follows.
-async fn unfed(registry: &Registry) {
+async fn unfed(registry: &RegistryHandle) {
     let mut source = registry.source();
     loop {
         unled(registry).await;
@@ -163,7 +163,7 @@ async fn unfed(registry: &Registry) {
 
 /// Waits until this node has no replica, or one that has known no leader for too long. Such a node must not be followed: two of
 /// them would follow each other and learn nothing.
-async fn unled(registry: &Registry) {
+async fn unled(registry: &RegistryHandle) {
     loop {
         until_led(registry, false).await;
         if registry.group().is_none() || timeout(UNLED_MAX, until_led(registry, true)).await.is_err() {
@@ -175,7 +175,7 @@ async fn unled(registry: &Registry) {
 /// Waits until this node has a replica that knows a leader, who sends it all, or, if not `wanted`, has none such.
 ///
 /// A replica whose seat is taken knows its leader on, and is told nothing more, not even that it is out of the group.
-async fn until_led(registry: &Registry, wanted: bool) {
+async fn until_led(registry: &RegistryHandle, wanted: bool) {
     let (mut group, mut states) = (registry.inner.group.subscribe(), registry.states());
     loop {
         let replica = group.borrow_and_update().clone();
@@ -200,7 +200,11 @@ async fn until_led(registry: &Registry, wanted: bool) {
     }
 }
 
-async fn follow_stream(registry: &Registry, owners: &Owners, mut stream: LinkStream) -> Result<(), LinkError> {
+async fn follow_stream(
+    registry: &RegistryHandle,
+    owners: &ShardOwners,
+    mut stream: LinkStream,
+) -> Result<(), LinkError> {
     let mut state = State::clone(&registry.state());
     let from_index = state.applied().map_or(0, |at| at.index + 1);
     let request = WatchRequest { from_index, edge: registry.inner.links.me().edge };

@@ -28,7 +28,7 @@ mod responses;
 mod view;
 
 pub use follow::{follow, serve_watch};
-pub use machine::Replica;
+pub use machine::RegistryReplica;
 pub use propose::{serve as serve_propose, serve_read_index};
 pub use view::compose;
 
@@ -44,7 +44,7 @@ pub fn outgrown(level: u32, known: u32) -> String {
 
 /// The registry, from any node. Cheap to clone.
 #[derive(Clone)]
-pub struct Registry {
+pub struct RegistryHandle {
     inner: Arc<Inner>,
 }
 
@@ -77,7 +77,7 @@ struct Inner {
     ends: watch::Sender<BTreeSet<Millis>>,
 }
 
-impl Registry {
+impl RegistryHandle {
     /// `placed`: this node is part of no cluster yet, and so in no wrong one. `enforces_access`: `access.mode`. `audit_topic`:
     /// `access.audit_topic`.
     pub fn new(
@@ -87,10 +87,10 @@ impl Registry {
         placed: bool,
         enforces_access: bool,
         audit_topic: Arc<str>,
-    ) -> Registry {
+    ) -> RegistryHandle {
         let view = ClusterView { enforces_access, audit_topic, ..ClusterView::empty(me) };
         let command_ids = AtomicU64::new(links.me().start);
-        Registry {
+        RegistryHandle {
             inner: Arc::new(Inner {
                 links,
                 me,

@@ -15,14 +15,14 @@ use weft_proto::internal::v1::{
 use weft_raft::{Manifest, PinnedSnapshot, RaftReplica, StateMachine};
 use weft_storage::{Checkpointed, Extents, FULL_PAUSE, Frozen, Storage, is_full};
 
-use super::Registry;
+use super::RegistryHandle;
 
 fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("registry: {error}"))
 }
 
 /// What checkpoints need of the replica.
-pub struct Kept {
+pub struct CheckpointContext {
     inner: Mutex<Inner>,
     group: OnceLock<RaftReplica>,
 }
@@ -34,7 +34,7 @@ struct Inner {
     frozen: Option<LogPosition>,
 }
 
-impl Kept {
+impl CheckpointContext {
     /// The group runs: checkpoints purge its log from now on.
     pub fn started(&self, group: RaftReplica) {
         // Set once per replica; a second call would be the same group.
@@ -46,7 +46,7 @@ impl Kept {
     }
 }
 
-impl Checkpointed for Kept {
+impl Checkpointed for CheckpointContext {
     fn freeze(&self, _anew: bool) -> Option<Frozen> {
         let (at, state, membership) = self.with(|inner| {
             let at = inner.state.applied().filter(|at| Some(*at) != inner.frozen)?;
@@ -67,20 +67,20 @@ impl Checkpointed for Kept {
 }
 
 /// This node's replica of the registry.
-pub struct Replica {
-    kept: Arc<Kept>,
-    registry: Registry,
+pub struct RegistryReplica {
+    kept: Arc<CheckpointContext>,
+    registry: RegistryHandle,
     storage: Storage,
     entries: Vec<WatchEntry>,
 }
 
-impl Replica {
+impl RegistryReplica {
     /// A replica from its last checkpoint, or a new one.
     pub fn recover(
-        registry: Registry,
+        registry: RegistryHandle,
         storage: Storage,
         checkpoint: Option<(LogPosition, Bytes)>,
-    ) -> io::Result<(Replica, Arc<Kept>)> {
+    ) -> io::Result<(RegistryReplica, Arc<CheckpointContext>)> {
         let mut inner = Inner::default();
         if let Some((at, bytes)) = checkpoint {
             let checkpoint = RegistryCheckpoint::decode(bytes).map_err(invalid)?;
@@ -93,20 +93,20 @@ impl Replica {
             }
             registry.publish(&inner.state, Vec::new());
         }
-        let kept = Arc::new(Kept { inner: Mutex::new(inner), group: OnceLock::new() });
-        Ok((Replica { kept: kept.clone(), registry, storage, entries: Vec::new() }, kept))
+        let kept = Arc::new(CheckpointContext { inner: Mutex::new(inner), group: OnceLock::new() });
+        Ok((RegistryReplica { kept: kept.clone(), registry, storage, entries: Vec::new() }, kept))
     }
 }
 
 /// A snapshot that has been read.
-pub struct Received {
+pub struct ReceivedSnapshot {
     state: State,
     membership: Bytes,
 }
 
-impl StateMachine for Replica {
+impl StateMachine for RegistryReplica {
     type Applied = RegistryOutcome;
-    type Staged = Received;
+    type Staged = ReceivedSnapshot;
 
     fn applied(&self) -> Option<LogPosition> {
         self.kept.with(|inner| inner.state.applied())
@@ -158,20 +158,20 @@ impl StateMachine for Replica {
         at: LogPosition,
         membership: Bytes,
         manifest: Manifest,
-    ) -> BoxFuture<'static, io::Result<Received>> {
+    ) -> BoxFuture<'static, io::Result<ReceivedSnapshot>> {
         Box::pin(async move {
             let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;
             let state = State::from_proto(state).map_err(invalid)?;
             if state.applied() != Some(at) {
                 return Err(invalid("the snapshot is not of the position that its sender names"));
             }
-            Ok(Received { state, membership })
+            Ok(ReceivedSnapshot { state, membership })
         })
     }
 
-    fn install(&mut self, _at: LogPosition, staged: Received) -> BoxFuture<'_, io::Result<()>> {
+    fn install(&mut self, _at: LogPosition, staged: ReceivedSnapshot) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let Received { state, membership } = staged;
+            let ReceivedSnapshot { state, membership } = staged;
             self.kept.with(|inner| {
                 inner.state = state;
                 inner.membership = membership;

@@ -13,11 +13,11 @@ pub type OwnerMap = BTreeMap<ShardId, Owner>;
 
 /// The newest owner announced for each shard. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Owners {
+pub struct ShardOwners {
     map: watch::Sender<Arc<OwnerMap>>,
 }
 
-impl Owners {
+impl ShardOwners {
     /// The map, published on change.
     pub fn subscribe(&self) -> watch::Receiver<Arc<OwnerMap>> {
         self.map.subscribe()

@@ -17,7 +17,7 @@ use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_raft::ProposeError;
 
-use super::Registry;
+use super::RegistryHandle;
 
 /// Between two tries.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -64,7 +64,7 @@ fn is_done(command: &RegistryCommand, refusal: &v1::Error) -> bool {
 }
 
 pub(super) async fn propose(
-    registry: &Registry,
+    registry: &RegistryHandle,
     caller: &Caller,
     mut command: RegistryCommand,
     deadline: Instant,
@@ -110,7 +110,7 @@ pub(super) async fn propose(
 /// # Errors
 /// `NOT_OWNER`, `OUTCOME_UNKNOWN`.
 pub async fn serve(
-    registry: &Registry,
+    registry: &RegistryHandle,
     caller: &Caller,
     command: RegistryCommand,
 ) -> Result<RegistryOutcome, v1::Error> {
@@ -126,17 +126,17 @@ pub async fn serve(
 ///
 /// # Errors
 /// `NOT_OWNER`: it does not lead, or has no majority.
-pub async fn serve_read_index(registry: &Registry) -> Result<u64, v1::Error> {
+pub async fn serve_read_index(registry: &RegistryHandle) -> Result<u64, v1::Error> {
     read_index_here(registry).await.ok_or_else(|| led_elsewhere(registry))
 }
 
-fn led_elsewhere(registry: &Registry) -> v1::Error {
+fn led_elsewhere(registry: &RegistryHandle) -> v1::Error {
     let leader = registry.leader().filter(|leader| *leader != registry.inner.me);
     not_owner(leader, "this node does not lead the registry")
 }
 
 async fn attempt(
-    registry: &Registry,
+    registry: &RegistryHandle,
     caller: &Caller,
     command: &RegistryCommand,
     deadline: Instant,
@@ -156,7 +156,7 @@ async fn attempt(
 }
 
 /// Proposes at this node, which leads: what the registry refuses, it refuses to `caller`.
-async fn here(registry: &Registry, caller: &Caller, command: &RegistryCommand) -> Try<RegistryOutcome> {
+async fn here(registry: &RegistryHandle, caller: &Caller, command: &RegistryCommand) -> Try<RegistryOutcome> {
     let Some(group) = registry.group() else { return Try::NotTaken };
     let state = registry.state();
     if state.cluster_id() != 0
@@ -186,7 +186,7 @@ async fn here(registry: &Registry, caller: &Caller, command: &RegistryCommand) -
     }
 }
 
-async fn ask_leader(registry: &Registry, request: Request, deadline: Instant) -> Try<Response> {
+async fn ask_leader(registry: &RegistryHandle, request: Request, deadline: Instant) -> Try<Response> {
     let known = registry.leader().filter(|leader| *leader != registry.inner.me);
     let Some(to) = known.or_else(|| registry.next_peer()) else { return Try::NotTaken };
     let timeout = deadline.saturating_duration_since(Instant::now()).min(TRY_TIMEOUT);
@@ -219,7 +219,7 @@ async fn ask_leader(registry: &Registry, request: Request, deadline: Instant) ->
 }
 
 /// A read point: the index up to which a linearizable read must have applied.
-pub(super) async fn read_index(registry: &Registry, deadline: Instant) -> Result<u64, v1::Error> {
+pub(super) async fn read_index(registry: &RegistryHandle, deadline: Instant) -> Result<u64, v1::Error> {
     loop {
         if registry.acting() {
             if let Some(index) = read_index_here(registry).await {
@@ -238,7 +238,7 @@ pub(super) async fn read_index(registry: &Registry, deadline: Instant) -> Result
 }
 
 /// The read point of a leader; `None` if this node is not one, or has no majority.
-async fn read_index_here(registry: &Registry) -> Option<u64> {
+async fn read_index_here(registry: &RegistryHandle) -> Option<u64> {
     let group = registry.group()?;
     let read = tokio::time::timeout(TRY_TIMEOUT, group.read_index()).await.ok()?;
     read.ok().map(|at| at.index)

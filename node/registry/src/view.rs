@@ -12,7 +12,7 @@ use weft_cluster::view::{ClusterView, Member, MemberState, Owner};
 use weft_host::Host;
 use weft_link::{Verdict, Verdicts};
 
-use super::Registry;
+use super::RegistryHandle;
 
 /// The clock is looked at again after this while a token is to end: it may have been set.
 const CLOCK_LOOK: Duration = Duration::from_secs(60);
@@ -22,7 +22,7 @@ type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
 
 /// Keeps the view up to date.
 pub async fn compose(
-    registry: Registry,
+    registry: RegistryHandle,
     host: Arc<dyn Host>,
     mut members: watch::Receiver<Members>,
     mut owners: watch::Receiver<OwnerMap>,

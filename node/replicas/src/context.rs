@@ -18,13 +18,13 @@ use weft_proto::internal::v1::control_response::Response;
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_raft::RaftGroups;
-use weft_registry::Registry;
-use weft_registry::owners::Owners;
+use weft_registry::RegistryHandle;
+use weft_registry::owners::ShardOwners;
 use weft_storage::Storage;
-use weft_telemetry::decisions::Decisions;
+use weft_telemetry::decisions::DecisionLog;
 
 use super::machines::NodeMachines;
-use super::{Parts, RaftConfig};
+use super::{RaftConfig, ReplicaParts};
 
 /// Leaderships that this node hands over at once. Each holds up its group's proposals, and all share the journals.
 const TRANSFERS_MAX: usize = 8;
@@ -43,10 +43,10 @@ pub(super) struct Context {
     pub(super) seeds: Vec<String>,
     pub(super) members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
     pub(super) config: RaftConfig,
-    pub(super) registry: Registry,
-    pub(super) owners: Owners,
+    pub(super) registry: RegistryHandle,
+    pub(super) owners: ShardOwners,
     /// What is told to whoever asks why.
-    pub(super) decisions: Decisions,
+    pub(super) decisions: DecisionLog,
     /// Cancels balancing: this node gives its leaderships away.
     pub(super) draining: watch::Sender<bool>,
     /// Turns of those that hand a leadership over.
@@ -57,11 +57,11 @@ pub(super) struct Context {
 
 impl Context {
     /// No replica runs yet.
-    pub(super) fn new(parts: Parts) -> Context {
+    pub(super) fn new(parts: ReplicaParts) -> Context {
         let (me, generation) = (NodeId(parts.me.id), Generation(parts.me.generation));
         let is_new = parts.storage.identity().cluster.is_none();
         let (enforces, audit_topic) = (parts.enforces_access, parts.audit_topic);
-        let registry = Registry::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
+        let registry = RegistryHandle::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);
         let groups = RaftGroups::new(weft_raft::Parts {
@@ -85,7 +85,7 @@ impl Context {
             members: parts.members,
             config: parts.config,
             registry,
-            owners: Owners::default(),
+            owners: ShardOwners::default(),
             decisions: parts.decisions,
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),

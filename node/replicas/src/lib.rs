@@ -37,10 +37,10 @@ use weft_proto::internal::v1::{AskDecisions, DecisionRecord, DiskSpace, Leaving,
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_raft::{Metrics, ProposeError, RaftReplica};
-use weft_registry::Registry;
-use weft_shard::Shards;
+use weft_registry::RegistryHandle;
+use weft_shard::ShardManager;
 use weft_storage::{RecoveredGroup, Storage};
-use weft_telemetry::decisions::{self, Decisions};
+use weft_telemetry::decisions::{self, DecisionLog};
 
 pub use config::RaftConfig;
 use context::Context;
@@ -55,7 +55,7 @@ const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 const LINK_MISSING_AFTER: Duration = Duration::from_secs(5);
 
 /// What the replicas are built from.
-pub struct Parts {
+pub struct ReplicaParts {
     /// The world.
     pub host: Arc<dyn Host>,
     /// Where its tasks run.
@@ -79,17 +79,17 @@ pub struct Parts {
     /// Where nodes alone publish; empty: nowhere.
     pub audit_topic: Arc<str>,
     /// Where is noted what is decided here.
-    pub decisions: Decisions,
+    pub decisions: DecisionLog,
 }
 
 /// All replicas of this node, the registry's included, and the answers to what peers ask about them. Cheap to clone.
 #[derive(Clone)]
-pub struct Replicas {
+pub struct ReplicaManager {
     context: Arc<Context>,
     recovered: Arc<Mutex<Vec<RecoveredGroup>>>,
 }
 
-impl Replicas {
+impl ReplicaManager {
     /// Why no link can come up, if this node's certificate has expired.
     pub fn certificate_expired(&self) -> Option<String> {
         self.context.links.certificate_expired()
@@ -158,7 +158,7 @@ impl Replicas {
 
     /// Makes the handles and starts this node's replica of the registry if it has one. Does not wait for peers. If
     /// its data cannot be read, it is fenced.
-    pub async fn open(mut parts: Parts) -> (Replicas, Registry) {
+    pub async fn open(mut parts: ReplicaParts) -> (ReplicaManager, RegistryHandle) {
         let recovered = std::mem::take(&mut parts.recovered);
         let context = Arc::new(Context::new(parts));
         let mut rest = Vec::new();
@@ -175,7 +175,7 @@ impl Replicas {
         let (members, owners) = (context.members.clone(), context.owners.subscribe());
         let composed = weft_registry::compose(registry.clone(), context.host.clone(), members, owners);
         context.tasks.spawn("registry view", composed);
-        (Replicas { context, recovered: Arc::new(Mutex::new(rest)) }, registry)
+        (ReplicaManager { context, recovered: Arc::new(Mutex::new(rest)) }, registry)
     }
 
     /// Starts the replicas found on disk, then founds or joins the cluster in the background, follows the
@@ -184,7 +184,7 @@ impl Replicas {
     ///
     /// # Errors
     /// It was called before.
-    pub async fn serve(&self, shards: Shards) -> io::Result<()> {
+    pub async fn serve(&self, shards: ShardManager) -> io::Result<()> {
         let context = &self.context;
         context.machines.serve(shards)?;
         let recovered = std::mem::take(&mut *self.recovered.lock());
@@ -272,7 +272,7 @@ impl Replicas {
     /// The same for a group that this node leads.
     ///
     /// # Errors
-    /// Besides those of [`Replicas::transfer`], `NOT_OWNER`: another node leads it.
+    /// Besides those of [`ReplicaManager::transfer`], `NOT_OWNER`: another node leads it.
     pub async fn transfer_here(&self, caller: &Caller, id: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
         tracing::info!(%caller, group = %id, %to, "a leadership is handed over as asked");
         let group =

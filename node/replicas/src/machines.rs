@@ -6,22 +6,22 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, RaftGroup};
 use weft_raft::{AnyMachine, Machines, RaftGroupConfig, Started};
-use weft_registry::{Registry, Replica};
-use weft_shard::Shards;
+use weft_registry::{RegistryHandle, RegistryReplica};
+use weft_shard::ShardManager;
 use weft_storage::Storage;
 
 use super::RaftConfig;
 
 /// What `weft-raft` asks for.
 pub(super) struct NodeMachines {
-    registry: Registry,
+    registry: RegistryHandle,
     storage: Storage,
     config: RaftConfig,
-    shards: OnceLock<Shards>,
+    shards: OnceLock<ShardManager>,
 }
 
 impl NodeMachines {
-    pub(super) fn new(registry: Registry, storage: Storage, config: RaftConfig) -> NodeMachines {
+    pub(super) fn new(registry: RegistryHandle, storage: Storage, config: RaftConfig) -> NodeMachines {
         NodeMachines { registry, storage, config, shards: OnceLock::new() }
     }
 
@@ -29,7 +29,7 @@ impl NodeMachines {
     ///
     /// # Errors
     /// It was called before.
-    pub(super) fn serve(&self, shards: Shards) -> io::Result<()> {
+    pub(super) fn serve(&self, shards: ShardManager) -> io::Result<()> {
         self.shards.set(shards).map_err(|_| io::Error::other("the shards are served already"))
     }
 }
@@ -46,7 +46,7 @@ impl Machines for NodeMachines {
     ) -> io::Result<(Box<dyn AnyMachine>, Started)> {
         let Some(shard) = id.shard() else {
             let (registry, storage) = (self.registry.clone(), self.storage.clone());
-            let (replica, kept) = Replica::recover(registry.clone(), storage.clone(), checkpoint)?;
+            let (replica, kept) = RegistryReplica::recover(registry.clone(), storage.clone(), checkpoint)?;
             let started: Started = Box::new(move |group| {
                 kept.started(group.clone());
                 storage.register(id, kept);

@@ -10,9 +10,9 @@ use weft_proto::internal::v1::{
 use weft_proto::v1;
 use weft_shard::fetch;
 
-use super::{Replicas, bootstrap, failover};
+use super::{ReplicaManager, bootstrap, failover};
 
-impl Replicas {
+impl ReplicaManager {
     /// Lane::Raft: one encoded `RaftRequest`, answered by an encoded `RaftResponse`.
     ///
     /// # Errors

@@ -30,8 +30,8 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ControlRequest, ControlResponse, CreateTopic, RegistryCommand, RegistryOutcome};
 use weft_proto::v1::ErrorCode;
 use weft_raft::testing;
-use weft_registry::Registry;
-use weft_shard::{ShardConfig, Shards};
+use weft_registry::RegistryHandle;
+use weft_shard::{ShardConfig, ShardManager};
 use weft_storage::StorageConfig;
 use weft_telemetry::Telemetry;
 use weft_telemetry::decisions::DecisionsConfig;
@@ -45,10 +45,10 @@ type Members = Arc<BTreeMap<NodeId, Member>>;
 
 /// Emptied when the node is killed, so that nothing keeps its sockets.
 #[derive(Clone)]
-struct Door(Arc<parking_lot::Mutex<Option<Replicas>>>);
+struct Door(Arc<parking_lot::Mutex<Option<ReplicaManager>>>);
 
 impl Door {
-    fn replicas(&self) -> Replicas {
+    fn replicas(&self) -> ReplicaManager {
         self.0.lock().clone().expect("the node runs")
     }
 }
@@ -83,7 +83,7 @@ impl Inbound for Door {
 }
 
 /// What the door for peers asks of replicas; these nodes have no other room.
-async fn answer(replicas: &Replicas, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+async fn answer(replicas: &ReplicaManager, from: NodeId, request: Request) -> Result<Response, v1::Error> {
     let done = Response::Done(wire::Done {});
     Ok(match request {
         Request::Probe(_) => Response::Probe(replicas.probe()),
@@ -126,8 +126,8 @@ struct Node {
     runtime: Option<Runtime>,
     id: NodeId,
     door: Door,
-    replicas: Replicas,
-    registry: Registry,
+    replicas: ReplicaManager,
+    registry: RegistryHandle,
     storage: Storage,
 }
 
@@ -226,7 +226,7 @@ impl Cluster {
                 level_max: 1,
                 ..NodeRecord::default()
             };
-            let parts = Parts {
+            let parts = ReplicaParts {
                 host: host.clone(),
                 tasks: tasks.clone(),
                 storage: storage.clone(),
@@ -238,11 +238,11 @@ impl Cluster {
                 config,
                 enforces_access: false,
                 audit_topic: Arc::default(),
-                decisions: Decisions::new(host.clone(), &DecisionsConfig::default()),
+                decisions: DecisionLog::new(host.clone(), &DecisionsConfig::default()),
             };
-            let (replicas, registry) = Replicas::open(parts).await;
+            let (replicas, registry) = ReplicaManager::open(parts).await;
             let view = registry.view();
-            let shards = Shards::start(
+            let shards = ShardManager::start(
                 host,
                 storage.clone(),
                 links.clone(),

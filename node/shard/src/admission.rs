@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use prost::Message;
+use tokio::sync::oneshot;
 use weft_batch::{Batch, Compression};
 use weft_cluster::errors::error;
 use weft_cluster::errors::over;
@@ -12,8 +14,6 @@ use weft_cluster::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
-use prost::Message;
-use tokio::sync::oneshot;
 
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;

@@ -8,7 +8,7 @@ use weft_cluster::flow;
 use weft_cluster::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
 use weft_proto::internal::v1::FlowCounts;
 
-use super::Shards;
+use super::ShardManager;
 use super::replica::ShardReplica;
 use super::topic_metrics::Waiting;
 
@@ -19,7 +19,7 @@ const READS_MAX: usize = 256;
 pub(super) type Stamps = BTreeMap<(PartitionId, GroupId), (u64, Millis)>;
 
 /// A group on a partition.
-struct Place {
+struct GroupPartition {
     at: (PartitionId, GroupId),
     /// The first offset that it has not handled.
     next: u64,
@@ -40,7 +40,7 @@ impl Measured {
     }
 }
 
-impl Shards {
+impl ShardManager {
     /// Looks at all groups on the partitions that this node owns.
     pub async fn look_at_groups(&self) {
         let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
@@ -50,7 +50,7 @@ impl Shards {
         let mut groups = BTreeMap::<(TopicId, GroupId), Waiting>::new();
         let mut measured = BTreeMap::<(TopicId, GroupId), Measured>::new();
         for replica in replicas {
-            for Place { at, next, lag } in places(&replica) {
+            for GroupPartition { at, next, lag } in places(&replica) {
                 let mut waiting = Waiting { lag, ..Waiting::default() };
                 if let Some(counts) = replica.dispatchers.flow(at.0, at.1) {
                     waiting.in_flight = counts.in_flight;
@@ -80,14 +80,14 @@ impl Shards {
     }
 }
 
-fn places(replica: &ShardReplica) -> Vec<Place> {
+fn places(replica: &ShardReplica) -> Vec<GroupPartition> {
     let state = replica.state();
     let of_partition = |(id, partition): (PartitionId, &weft_cluster::shard::Partition)| {
         let (start, end) = (partition.start().0, partition.end().0);
         let place = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
             let next = state.cursor.acked_below().max(start);
             let lag = end.saturating_sub(next).saturating_sub(state.cursor.acked_above());
-            Place { at: (id, group), next, lag }
+            GroupPartition { at: (id, group), next, lag }
         };
         partition.groups().map(place).collect::<Vec<_>>()
     };

@@ -5,9 +5,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
-use weft_cluster::ids::PartitionId;
 use bytes::{Bytes, BytesMut};
 use prometheus_client::metrics::gauge::Gauge;
+use weft_cluster::ids::PartitionId;
 
 /// A stored batch in memory, in the two parts in which it was stamped.
 pub(super) struct TailBatch {

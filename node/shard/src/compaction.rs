@@ -7,13 +7,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use weft_batch::{Batch, BatchError};
 use weft_cluster::ids::{Offset, PartitionId};
 use weft_cluster::retention::compaction::{Newest, join_bytes};
 use weft_cluster::shard::Compaction;
 use weft_host::instants::interval;
 use weft_storage::Rewrite;
-use bytes::Bytes;
 
 use super::replica::ShardReplica;
 

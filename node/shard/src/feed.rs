@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{Receiver, Sender};
 use weft_batch::{Batch, BatchError, Header};
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
@@ -14,10 +18,6 @@ use weft_proto::internal::v1::{
     DeliverOpen, DeliverRequest, DeliverResponse, GroupMember, ObserverStat, deliver_request, deliver_response,
 };
 use weft_proto::v1::{Error, ErrorCode, PackedFrame};
-use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::sync::mpsc::{Receiver, Sender};
 
 use super::replica::{Reader, ShardReplica};
 

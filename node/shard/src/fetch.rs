@@ -3,12 +3,12 @@
 
 use std::io;
 
+use bytes::Bytes;
+use prost::Message;
 use weft_cluster::ids::{NodeId, Offset, PartitionId, RaftGroup, TopicId};
 use weft_link::{Lane, LinkStream, Links};
 use weft_proto::internal::v1::FetchRequest;
 use weft_storage::{SegmentInfo, Staging, Storage};
-use bytes::Bytes;
-use prost::Message;
 
 /// Bytes of a file per frame.
 const FETCH_FRAME_BYTES: u64 = 256 << 10;

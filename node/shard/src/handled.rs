@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
+use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::ids::{PartitionId, TopicId};
@@ -10,10 +12,8 @@ use weft_cluster::rejections;
 use weft_cluster::shard::Outcomes;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, HandledTold, Range};
 use weft_proto::v1::{Error, ErrorCode, Handled};
-use prost::Message;
-use tokio::time::Instant;
 
-use super::Shards;
+use super::ShardManager;
 use super::replica::ShardReplica;
 
 /// A question is answered after this at the latest, so that whoever asks notices a new owner.
@@ -23,7 +23,7 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// Outcomes that were told and are not noted in the shard yet, in ranges. More are kept until they are too old.
 const TOLD_MAX: usize = 4_096;
 
-impl Shards {
+impl ShardManager {
     /// What groups have come to with the first of some events, and with those behind it that they are through with. Waits a
     /// moment if that is none.
     ///

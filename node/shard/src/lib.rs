@@ -34,6 +34,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::watch;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::reason;
 use weft_cluster::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
@@ -46,14 +49,11 @@ use weft_proto::internal::v1::{
 use weft_proto::v1;
 use weft_raft::{AnyMachine, RaftReplica};
 use weft_storage::Storage;
-use weft_telemetry::{Counted, Kind, Telemetry, Tracer};
-use bytes::Bytes;
-use tokio::sync::mpsc::{Receiver, Sender};
-use tokio::sync::watch;
+use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
 pub use config::ShardConfig;
 pub use dispatch::room_of;
-pub use metrics::Metrics;
+pub use metrics::ShardMetrics;
 
 use cache::TailCache;
 use queue::NodeRoom;
@@ -66,7 +66,7 @@ struct Shared {
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
     config: ShardConfig,
-    metrics: Metrics,
+    metrics: ShardMetrics,
     tracer: Tracer,
     tasks: Tasks,
     cache: TailCache,
@@ -108,7 +108,7 @@ fn bytes_of(size: bytesize::ByteSize) -> usize {
 
 /// The shards that have a replica on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Shards {
+pub struct ShardManager {
     inner: Arc<Inner>,
 }
 
@@ -118,7 +118,7 @@ struct Inner {
     stamps: Mutex<backlog::Stamps>,
 }
 
-impl Shards {
+impl ShardManager {
     /// The shards of this node, none yet: weft-raft brings them with `machine` and `started`.
     ///
     /// `view`: what this node knows of the cluster; topics and groups enter the shards as it shows them. `telemetry`:
@@ -131,8 +131,8 @@ impl Shards {
         config: ShardConfig,
         telemetry: Telemetry,
         tasks: Tasks,
-    ) -> Shards {
-        let metrics = Metrics::new(telemetry.label_sets_max);
+    ) -> ShardManager {
+        let metrics = ShardMetrics::new(telemetry.label_sets_max);
         let cache = TailCache::new(bytes_of(config.tail_bytes_max), metrics.tail_bytes.clone());
         let room = NodeRoom::new(Shared::room_bytes(&config));
         let outboxes = watch::Sender::new(());
@@ -140,13 +140,13 @@ impl Shards {
         let compacting = tokio::sync::Mutex::default();
         let shared =
             Shared { host, storage, links, view, config, metrics, tracer, tasks, cache, room, outboxes, compacting };
-        Shards {
+        ShardManager {
             inner: Arc::new(Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() }),
         }
     }
 
     /// What they count.
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &ShardMetrics {
         &self.inner.shared.metrics
     }
 
@@ -208,7 +208,8 @@ impl Shards {
         let replica = self.replica(ShardId(shard));
         let admit = |replica| Stage::Owner.run(|| admission::append(&replica, append));
         match replica.ok_or_else(|| weft_cluster::rejections::elsewhere(None)).and_then(admit) {
-            Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, Kind::Internal, || "append".into()) {
+            Ok(outcome) => match self.inner.shared.tracer.follow(&caller.trace, SpanKind::Internal, || "append".into())
+            {
                 Some(span) => Box::pin(async move {
                     let mut span = span.with("weft.shard", shard.to_string());
                     outcome.await.inspect_err(|error| span.failed(reason(error.code())))
@@ -234,7 +235,7 @@ impl Shards {
         requests: Receiver<DeliverRequest>,
         responses: Sender<DeliverResponse>,
     ) {
-        let _counted = Counted::new(&self.inner.shared.metrics.deliver_streams);
+        let _counted = GaugeGuard::new(&self.inner.shared.metrics.deliver_streams);
         let ended = match self.seat_of(&open) {
             Ok(replica) if open.group == 0 => feed::serve(replica, from, caller, open, requests, &responses).await,
             Ok(replica) => dispatch::serve(replica, from, caller, open, requests, &responses).await,

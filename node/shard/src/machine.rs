@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use prost::Message;
 use weft_cluster::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
 use weft_cluster::shard::{AppendResult, Outcome, State};
 use weft_host::BoxFuture;
@@ -13,8 +15,6 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::AckedRange;
 use weft_raft::{Manifest, PinnedSnapshot, StateMachine};
 use weft_storage::{Checkpointed, Frozen, SegmentInfo, Segments, Staging};
-use bytes::Bytes;
-use prost::Message;
 
 use super::fetch::fetch_file;
 use super::replica::{ReplicaState, ShardReplica};

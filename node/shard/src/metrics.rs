@@ -1,16 +1,16 @@
 //! What the shards of this node count.
 
-use weft_cluster::flow::Timed;
-use weft_cluster::shard::Trimmed;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
+use weft_cluster::flow::Timed;
+use weft_cluster::shard::Trimmed;
 
 use super::state_gauges::Gauges;
-use super::topic_metrics::Named;
+use super::topic_metrics::TopicMetrics;
 
 /// Metrics of the owner's side. Cheap to clone.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct ShardMetrics {
     /// Batches committed by this node as an owner.
     pub batches: Counter,
     /// Events in them.
@@ -72,15 +72,15 @@ pub struct Metrics {
     /// Observers of partitions, each partition counted.
     pub observers: Gauge,
     /// By topic and group.
-    pub(super) named: Named,
+    pub(super) named: TopicMetrics,
 }
 
-impl Metrics {
+impl ShardMetrics {
     /// Nothing counted yet. `label_sets_max`: topics that are counted by name, and groups.
     pub(super) fn new(label_sets_max: usize) -> Self {
         let proposal_sizes = (0..10).map(|power| 1024.0 * 4f64.powi(power));
         let times = || Histogram::new((0..10).map(|power| 0.001 * 4f64.powi(power)));
-        Metrics {
+        ShardMetrics {
             batches: Counter::default(),
             events: Counter::default(),
             bytes: Counter::default(),
@@ -111,7 +111,7 @@ impl Metrics {
             response_seconds: times(),
             work_seconds: times(),
             observers: Gauge::default(),
-            named: Named::new(label_sets_max),
+            named: TopicMetrics::new(label_sets_max),
         }
     }
 

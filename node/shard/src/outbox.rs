@@ -3,19 +3,19 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
 use weft_batch::{Batch, BatchError};
 use weft_cluster::ids::{PartitionId, ShardId};
 use weft_cluster::rejections;
 use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
 use weft_proto::v1::Error;
-use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
 
-use super::Shards;
+use super::ShardManager;
 use super::queue::{OutboxProgress, Work};
 use super::replica::ShardReplica;
 
-impl Shards {
+impl ShardManager {
     /// Changes when an outbox of this node may have something to send.
     pub fn outboxes(&self) -> watch::Receiver<()> {
         self.inner.shared.outboxes.subscribe()

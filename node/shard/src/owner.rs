@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::future::{MaybeDone, maybe_done};
+use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 use weft_cluster::errors;
 use weft_cluster::ids::{Epoch, NodeId};
 use weft_cluster::registry;
@@ -18,10 +22,6 @@ use weft_host::{BoxFuture, Stage};
 use weft_proto::internal::v1::{Append as AppendCommand, ShardEntry};
 use weft_proto::v1::{Ack as AckLevel, Error, Receipt};
 use weft_raft::{Command, Committed, Leadership, ProposeError, RaftReplica};
-use futures::future::{MaybeDone, maybe_done};
-use tokio::sync::watch;
-use tokio::task::coop::unconstrained;
-use tokio::time::Instant;
 
 use super::bytes_of;
 use super::queue::{Ack, Append, OutboxProgress, Timed, Trim, Work};

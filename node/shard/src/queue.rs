@@ -7,11 +7,11 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
 use weft_cluster::ids::PartitionId;
 use weft_proto::internal::v1::{AckCommand, Awaited, OutboxRoute, OutboxSent, TimedCommands, TrimPartition};
 use weft_proto::v1::{Error, Receipt};
-use bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
 
 /// What an ack command counts against the limits, in bytes.
 const ACK_BYTES: usize = 256;
@@ -147,7 +147,7 @@ struct InLine {
 }
 
 /// A place in the line of those that wait for room. Dropped before there was room, it gives the place up.
-pub(super) struct Place {
+pub(super) struct QueueSlot {
     queue: Arc<Queue>,
     ticket: u64,
     admitted: oneshot::Receiver<()>,
@@ -218,7 +218,7 @@ impl Queue {
     }
 
     /// Adds work at the end of the queue. Without room for it now it stands in line: the place is returned.
-    pub(super) fn enter(self: &Arc<Self>, mut work: Work) -> Option<Place> {
+    pub(super) fn enter(self: &Arc<Self>, mut work: Work) -> Option<QueueSlot> {
         assert!(work.permit().is_none(), "work gets its room here, once");
         let mut state = self.lock();
         if state.line.is_empty()
@@ -237,7 +237,7 @@ impl Queue {
         state.line.push_back(InLine { ticket, work, admitted });
         drop(state);
         self.admit();
-        let mut place = Place { queue: self.clone(), ticket, admitted: told };
+        let mut place = QueueSlot { queue: self.clone(), ticket, admitted: told };
         match place.admitted.try_recv() {
             Ok(()) => None,
             Err(_) => Some(place),
@@ -345,7 +345,7 @@ impl Drop for Permit {
     }
 }
 
-impl Place {
+impl QueueSlot {
     /// Resolves when the work has its room. Cancel-safe.
     pub(super) async fn admitted(&mut self) {
         // An error: the work was taken out of the line, to be refused.
@@ -370,7 +370,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         self.give_up();
     }

@@ -5,11 +5,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 use weft_cluster::ids::Epoch;
 use weft_cluster::rejections;
 use weft_proto::v1::Error;
-use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use super::replica::ShardReplica;
 

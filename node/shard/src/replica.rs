@@ -6,6 +6,10 @@ use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use weft_batch::Header;
 use weft_cluster::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
 use weft_cluster::rejections;
@@ -13,10 +17,6 @@ use weft_cluster::shard::State;
 use weft_proto::internal::v1::HandledTold;
 use weft_raft::{Leadership, RaftReplica};
 use weft_storage::Segments;
-use bytes::Bytes;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::dispatch::Dispatchers;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
 use weft_batch::Header;
 use weft_cluster::ids::{Millis, Offset, PartitionId};
 use weft_cluster::rejections;
@@ -14,7 +15,6 @@ use weft_cluster::retention::{self, Segment, compaction};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::TrimPartition;
 use weft_proto::v1::{Error, Retention};
-use tokio::sync::oneshot;
 
 use super::queue::{Trim, Work};
 use super::replica::ShardReplica;

@@ -1,8 +1,8 @@
 //! How much the shards that this node owns hold of what has a limit in their state: gauges of all of them together.
 
-use weft_cluster::shard::State;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_cluster::shard::State;
 
 /// One gauge for each limit. Cheap to clone.
 #[derive(Clone, Default)]

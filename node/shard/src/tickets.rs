@@ -8,9 +8,9 @@ use weft_cluster::shard::{Ended, Ticket};
 use weft_proto::internal::v1::{AskTicket, TimedCommands};
 use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 
-use super::{Shards, timer};
+use super::{ShardManager, timer};
 
-impl Shards {
+impl ShardManager {
     /// What has become of a delayed event, as the owner of its partition. If that is asked for, it is cancelled unless it has been
     /// delivered.
     ///

@@ -5,10 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use weft_cluster::ids::{GroupId, TopicId};
-use weft_cluster::registry::State;
-use weft_proto::v1::GroupFlow;
-use weft_telemetry::{Labels, OTHER};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -16,6 +12,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use weft_cluster::ids::{GroupId, TopicId};
+use weft_cluster::registry::State;
+use weft_proto::v1::GroupFlow;
+use weft_telemetry::{LabelLimiter, OTHER};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -91,21 +91,21 @@ impl Waiting {
 
 /// Metrics by topic and group. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Named {
-    topics: Labels<TopicLabels>,
-    groups: Labels<GroupLabels>,
+pub(crate) struct TopicMetrics {
+    topics: LabelLimiter<TopicLabels>,
+    groups: LabelLimiter<GroupLabels>,
     events: Family<TopicLabels, Counter>,
     bytes: Family<TopicLabels, Counter>,
     parked: Family<GroupLabels, Counter>,
     waiting: Arc<Mutex<BTreeMap<GroupLabels, Waiting>>>,
 }
 
-impl Named {
+impl TopicMetrics {
     /// Room for so many topics, and as many groups.
-    pub(super) fn new(label_sets_max: usize) -> Named {
-        Named {
-            topics: Labels::new(label_sets_max),
-            groups: Labels::new(label_sets_max),
+    pub(super) fn new(label_sets_max: usize) -> TopicMetrics {
+        TopicMetrics {
+            topics: LabelLimiter::new(label_sets_max),
+            groups: LabelLimiter::new(label_sets_max),
             events: Family::default(),
             bytes: Family::default(),
             parked: Family::default(),
@@ -170,13 +170,13 @@ impl Named {
     }
 }
 
-impl fmt::Debug for Named {
+impl fmt::Debug for TopicMetrics {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Named").finish_non_exhaustive()
     }
 }
 
-impl Collector for Named {
+impl Collector for TopicMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let waiting = self.waiting.lock().clone();
         if waiting.is_empty() {
@@ -215,7 +215,7 @@ pub(super) struct Topics(Arc<BTreeMap<TopicId, Stored>>);
 
 impl Topics {
     /// Looks a topic up, unless it is known.
-    pub(super) fn meet(&mut self, id: TopicId, named: &Named, registry: &State) {
+    pub(super) fn meet(&mut self, id: TopicId, named: &TopicMetrics, registry: &State) {
         if !self.0.contains_key(&id) {
             Arc::make_mut(&mut self.0).insert(id, named.topic(registry, id));
         }
@@ -251,7 +251,7 @@ mod tests {
                 ..Default::default()
             };
             let waiting = Waiting::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
-            let (named, mut registry, mut page) = (Named::new(1), Registry::default(), String::new());
+            let (named, mut registry, mut page) = (TopicMetrics::new(1), Registry::default(), String::new());
             named.waiting.lock().insert(GroupLabels::default(), waiting);
             named.register(&mut registry);
             prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");

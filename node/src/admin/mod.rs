@@ -23,9 +23,9 @@ use weft_cluster::ids::{NodeId, ShardId};
 use weft_cluster::operate::{self, Leader};
 use weft_cluster::view::ClusterView;
 use weft_console::{Body, Console};
-use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Host, Listener, Place, Tasks};
-use weft_replicas::Replicas;
-use weft_telemetry::{Metrics, Process};
+use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Host, Listener, Tasks};
+use weft_replicas::ReplicaManager;
+use weft_telemetry::{MetricsRegistry, ProcessMetrics};
 
 pub(crate) use config::AdminConfig;
 use secure::Secure;
@@ -42,7 +42,7 @@ pub(crate) trait LocalReplicas: Send + Sync + 'static {
     fn missing_links(&self) -> Vec<(NodeId, String)>;
 }
 
-impl LocalReplicas for Replicas {
+impl LocalReplicas for ReplicaManager {
     fn leader(&self, shard: ShardId) -> Leader {
         self.leader_of(shard)
     }
@@ -52,17 +52,17 @@ impl LocalReplicas for Replicas {
     }
 
     fn missing_links(&self) -> Vec<(NodeId, String)> {
-        Replicas::missing_links(self)
+        ReplicaManager::missing_links(self)
     }
 }
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Admin {
+pub(crate) struct AdminListener {
     host: Arc<dyn Host>,
-    metrics: Metrics,
-    process: Process,
-    cluster: weft_telemetry::Cluster,
+    metrics: MetricsRegistry,
+    process: ProcessMetrics,
+    cluster: weft_telemetry::ClusterMetrics,
     view: watch::Receiver<Arc<ClusterView>>,
     replicas: Arc<dyn LocalReplicas>,
     draining: CancellationToken,
@@ -74,20 +74,21 @@ pub(crate) struct Admin {
     secure: Secure,
 }
 
-impl Admin {
+impl AdminListener {
     /// A door over a node's handles; registers the process's metrics. Once `draining` is cancelled, the node is
     /// not ready. Requests below /console go to `console`.
     pub(crate) fn new(
         host: Arc<dyn Host>,
-        metrics: Metrics,
+        metrics: MetricsRegistry,
         view: watch::Receiver<Arc<ClusterView>>,
         replicas: Arc<dyn LocalReplicas>,
         draining: CancellationToken,
         console: Option<Console>,
         config: AdminConfig,
-    ) -> Admin {
-        let (process, accept_metrics, secure) = (Process::default(), AcceptMetrics::default(), Secure::default());
-        let cluster = weft_telemetry::Cluster::default();
+    ) -> AdminListener {
+        let (process, accept_metrics, secure) =
+            (ProcessMetrics::default(), AcceptMetrics::default(), Secure::default());
+        let cluster = weft_telemetry::ClusterMetrics::default();
         metrics.register(|registry| {
             process.register(registry);
             cluster.register(registry);
@@ -95,7 +96,7 @@ impl Admin {
             secure.register(registry);
         });
         let admin_told = None;
-        Admin {
+        AdminListener {
             host,
             metrics,
             process,
@@ -112,8 +113,8 @@ impl Admin {
     }
 
     /// The node is not ready before this is cancelled: whoever waits for that goes on with the administrator's token.
-    pub(crate) fn ready_after(self, admin_told: Option<CancellationToken>) -> Admin {
-        Admin { admin_told, ..self }
+    pub(crate) fn ready_after(self, admin_told: Option<CancellationToken>) -> AdminListener {
+        AdminListener { admin_told, ..self }
     }
 
     /// Serves until `stop`. Returns at once; connections are tasks of their own.
@@ -134,7 +135,7 @@ impl Admin {
         }
     }
 
-    async fn converse(self, connection: Connection, place: &Place, stop: CancellationToken) {
+    async fn converse(self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
         let (remote, config) = (connection.remote, self.config.clone());
         let opened = tokio::select! {
             biased;

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use weft_host::{Connection, Io, Tasks};
 use weft_tls::{Ahead, CertificateMetrics, ServerTls, begins_tls};
 
-use super::{Admin, text};
+use super::{AdminListener, text};
 
 /// What is answered without TLS, too: probes have no authority to believe, and what they are told is no secret.
 const PROBED: [&str; 2] = ["/livez", "/readyz"];
@@ -47,9 +47,9 @@ pub(super) struct Secure {
     told: Arc<AtomicBool>,
 }
 
-impl Admin {
+impl AdminListener {
     /// The door with TLS, whose certificate is kept up to date. `tasks`: where clients' work is done.
-    pub(crate) fn behind(mut self, tls: Option<Arc<ServerTls>>, look: Arc<Notify>, tasks: Tasks) -> Admin {
+    pub(crate) fn behind(mut self, tls: Option<Arc<ServerTls>>, look: Arc<Notify>, tasks: Tasks) -> AdminListener {
         if let Some(tls) = tls {
             let metrics = self.secure.certificate.clone();
             self.metrics.register(|registry| metrics.register(registry, "admin"));

@@ -84,7 +84,15 @@ impl Door {
         let draining = CancellationToken::new();
         let config = AdminConfig { headers_timeout: Duration::from_secs(1), ..Default::default() };
         let replicas = Arc::new(Fake { leaders, ..Fake::default() });
-        let admin = Admin::new(host, Metrics::new("n1"), receiver, replicas.clone(), draining.clone(), None, config);
+        let admin = AdminListener::new(
+            host,
+            MetricsRegistry::new("n1"),
+            receiver,
+            replicas.clone(),
+            draining.clone(),
+            None,
+            config,
+        );
         let admin = admin.behind(tls, Arc::default(), tasks.for_clients());
         let (connect, streams) = mpsc::channel(1);
         admin.serve(Box::new(Streams(streams)), &tasks, CancellationToken::new());

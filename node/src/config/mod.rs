@@ -25,7 +25,7 @@ pub use load::{Sources, load, load_or_faults};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
 pub(crate) use tls::PortsTls;
-pub use weft_auth::Mode as AccessMode;
+pub use weft_auth::AccessMode;
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};
 
 use crate::admin::AdminConfig;

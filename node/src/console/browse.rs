@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_broker::sessions::polled::{Named, Observer, Opener, Seen, event};
+use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, event};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Browse, From, Stored};
@@ -24,10 +24,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Those of an observer, if no event has come.
-pub(super) async fn browse(opener: Opener, caller: Caller, browse: Browse<'_>) -> Result<Vec<Stored>, Error> {
+pub(super) async fn browse(
+    opener: SubscriptionOpener,
+    caller: Caller,
+    browse: Browse<'_>,
+) -> Result<Vec<Stored>, Error> {
     let (each, until, mut found) = (browse.each, Instant::now() + TIMEOUT, BTreeMap::new());
     let namespace = namespace_or_default(browse.namespace).to_owned();
-    let topic = Named { namespace, name: browse.topic.to_owned() };
+    let topic = QualifiedName { namespace, name: browse.topic.to_owned() };
     let read = read(&opener, caller, open(browse), each, until, &mut found).await;
     if found.is_empty() {
         read?;
@@ -73,14 +77,14 @@ fn open(browse: Browse<'_>) -> SubscribeOpen {
 
 /// Reads `each` events of each partition into `found`, or what there is.
 async fn read(
-    opener: &Opener,
+    opener: &SubscriptionOpener,
     caller: Caller,
     open: SubscribeOpen,
     each: usize,
     until: Instant,
     found: &mut BTreeMap<(u32, u64), Stored>,
 ) -> Result<(), Error> {
-    let Ok(opened) = timeout_at(until, Observer::open(opener, caller, open)).await else { return Ok(()) };
+    let Ok(opened) = timeout_at(until, PolledObserver::open(opener, caller, open)).await else { return Ok(()) };
     let mut observer = opened?;
     let mut missing: BTreeMap<u32, usize> = observer.offsets().keys().map(|partition| (*partition, each)).collect();
     let (never, mut bytes) = (CancellationToken::new(), 0);
@@ -90,7 +94,7 @@ async fn read(
         && Instant::now() < until
     {
         for seen in observer.read(EVENTS_MAX, READ_BYTES_MAX - bytes, until, &never).await? {
-            let Seen { partition, offset, stored_ms, record, .. } = seen;
+            let ObservedEvent { partition, offset, stored_ms, record, .. } = seen;
             bytes += record.len();
             let missing = missing.entry(partition).or_default();
             if *missing > 0 {

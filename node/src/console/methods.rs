@@ -3,7 +3,7 @@
 use prost_reflect::MethodDescriptor;
 use tonic::metadata::MetadataMap;
 use weft_api::error;
-use weft_api::reflection::{Grpc, Kept, Undescribed};
+use weft_api::reflection::{DescribeError, DescriptorCache, GrpcChannel};
 use weft_cluster::caller::Caller;
 use weft_console::Method;
 use weft_proto::v1::{Error, ErrorCode};
@@ -16,9 +16,9 @@ const NAMESPACE: &str = "weft-namespace";
 /// # Errors
 /// As of `reflection::describe`.
 pub(super) async fn methods(
-    described: Kept,
+    described: DescriptorCache,
     caller: &Caller,
-    grpc: Grpc,
+    grpc: GrpcChannel,
     namespace: &str,
     grpc_service: &str,
 ) -> Result<Vec<Method>, Error> {
@@ -28,7 +28,7 @@ pub(super) async fn methods(
         metadata.insert(NAMESPACE, namespace.parse().map_err(wrong)?);
     }
     let service = described.service(caller, grpc, namespace, grpc_service, &metadata).await;
-    let service = service.map_err(Undescribed::error)?;
+    let service = service.map_err(DescribeError::error)?;
     Ok(service.methods().map(|method| shown(&method)).collect())
 }
 

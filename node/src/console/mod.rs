@@ -14,54 +14,54 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use tower::ServiceExt;
 use weft_api::error;
-use weft_api::reflection::{Grpc, Kept};
-use weft_auth::Access;
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::{Named, Opener};
+use weft_api::reflection::{DescriptorCache, GrpcChannel};
+use weft_auth::Authenticator;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::operate;
 use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Answer, Backend, Browse, Calls, Method, Reply, Stored, Totals, Visitor};
-use weft_control::metadata::cluster::Cluster;
-use weft_control::metadata::handlers::Bindings;
-use weft_control::metadata::schedules::Schedules;
-use weft_control::metadata::services::Services;
-use weft_control::metadata::topics::Topics;
+use weft_control::metadata::cluster::ClusterAdmin;
+use weft_control::metadata::handlers::HandlerAdmin;
+use weft_control::metadata::schedules::ScheduleAdmin;
+use weft_control::metadata::services::ServiceAdmin;
+use weft_control::metadata::topics::TopicAdmin;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
-use weft_mesh::{Called, Http2};
+use weft_mesh::{CallerStats, Http2Pool};
 use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
-use weft_replicas::Replicas;
-use weft_telemetry::Metrics;
+use weft_replicas::ReplicaManager;
+use weft_telemetry::MetricsRegistry;
 
 /// The rooms of a node that a person looks into. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Rooms {
+pub(crate) struct ConsoleBackend {
     /// Who that person is: nobody in particular until they have signed in.
     pub(crate) caller: Caller,
-    pub(crate) access: Access,
+    pub(crate) access: Authenticator,
     pub(crate) host: Arc<dyn Host>,
     /// Those of clients: a flood of people holds up no node.
     pub(crate) tasks: Tasks,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: MetricsRegistry,
     /// Knows the disks of all nodes.
-    pub(crate) replicas: Replicas,
-    pub(crate) sessions: Sessions,
-    pub(crate) cluster: Cluster,
-    pub(crate) topics: Topics,
-    pub(crate) services: Services,
-    pub(crate) schedules: Schedules,
-    pub(crate) bindings: Bindings,
+    pub(crate) replicas: ReplicaManager,
+    pub(crate) sessions: SessionManager,
+    pub(crate) cluster: ClusterAdmin,
+    pub(crate) topics: TopicAdmin,
+    pub(crate) services: ServiceAdmin,
+    pub(crate) schedules: ScheduleAdmin,
+    pub(crate) bindings: HandlerAdmin,
     /// Knows who has called whom.
-    pub(crate) calls: weft_mesh::Calls<Http2>,
+    pub(crate) calls: weft_mesh::CallProxy<Http2Pool>,
     /// What services say of themselves, and how they are asked.
-    pub(crate) described: Kept,
-    pub(crate) grpc: Grpc,
+    pub(crate) described: DescriptorCache,
+    pub(crate) grpc: GrpcChannel,
     /// Calls services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub(crate) json: Router,
 }
 
-impl Backend for Rooms {
+impl Backend for ConsoleBackend {
     fn visitor(&self) -> Visitor {
         match (self.access.is_enforced(), &self.caller.proof) {
             (false, _) => Visitor::Anybody,
@@ -72,7 +72,7 @@ impl Backend for Rooms {
 
     fn enter(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error> {
         let caller = self.access.caller(Some(token), None, from)?;
-        Ok(Arc::new(Rooms { caller, ..self.clone() }))
+        Ok(Arc::new(ConsoleBackend { caller, ..self.clone() }))
     }
 
     fn admits(&self) -> Result<(), Error> {
@@ -134,12 +134,12 @@ impl Backend for Rooms {
     }
 
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
-        let opener = Opener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
+        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Box::pin(browse::browse(opener, self.caller.clone(), browse))
     }
 
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event {
-        let topic = Named { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
+        let topic = QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
         self.sessions.converted(&topic, event, Accept::parse(accept).ok().as_ref())
     }
 
@@ -194,7 +194,7 @@ impl Backend for Rooms {
     fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {
         // Instances are asked for whoever looks.
         let caller = self.caller.clone();
-        let grpc = Grpc::new(self.grpc.clone().map_request(move |mut request: Request<tonic::body::Body>| {
+        let grpc = GrpcChannel::new(self.grpc.clone().map_request(move |mut request: Request<tonic::body::Body>| {
             request.extensions_mut().insert(caller.clone());
             request
         }));
@@ -211,7 +211,7 @@ impl Backend for Rooms {
     }
 
     fn callers(&self, namespace: &str) -> Vec<Calls> {
-        let calls = |Called { caller, service, made }| Calls { caller, service, made };
+        let calls = |CallerStats { caller, service, made }| Calls { caller, service, made };
         self.calls.callers(namespace).into_iter().map(calls).collect()
     }
 

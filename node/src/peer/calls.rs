@@ -5,23 +5,23 @@ use prost::Message;
 use weft_cluster::ids::NodeId;
 use weft_host::BoxFuture;
 use weft_link::{LinkStream, Parts};
-use weft_mesh::{Calls, Http, Http2, Thrift};
+use weft_mesh::{CallProxy, Http1Pool, Http2Pool, ThriftPool};
 use weft_proto::internal::v1::{CallHead, CallOpen, CallProtocol, call_open};
 
 use super::unreadable;
 
 /// Who carries calls, by their protocol.
 #[derive(Clone)]
-pub(crate) struct Carriers {
+pub(crate) struct CallProxies {
     /// gRPC.
-    pub grpc: Calls<Http2>,
+    pub grpc: CallProxy<Http2Pool>,
     /// Thrift.
-    pub thrift: Calls<Thrift>,
+    pub thrift: CallProxy<ThriftPool>,
     /// HTTP.
-    pub http: Calls<Http>,
+    pub http: CallProxy<Http1Pool>,
 }
 
-impl Carriers {
+impl CallProxies {
     /// A request of the call lane: a whole call.
     pub(super) fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         let head = CallHead::decode(body).map_err(|error| unreadable("call", &error));

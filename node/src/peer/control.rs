@@ -14,13 +14,13 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode};
 
-use super::{Peer, unreadable};
+use super::{PeerDispatcher, unreadable};
 
 /// Lane::Control: one encoded `ControlRequest`, answered by an encoded `ControlResponse`.
 ///
 /// # Errors
 /// The frame is none of ours.
-pub(super) async fn serve(rooms: Peer, from: NodeId, body: Bytes) -> Result<Parts, String> {
+pub(super) async fn serve(rooms: PeerDispatcher, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = ControlRequest::decode(body).map_err(|error| unreadable("control request", &error))?;
     let response = match request.request {
         Some(request) => answer(&rooms, from, request).await.unwrap_or_else(Response::Error),
@@ -30,8 +30,8 @@ pub(super) async fn serve(rooms: Peer, from: NodeId, body: Bytes) -> Result<Part
     Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
 }
 
-async fn answer(rooms: &Peer, from: NodeId, request: Request) -> Result<Response, v1::Error> {
-    let Peer { replicas, shards, instances, links, handlers, forward, .. } = rooms;
+async fn answer(rooms: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+    let PeerDispatcher { replicas, shards, instances, links, handlers, forward, .. } = rooms;
     let done = Response::Done(Done {});
     Ok(match request {
         Request::Probe(_) => Response::Probe(replicas.probe()),

@@ -8,7 +8,7 @@ use weft_cluster::caller::Caller;
 use weft_cluster::ids::NodeId;
 use weft_link::{LinkStream, Parts};
 use weft_proto::internal::v1::{DeliverRequest, DeliverResponse, deliver_request, deliver_response};
-use weft_shard::Shards;
+use weft_shard::ShardManager;
 
 /// Frames between a deliver stream's link and its shard, each way.
 const DELIVER_FRAMES_MAX: usize = 16;
@@ -17,7 +17,7 @@ const PACKED_FRAME_FIELD: u32 = 2;
 const PACKED_FIELD: u32 = 3;
 
 /// Serves one deliver stream of a node, whose first frame is `first`.
-pub(super) async fn serve(shards: Shards, from: NodeId, first: Bytes, stream: LinkStream) {
+pub(super) async fn serve(shards: ShardManager, from: NodeId, first: Bytes, stream: LinkStream) {
     let Ok(DeliverRequest { frame: Some(deliver_request::Frame::Open(mut open)) }) = DeliverRequest::decode(first)
     else {
         return;

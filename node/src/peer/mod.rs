@@ -8,48 +8,48 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use prost::Message;
-use weft_broker::forward::Forward;
-use weft_broker::sessions::Inboxes;
+use weft_broker::forward::Forwarder;
+use weft_broker::sessions::ReplyInboxes;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::NodeId;
-use weft_control::handlers::Handlers;
-use weft_control::instances::Instances;
+use weft_control::handlers::HandlerDispatcher;
+use weft_control::instances::InstanceManager;
 use weft_host::BoxFuture;
 use weft_link::{Inbound, Lane, LinkStream, Links, Parts};
 use weft_proto::internal::v1::{
     ControlResponse, DeliverReply, Done, ForwardAnswer, ForwardAppend, control_response, forward_answer,
 };
 use weft_proto::v1::Event;
-use weft_replicas::Replicas;
+use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
-use weft_shard::Shards;
+use weft_shard::ShardManager;
 
-pub(crate) use calls::Carriers;
+pub(crate) use calls::CallProxies;
 
 /// The rooms that peers reach.
 #[derive(Clone)]
-pub(crate) struct Peer {
+pub(crate) struct PeerDispatcher {
     /// The registry and the Raft groups.
-    pub replicas: Replicas,
+    pub replicas: ReplicaManager,
     /// Partitions that this node owns.
-    pub shards: Shards,
+    pub shards: ShardManager,
     /// Who is there.
     pub gossip: Gossip,
     /// Instances whose home this node is.
-    pub instances: Instances,
+    pub instances: InstanceManager,
     /// Calls of those.
-    pub calls: Carriers,
+    pub calls: CallProxies,
     /// What is held of other peers.
     pub links: Links,
     /// Where replies are waited for.
-    pub inboxes: Inboxes,
+    pub inboxes: ReplyInboxes,
     /// Feeds that the observers here share.
-    pub forward: Forward,
+    pub forward: Forwarder,
     /// Services that events are pushed to from here.
-    pub handlers: Handlers,
+    pub handlers: HandlerDispatcher,
 }
 
-impl Peer {
+impl PeerDispatcher {
     /// The batches take their places in the shard's queue before this returns.
     fn append(&self, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         let mut append = match ForwardAppend::decode(body) {
@@ -71,7 +71,7 @@ impl Peer {
     }
 }
 
-impl Peer {
+impl PeerDispatcher {
     /// A reply to an event that somebody here has asked for, or a publisher's question for what became of its events.
     async fn reply(self, body: Bytes) -> Result<Parts, String> {
         let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
@@ -91,7 +91,7 @@ impl Peer {
     }
 }
 
-impl Inbound for Peer {
+impl Inbound for PeerDispatcher {
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
         match lane {
             Lane::Publish => self.append(body),

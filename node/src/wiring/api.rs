@@ -5,17 +5,17 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
-use weft_auth::{Access, Audit, Note};
-use weft_broker::sessions::Sessions;
+use weft_auth::{AuditLog, AuditRecord, Authenticator};
+use weft_broker::sessions::SessionManager;
 use weft_cluster::caller::Caller;
-use weft_control::audit::Publisher;
-use weft_control::metadata::cluster::Cluster;
-use weft_control::metadata::handlers::Bindings;
-use weft_control::metadata::schedules::Schedules;
-use weft_control::metadata::schemas::Schemas;
-use weft_control::metadata::services::Services;
-use weft_control::metadata::topics::Topics;
-use weft_control::metadata::{self, Catalogue};
+use weft_control::audit::AuditPublisher;
+use weft_control::metadata::cluster::ClusterAdmin;
+use weft_control::metadata::handlers::HandlerAdmin;
+use weft_control::metadata::schedules::ScheduleAdmin;
+use weft_control::metadata::schemas::SchemaAdmin;
+use weft_control::metadata::services::ServiceAdmin;
+use weft_control::metadata::topics::TopicAdmin;
+use weft_control::metadata::{self, MetadataStore};
 use weft_proto::internal::v1::TokenRecord;
 
 use super::Given;
@@ -26,17 +26,17 @@ use super::planes::Planes;
 /// What clients can ask for, beside events and calls.
 pub(super) struct Api {
     /// Who asks.
-    pub(super) access: Access,
+    pub(super) access: Authenticator,
     /// Roles and tokens.
-    pub(super) rights: metadata::access::Access,
+    pub(super) rights: metadata::access::AccessAdmin,
     /// With `access.admin_token_file`: cancelled once the registry has been told of it.
     pub(super) admin_told: Option<CancellationToken>,
-    pub(super) topics: Topics,
-    pub(super) schemas: Schemas,
-    pub(super) schedules: Schedules,
-    pub(super) bindings: Bindings,
-    pub(super) services: Services,
-    pub(super) cluster: Cluster,
+    pub(super) topics: TopicAdmin,
+    pub(super) schemas: SchemaAdmin,
+    pub(super) schedules: ScheduleAdmin,
+    pub(super) bindings: HandlerAdmin,
+    pub(super) services: ServiceAdmin,
+    pub(super) cluster: ClusterAdmin,
 }
 
 impl Api {
@@ -51,18 +51,18 @@ impl Api {
         let Given { config, host, tasks, name, .. } = given;
         let Planes { instances, handlers, forward, sessions, .. } = planes;
         let Callers { access, audit, notes } = callers;
-        let catalogue = Catalogue::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
+        let catalogue = MetadataStore::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
         if let Some(notes) = notes {
             publish(given, notes, &audit, sessions.clone(), catalogue.clone());
         }
-        let rights = metadata::access::Access::new(catalogue.clone(), host.clone());
+        let rights = metadata::access::AccessAdmin::new(catalogue.clone(), host.clone());
         let admin_told = admin_token.map(|token| {
             let told = CancellationToken::new();
             tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token, told.clone()));
             told
         });
-        let topics = Topics::new(catalogue.clone(), Arc::new(forward.clone()));
-        let schedules = Schedules::new(
+        let topics = TopicAdmin::new(catalogue.clone(), Arc::new(forward.clone()));
+        let schedules = ScheduleAdmin::new(
             catalogue.clone(),
             forward.clone(),
             sessions.clone(),
@@ -73,19 +73,25 @@ impl Api {
             access,
             rights,
             admin_told,
-            schemas: Schemas::new(catalogue.clone(), host.clone()),
+            schemas: SchemaAdmin::new(catalogue.clone(), host.clone()),
             schedules,
-            bindings: Bindings::new(catalogue.clone(), handlers.clone()),
-            services: Services::new(catalogue.clone(), Arc::new(instances.clone())),
-            cluster: Cluster::new(catalogue, Arc::new(peers.replicas.clone()), topics.clone()),
+            bindings: HandlerAdmin::new(catalogue.clone(), handlers.clone()),
+            services: ServiceAdmin::new(catalogue.clone(), Arc::new(instances.clone())),
+            cluster: ClusterAdmin::new(catalogue, Arc::new(peers.replicas.clone()), topics.clone()),
             topics,
         }
     }
 }
 
 /// Publishes what the audit notes to its topic.
-fn publish(given: Given<'_>, notes: Receiver<Note>, audit: &Audit, sessions: Sessions, catalogue: Catalogue) {
-    let publisher = Publisher {
+fn publish(
+    given: Given<'_>,
+    notes: Receiver<AuditRecord>,
+    audit: &AuditLog,
+    sessions: SessionManager,
+    catalogue: MetadataStore,
+) {
+    let publisher = AuditPublisher {
         sessions,
         catalogue,
         topic: given.config.access.audit_topic.clone(),

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::sync::mpsc::Receiver;
-use weft_auth::{Access, Audit, Note, Provider};
+use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProvider};
 
 use super::Given;
 use super::peers::Peers;
 
 /// How callers are known.
 pub(super) struct Callers {
-    pub(super) access: Access,
-    pub(super) audit: Audit,
+    pub(super) access: Authenticator,
+    pub(super) audit: AuditLog,
     /// What the audit notes, if there is a topic for it.
-    pub(super) notes: Option<Receiver<Note>>,
+    pub(super) notes: Option<Receiver<AuditRecord>>,
 }
 
 impl Callers {
@@ -24,15 +24,15 @@ impl Callers {
     /// The file with these keys cannot be used.
     pub(super) async fn know(given: Given<'_>, peers: &Peers) -> Result<Callers> {
         let Given { config, host, tasks, reload, metrics, .. } = given;
-        let audited = (!config.access.audit_topic.is_empty()).then(|| Audit::new(host.clone()));
+        let audited = (!config.access.audit_topic.is_empty()).then(|| AuditLog::new(host.clone()));
         let (audit, notes) = audited.unzip();
         let audit = audit.unwrap_or_default();
         let registry = peers.registry.clone();
         let ending = Arc::new(move |end| registry.look_again_at(end));
-        let provider = Provider::start(host, &config.access, ending, reload.clone(), tasks).await;
+        let provider = IdentityProvider::start(host, &config.access, ending, reload.clone(), tasks).await;
         let provider = provider.map_err(anyhow::Error::msg)?;
         metrics.register(|registry| provider.iter().for_each(|provider| provider.register(registry)));
-        let access = Access::new(peers.view.clone()).with(provider, audit.clone());
+        let access = Authenticator::new(peers.view.clone()).with(provider, audit.clone());
         Ok(Callers { access, audit, notes })
     }
 }

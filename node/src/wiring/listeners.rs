@@ -6,20 +6,20 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use prometheus_client::metrics::gauge::Gauge;
 use tonic::service::Routes;
-use weft_api::reflection::Kept;
+use weft_api::reflection::DescriptorCache;
 use weft_cluster::caller::Caller;
 use weft_console::Console;
-use weft_frontend_grpc::cluster::Cluster;
-use weft_frontend_grpc::events::Events;
-use weft_frontend_grpc::handlers::Bindings;
-use weft_frontend_grpc::proxy::{self, Proxy};
-use weft_frontend_grpc::schedules::Schedules;
-use weft_frontend_grpc::schemas::Schemas;
-use weft_frontend_grpc::services::Services;
-use weft_frontend_grpc::topics::Topics;
-use weft_frontend_grpc::{Health, Reflection};
-use weft_mesh::{Calls, Http2};
-use weft_net::budget::Budget;
+use weft_frontend_grpc::cluster::ClusterService;
+use weft_frontend_grpc::events::EventsService;
+use weft_frontend_grpc::handlers::HandlersService;
+use weft_frontend_grpc::proxy::{self, GrpcProxy};
+use weft_frontend_grpc::schedules::SchedulesService;
+use weft_frontend_grpc::schemas::SchemasService;
+use weft_frontend_grpc::services::DiscoveryService;
+use weft_frontend_grpc::topics::TopicsService;
+use weft_frontend_grpc::{HealthService, ReflectionService};
+use weft_mesh::{CallProxy, Http2Pool};
+use weft_net::budget::MemoryBudget;
 use weft_proto::v1::events_server::EventsServer;
 use weft_tls::ServerTls;
 
@@ -28,8 +28,8 @@ use super::api::Api;
 use super::local::Ports;
 use super::peers::Peers;
 use super::planes::Planes;
-use crate::admin::Admin;
-use crate::console::Rooms;
+use crate::admin::AdminListener;
+use crate::console::ConsoleBackend;
 
 /// How long an instance may take to describe itself.
 const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(super) fn open(
     peers: &Peers,
     planes: &Planes,
     api: Api,
-) -> Result<(weft_listener::Door, weft_frontend_thrift::Door)> {
+) -> Result<(weft_listener::ClientListener, weft_frontend_thrift::ThriftListener)> {
     let Given { config, host, tasks, reload, stopping, metrics, .. } = given;
     let Ports { addresses, tls } = ports;
     let routes = own_services(given, peers, planes, &api)?;
@@ -59,7 +59,8 @@ pub(super) fn open(
         thrift.serve(listener, service, stopping.doors.clone());
     }
     let (view, replicas, draining) = (peers.view.clone(), Arc::new(peers.replicas.clone()), stopping.draining.clone());
-    let admin = Admin::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
+    let admin =
+        AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
     let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
     admin.serve(addresses.admin, tasks, stopping.doors.clone());
     Ok((door, thrift))
@@ -69,31 +70,32 @@ pub(super) fn open(
 fn own_services(given: Given<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Result<Routes> {
     let Given { config, tasks, stopping, .. } = given;
     let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
-    let events = EventsServer::new(Events::new(planes.sessions.clone(), tasks.for_clients()))
+    let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(message_bytes_max);
     let (view, stop) = (&peers.view, &stopping.doors);
-    let health = Health::new(view.clone(), stopping.draining.clone(), stop.clone());
-    let reflection = Reflection::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
+    let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
+    let reflection = ReflectionService::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
     let (reflection, reflection_alpha) = reflection.context("read the API's descriptors")?.services();
     Ok(Routes::new(events)
-        .add_service(Topics::new(api.topics.clone()).service())
-        .add_service(Schedules::new(api.schedules.clone()).service())
-        .add_service(Schemas::new(api.schemas.clone()).service())
-        .add_service(weft_frontend_grpc::access::Access::new(api.rights.clone()).service())
-        .add_service(Cluster::new(api.cluster.clone(), stop.clone()).service())
-        .add_service(Services::new(api.services.clone()).service())
-        .add_service(Bindings::new(api.bindings.clone()).service())
+        .add_service(TopicsService::new(api.topics.clone()).service())
+        .add_service(SchedulesService::new(api.schedules.clone()).service())
+        .add_service(SchemasService::new(api.schemas.clone()).service())
+        .add_service(weft_frontend_grpc::access::AccessService::new(api.rights.clone()).service())
+        .add_service(ClusterService::new(api.cluster.clone(), stop.clone()).service())
+        .add_service(DiscoveryService::new(api.services.clone()).service())
+        .add_service(HandlersService::new(api.bindings.clone()).service())
         .add_service(health.service())
         .add_service(reflection)
         .add_service(reflection_alpha))
 }
 
 /// How users' services are asked what they are.
-fn asking(calls: Calls<Http2>) -> weft_frontend_grpc::reflection::Ask {
+fn asking(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::ReflectionResolver {
     Arc::new(move |question| {
-        let weft_frontend_grpc::reflection::Question { caller, hops, namespace, grpc_service, request } = question;
-        let question = proxy::Question { caller, hops, namespace, grpc_service, request };
+        let weft_frontend_grpc::reflection::ReflectionQuery { caller, hops, namespace, grpc_service, request } =
+            question;
+        let question = proxy::InstanceQuery { caller, hops, namespace, grpc_service, request };
         let calls = calls.clone();
         Box::pin(async move { proxy::ask(&calls, question, REFLECTION_TIMEOUT).await })
     })
@@ -106,23 +108,23 @@ fn http_state(
     planes: &Planes,
     api: &Api,
     routes: Routes,
-) -> Result<weft_frontend_http::State> {
+) -> Result<weft_frontend_http::HttpState> {
     let Given { config, tasks, stopping, metrics, .. } = given;
-    let described = Kept::new(peers.view.clone());
+    let described = DescriptorCache::new(peers.view.clone());
     metrics.register(|registry| described.register(registry));
-    let table = weft_frontend_http::Api::new().map_err(anyhow::Error::msg).context("read the JSON API's table")?;
-    Ok(weft_frontend_http::State {
+    let table = weft_frontend_http::JsonApi::new().map_err(anyhow::Error::msg).context("read the JSON API's table")?;
+    Ok(weft_frontend_http::HttpState {
         sessions: planes.sessions.clone(),
         grpc: weft_frontend_grpc::in_process::answering(
             routes,
-            Proxy::new(planes.calls.grpc.clone()),
+            GrpcProxy::new(planes.calls.grpc.clone()),
             api.access.clone(),
         ),
         described,
         calls: planes.calls.http.clone(),
         api: Arc::new(table),
         tasks: tasks.for_clients(),
-        memory: Budget::new(config.api.memory_max.as_u64(), Gauge::default()),
+        memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
         body_bytes_max: config.api.message_bytes_max.as_u64(),
         stop: stopping.doors.clone(),
     })
@@ -133,10 +135,10 @@ fn open_console(
     peers: &Peers,
     planes: &Planes,
     api: &Api,
-    state: &weft_frontend_http::State,
+    state: &weft_frontend_http::HttpState,
 ) -> Console {
     let Given { config, host, tasks, metrics, .. } = given;
-    let rooms = Rooms {
+    let rooms = ConsoleBackend {
         caller: Caller::anonymous(),
         access: api.access.clone(),
         host: host.clone(),
@@ -165,20 +167,20 @@ fn client_door(
     planes: &Planes,
     api: &Api,
     routes: Routes,
-    state: weft_frontend_http::State,
+    state: weft_frontend_http::HttpState,
     tls: Option<Arc<ServerTls>>,
-) -> weft_listener::Door {
+) -> weft_listener::ClientListener {
     let Given { config, tasks, reload, metrics, .. } = given;
-    let (proxy, memory) = (Proxy::new(planes.calls.grpc.clone()), state.memory.clone());
-    let calls: weft_listener::Calls = Arc::new(move |request, respond, caller| {
+    let (proxy, memory) = (GrpcProxy::new(planes.calls.grpc.clone()), state.memory.clone());
+    let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
         let serving = proxy.clone().serve(request, respond, caller);
         Box::pin(serving)
     });
     let of_http = planes.calls.http.clone();
-    let takes: weft_listener::Takes = Arc::new(move |uri, headers| of_http.find(uri, headers).is_some());
+    let takes: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| of_http.find(uri, headers).is_some());
     let http = weft_frontend_http::router(state, &config.api.cors_origins);
-    let serves = weft_listener::Serves { routes, calls, http, takes, access: api.access.clone() };
-    let door = weft_listener::Door::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
+    let serves = weft_listener::ClientRoutes { routes, calls, http, takes, access: api.access.clone() };
+    let door = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
     door.watch_certificate(reload.clone());
     metrics.register(|registry| door.register(registry));
     door
@@ -190,9 +192,9 @@ fn thrift_door(
     api: Api,
     json: axum::Router,
     tls: Option<Arc<ServerTls>>,
-) -> weft_frontend_thrift::Door {
+) -> weft_frontend_thrift::ThriftListener {
     let Given { config, tasks, reload, name, metrics, .. } = given;
-    let rooms = weft_frontend_thrift::Api {
+    let rooms = weft_frontend_thrift::ThriftApi {
         sessions: planes.sessions.clone(),
         topics: api.topics,
         services: api.services,
@@ -203,7 +205,8 @@ fn thrift_door(
         tasks: tasks.for_clients(),
     };
     let (calls, serves) = (planes.calls.thrift.clone(), (Some(rooms), api.access));
-    let door = weft_frontend_thrift::Door::new(name, calls, serves, config.thrift.clone(), tls, tasks.for_clients());
+    let door =
+        weft_frontend_thrift::ThriftListener::new(name, calls, serves, config.thrift.clone(), tls, tasks.for_clients());
     door.watch_certificate(reload.clone());
     metrics.register(|registry| door.register(registry));
     door

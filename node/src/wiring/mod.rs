@@ -12,7 +12,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use tokio::sync::Notify;
 use weft_host::{Host, Tasks};
-use weft_telemetry::Metrics;
+use weft_telemetry::MetricsRegistry;
 
 use crate::config::Config;
 use crate::{Node, Stopping};
@@ -34,7 +34,7 @@ struct Given<'a> {
     /// This node's.
     name: &'a str,
     /// Where each step makes visible what its rooms count.
-    metrics: &'a Metrics,
+    metrics: &'a MetricsRegistry,
 }
 
 /// Starts a node. What it has begun when this fails or is dropped ends with `tasks`.
@@ -44,7 +44,7 @@ struct Given<'a> {
 pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, reload: &Arc<Notify>) -> Result<Node> {
     let Local { me, ports, admin_token, storage, recovered } = Local::open(config, host, tasks).await?;
     let (name, stopping) = (me.record.name.clone(), Stopping::default());
-    let metrics = Metrics::new(&name);
+    let metrics = MetricsRegistry::new(&name);
     metrics.register(|registry| storage.metrics().register(registry));
     let given = Given { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
 

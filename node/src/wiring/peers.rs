@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use tokio::sync::watch;
-use weft_auth::Mode;
+use weft_auth::AccessMode;
 use weft_cluster::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_link::Links;
-use weft_registry::Registry;
-use weft_replicas::Replicas;
+use weft_registry::RegistryHandle;
+use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
 use weft_storage::{RecoveredGroup, Storage};
-use weft_telemetry::decisions::Decisions;
+use weft_telemetry::decisions::DecisionLog;
 
 use super::Given;
 use super::local::Me;
@@ -21,11 +21,11 @@ use super::local::Me;
 pub(super) struct Peers {
     pub(super) links: Links,
     pub(super) gossip: Gossip,
-    pub(super) replicas: Replicas,
-    pub(super) registry: Registry,
+    pub(super) replicas: ReplicaManager,
+    pub(super) registry: RegistryHandle,
     /// What this node knows of its cluster.
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
-    pub(super) decisions: Decisions,
+    pub(super) decisions: DecisionLog,
 }
 
 impl Peers {
@@ -45,7 +45,7 @@ impl Peers {
         let links = Links::start(host.clone(), config.link.clone(), bind, hello, credentials, tasks)
             .await
             .with_context(|| format!("open links on {bind}"))?;
-        let decisions = Decisions::new(host.clone(), &config.decisions);
+        let decisions = DecisionLog::new(host.clone(), &config.decisions);
         links.tell_verdicts(decisions.on_verdict());
         tasks.spawn("certificate", links.clone().watch_certificate(config.tls.clone(), reload.clone()));
         remember_starts(&links, storage).await;
@@ -54,7 +54,7 @@ impl Peers {
         let met_at = if links.me().edge { Vec::new() } else { seeds.clone() };
         let (full, of_gossip) = (storage.full_watch(), config.gossip.clone());
         let gossip = Gossip::start(host.clone(), of_gossip, links.clone(), met_at, full, tasks);
-        let (replicas, registry) = Replicas::open(weft_replicas::Parts {
+        let (replicas, registry) = ReplicaManager::open(weft_replicas::ReplicaParts {
             host: host.clone(),
             tasks: tasks.clone(),
             storage: storage.clone(),
@@ -64,7 +64,7 @@ impl Peers {
             me: record,
             seeds,
             config: config.raft.clone(),
-            enforces_access: config.access.mode == Mode::Enforce,
+            enforces_access: config.access.mode == AccessMode::Enforce,
             audit_topic: config.access.audit_topic.as_str().into(),
             decisions: decisions.clone(),
         })

@@ -6,32 +6,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use weft_auth::Audit;
-use weft_broker::forward::Forward;
+use weft_auth::AuditLog;
+use weft_broker::forward::Forwarder;
 use weft_broker::outbox;
-use weft_broker::sessions::{Inboxes, Sessions};
+use weft_broker::sessions::{ReplyInboxes, SessionManager};
 use weft_cluster::caller::Caller;
-use weft_control::handlers::{self, Handlers, Webhooks};
-use weft_control::instances::Instances;
-use weft_mesh::{Calls, Router};
+use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
+use weft_control::instances::InstanceManager;
+use weft_mesh::{CallProxy, CallRouter};
 use weft_net::endpoint::Dialer;
-use weft_registry::Registry;
-use weft_shard::Shards;
+use weft_registry::RegistryHandle;
+use weft_shard::ShardManager;
 use weft_storage::Storage;
 use weft_telemetry::{Telemetry, start_tracer};
 
 use super::Given;
 use super::peers::Peers;
-use crate::peer::{Carriers, Peer};
+use crate::peer::{CallProxies, PeerDispatcher};
 
 /// What does the work.
 pub(super) struct Planes {
-    pub(super) shards: Shards,
-    pub(super) instances: Instances,
-    pub(super) calls: Carriers,
-    pub(super) handlers: Handlers,
-    pub(super) forward: Forward,
-    pub(super) sessions: Sessions,
+    pub(super) shards: ShardManager,
+    pub(super) instances: InstanceManager,
+    pub(super) calls: CallProxies,
+    pub(super) handlers: HandlerDispatcher,
+    pub(super) forward: Forwarder,
+    pub(super) sessions: SessionManager,
 }
 
 impl Planes {
@@ -44,14 +44,14 @@ impl Planes {
         given: Given<'_>,
         storage: &Storage,
         peers: &Peers,
-        audit: &Audit,
+        audit: &AuditLog,
         listening: Vec<SocketAddr>,
     ) -> Result<Planes> {
         let Given { config, host, tasks, name, .. } = given;
         let Peers { links, replicas, registry, view, .. } = peers;
         let tracer = start_tracer(&config.telemetry, name, host, tasks);
         let telemetry = Telemetry { label_sets_max: config.telemetry.label_sets_max, tracer };
-        let shards = Shards::start(
+        let shards = ShardManager::start(
             host.clone(),
             storage.clone(),
             links.clone(),
@@ -65,12 +65,12 @@ impl Planes {
         let dialer = host.run_blocking(move || Dialer::new(dials, &tls_ca)).await.map_err(anyhow::Error::msg)?;
         let instances = start_instances(given, peers, dialer.clone(), listening)?;
         let calls = start_calls(given, peers, &instances, dialer, telemetry, audit.clone());
-        let handlers = Handlers::new(links.clone(), view.clone());
+        let handlers = HandlerDispatcher::new(links.clone(), view.clone());
         let (of_forward, for_clients) = (config.forward.clone(), tasks.for_clients());
         let forward =
-            Forward::new(shards.clone(), links.clone(), view.clone(), of_forward, host.clone(), for_clients.clone());
-        let inboxes = Inboxes::default();
-        links.serve(Arc::new(Peer {
+            Forwarder::new(shards.clone(), links.clone(), view.clone(), of_forward, host.clone(), for_clients.clone());
+        let inboxes = ReplyInboxes::default();
+        links.serve(Arc::new(PeerDispatcher {
             replicas: replicas.clone(),
             shards: shards.clone(),
             gossip: peers.gossip.clone(),
@@ -82,8 +82,15 @@ impl Planes {
             handlers: handlers.clone(),
         }));
         let (of_events, stop) = (config.events.clone(), given.stopping.doors.clone());
-        let sessions =
-            Sessions::new(forward.clone(), registry.clone(), of_events, host.clone(), inboxes, stop, audit.clone());
+        let sessions = SessionManager::new(
+            forward.clone(),
+            registry.clone(),
+            of_events,
+            host.clone(),
+            inboxes,
+            stop,
+            audit.clone(),
+        );
         for_clients.spawn("named observers", sessions.clone().keep_names());
         for_clients.spawn("stored bytes", sessions.clone().keep_stored());
         let planes = Planes { shards, instances, calls, handlers, forward, sessions };
@@ -93,17 +100,18 @@ impl Planes {
     }
 
     /// Begins to bring events on from the shards: those of outboxes to their topics, those of groups to their handlers.
-    fn push(&self, given: Given<'_>, registry: &Registry) {
+    fn push(&self, given: Given<'_>, registry: &RegistryHandle) {
         let Given { config, host, tasks, name, metrics, .. } = given;
         let Planes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let (for_clients, caller) = (tasks.for_clients(), Caller::node(name));
-        let webhooks = Webhooks::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
+        let webhooks =
+            WebhookClient::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
         let replies = sessions.clone();
         let (grpc, thrift, tracer) = (calls.grpc.clone(), calls.thrift.clone(), shards.tracer().clone());
         let (ask, formats) = (webhooks.asking(), sessions.clone());
         let invoke = handlers::through(grpc, thrift, webhooks, caller, tracer);
-        let parts = handlers::Parts {
+        let parts = handlers::HandlerParts {
             host: host.clone(),
             shards: shards.clone(),
             ask,
@@ -143,10 +151,16 @@ impl Planes {
 }
 
 /// Instances of users' services: those that register, those of the configuration, and those of Kubernetes.
-fn start_instances(given: Given<'_>, peers: &Peers, dialer: Dialer, listening: Vec<SocketAddr>) -> Result<Instances> {
+fn start_instances(
+    given: Given<'_>,
+    peers: &Peers,
+    dialer: Dialer,
+    listening: Vec<SocketAddr>,
+) -> Result<InstanceManager> {
     let Given { config, host, tasks, .. } = given;
     let (registry, links, of_instances) = (peers.registry.clone(), peers.links.clone(), config.instances.clone());
-    let instances = Instances::start(host.clone(), tasks.clone(), registry, links, dialer, listening, of_instances);
+    let instances =
+        InstanceManager::start(host.clone(), tasks.clone(), registry, links, dialer, listening, of_instances);
     for service in &config.services {
         let put = service.registration().map_err(anyhow::Error::msg).context("a service of the configuration")?;
         instances.register_at_start(put, service.tls_ca.clone());
@@ -168,14 +182,14 @@ fn start_instances(given: Given<'_>, peers: &Peers, dialer: Dialer, listening: V
 fn start_calls(
     given: Given<'_>,
     peers: &Peers,
-    instances: &Instances,
+    instances: &InstanceManager,
     dialer: Dialer,
     telemetry: Telemetry,
-    audit: Audit,
-) -> Carriers {
+    audit: AuditLog,
+) -> CallProxies {
     let Given { config, host, tasks, .. } = given;
     let told = instances.clone();
-    let router = Router::new(weft_mesh::Parts {
+    let router = CallRouter::new(weft_mesh::MeshParts {
         host: host.clone(),
         tasks: tasks.for_clients(),
         links: peers.links.clone(),
@@ -189,11 +203,15 @@ fn start_calls(
         decisions: peers.decisions.clone(),
         audit,
     });
-    Carriers { grpc: Calls::start(router.clone()), thrift: Calls::start(router.clone()), http: Calls::start(router) }
+    CallProxies {
+        grpc: CallProxy::start(router.clone()),
+        thrift: CallProxy::start(router.clone()),
+        http: CallProxy::start(router),
+    }
 }
 
 /// How calls ask how far the registry is.
-fn newest(registry: Registry, timeout: Duration) -> weft_mesh::Newest {
+fn newest(registry: RegistryHandle, timeout: Duration) -> weft_mesh::CommitIndexSource {
     Arc::new(move || {
         let registry = registry.clone();
         Box::pin(async move { Ok(registry.read(timeout).await?.applied().map_or(0, |at| at.index)) })

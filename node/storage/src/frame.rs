@@ -89,7 +89,7 @@ pub(super) struct Record {
 
 /// Where a payload is in the journal.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct JournalPosition {
     /// The journal file.
     pub(super) slot: u32,
     /// Where its frame starts in the file.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, RaftGroup};
 
 use super::envelope::invalid;
-use super::frame::{Kind, Place, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
+use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::journal::Item;
 use super::meta::MetaRef;
 use super::segments::ShardFiles;
@@ -56,7 +56,7 @@ pub(super) struct Entry {
     pub(super) bytes: u32,
     pub(super) crc: u32,
     /// `None` until it is durable.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<JournalPosition>,
     /// `None`: only on disk.
     pub(super) payload: Option<Bytes>,
 }
@@ -115,7 +115,7 @@ impl Log {
         term: u64,
         bytes: u32,
         crc: u32,
-        place: Option<Place>,
+        place: Option<JournalPosition>,
         payload: Option<Bytes>,
     ) -> u64 {
         let serial = self.serial_next;
@@ -165,7 +165,7 @@ impl Log {
     }
 
     /// Notes where an entry is, now that it is durable.
-    pub(super) fn placed(&mut self, index: u64, serial: u64, place: Place) {
+    pub(super) fn placed(&mut self, index: u64, serial: u64, place: JournalPosition) {
         if let Some(entry) = self.get_mut(index).filter(|entry| entry.serial == serial) {
             entry.place = Some(place);
         }

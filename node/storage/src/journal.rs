@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use weft_cluster::ids::LogPosition;
 use weft_host::Stage;
 
-use super::frame::{Encoder, Kind, Place, Record, frame_bytes, payload_start};
+use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
 use super::slots::{Slots, Target};
 use super::{Done, Inner, space};
@@ -298,7 +298,11 @@ fn place(batch: &Batch, target: &Target) {
         for (record, _) in &item.records {
             if record.kind == Kind::Entry {
                 let log = log.get_or_insert_with(|| group.log.lock());
-                log.placed(record.index, serial, Place { slot: target.slot, frame: target.at, at, lsn: batch.lsn });
+                log.placed(
+                    record.index,
+                    serial,
+                    JournalPosition { slot: target.slot, frame: target.at, at, lsn: batch.lsn },
+                );
                 serial += 1;
             }
             at += record.bytes;

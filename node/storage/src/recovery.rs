@@ -8,7 +8,7 @@ use bytes::Bytes;
 use weft_cluster::ids::{LogPosition, Offset, RaftGroup};
 
 use super::StoredVote;
-use super::frame::{Frame, Kind, Place, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
+use super::frame::{Frame, JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
 use super::scan::{self, Event, Scan};
 use weft_host::{Disk, Open};
@@ -20,7 +20,7 @@ pub(super) const GENERATION_SHIFT: u32 = 40;
 #[derive(Clone, Debug)]
 pub(super) struct LoadedEntry {
     pub(super) term: u64,
-    pub(super) place: Place,
+    pub(super) place: JournalPosition,
     pub(super) bytes: u32,
     pub(super) crc: u32,
 }
@@ -128,12 +128,12 @@ impl Loaded {
             if bytes.is_some() {
                 payload = payloads.next();
             }
-            let place = Place { slot, frame: frame.start, at: *at, lsn: frame.lsn };
+            let place = JournalPosition { slot, frame: frame.start, at: *at, lsn: frame.lsn };
             self.record(record, place, bytes);
         }
     }
 
-    fn record(&mut self, record: &Record, place: Place, payload: Option<&Bytes>) {
+    fn record(&mut self, record: &Record, place: JournalPosition, payload: Option<&Bytes>) {
         let at = LogPosition { term: record.term, index: record.index };
         match record.kind {
             Kind::Seal => return,

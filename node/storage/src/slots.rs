@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::envelope::invalid;
-use super::frame::{self, ALIGN_BYTES, Place};
+use super::frame::{self, ALIGN_BYTES, JournalPosition};
 use weft_host::{Disk, DiskFile, Open};
 
 /// Zeros are written in pieces of this size.
@@ -190,7 +190,7 @@ impl Slots {
     ///
     /// # Errors
     /// `InvalidData`: it is not what was written.
-    pub(super) fn read(&self, place: &Place, bytes: u32, crc: u32) -> io::Result<Bytes> {
+    pub(super) fn read(&self, place: &JournalPosition, bytes: u32, crc: u32) -> io::Result<Bytes> {
         if bytes == 0 {
             // A blank entry has no bytes: at a frame's end its place may lie in a sector that the frame has not.
             return Ok(Bytes::new());

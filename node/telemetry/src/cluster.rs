@@ -1,12 +1,12 @@
 //! The cluster as this node sees it: what `weft cluster status` says, as metrics.
 
-use weft_proto::v1::ClusterStatus;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_proto::v1::ClusterStatus;
 
 /// The cluster's metrics. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Cluster {
+pub struct ClusterMetrics {
     healthy: Gauge,
     nodes: Gauge,
     nodes_alive: Gauge,
@@ -19,7 +19,7 @@ pub struct Cluster {
     shards_failures_max: Gauge,
 }
 
-impl Cluster {
+impl ClusterMetrics {
     /// Makes them visible under `weft_cluster_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());

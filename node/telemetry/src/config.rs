@@ -1,9 +1,9 @@
 //! `[log]` and `[telemetry]` of the configuration.
 
-use weft_batch::shown_url;
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Endpoint;
+use weft_batch::shown_url;
 
 /// `[log]`: what is logged to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::sync::mpsc::Receiver;
+use tonic::transport::{Channel, Endpoint};
 use weft_host::{Host, Tasks};
 use weft_proto::opentelemetry::proto::collector::trace::v1::ExportTraceServiceRequest;
 use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_client::TraceServiceClient;
 use weft_proto::opentelemetry::proto::common::v1::InstrumentationScope;
 use weft_proto::opentelemetry::proto::resource::v1::Resource;
 use weft_proto::opentelemetry::proto::trace::v1::{ResourceSpans, ScopeSpans, Span};
-use http::Uri;
-use hyper_util::rt::TokioIo;
-use tokio::sync::mpsc::Receiver;
-use tonic::transport::{Channel, Endpoint};
 
-use super::trace::{Metrics, Tracer, text};
+use super::trace::{TraceMetrics, Tracer, text};
 use super::{TelemetryConfig, VERSION};
 
 /// Spans in one request.
@@ -63,7 +63,7 @@ struct Exporter {
     client: TraceServiceClient<Channel>,
     endpoint: String,
     node: String,
-    metrics: Metrics,
+    metrics: TraceMetrics,
     /// The last request has failed: that is said once.
     fails: bool,
 }
@@ -142,7 +142,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::Kind;
+    use crate::SpanKind;
 
     struct Collector(mpsc::Sender<ExportTraceServiceRequest>);
 
@@ -176,8 +176,8 @@ mod tests {
         let tasks = Tasks::new(host.clone());
         let config = TelemetryConfig { otlp_endpoint, trace_sample: 1.0, ..TelemetryConfig::default() };
         let tracer = start(&config, "n1", &host, &tasks);
-        let outer = tracer.begin(&Trace::default(), Kind::Server, || "outer".into()).expect("all are sampled");
-        drop(tracer.follow(outer.trace(), Kind::Client, || "inner".into()));
+        let outer = tracer.begin(&Trace::default(), SpanKind::Server, || "outer".into()).expect("all are sampled");
+        drop(tracer.follow(outer.trace(), SpanKind::Client, || "inner".into()));
         drop(outer);
 
         let request = requests.recv().await.expect("spans come");

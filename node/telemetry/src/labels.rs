@@ -11,7 +11,7 @@ pub const OTHER: &str = "other";
 
 /// Which label sets are written out. Whoever counts asks once, when it begins, and keeps the metric it got. Cheap to clone.
 #[derive(Clone)]
-pub struct Labels<L> {
+pub struct LabelLimiter<L> {
     max: usize,
     places: Arc<Mutex<Places<L>>>,
     /// How many share the one for all others now.
@@ -23,11 +23,11 @@ struct Places<L> {
     left_out: BTreeSet<L>,
 }
 
-impl<L: Clone + Default + Ord> Labels<L> {
+impl<L: Clone + Default + Ord> LabelLimiter<L> {
     /// Room for `max` label sets (`telemetry.label_sets_max`).
-    pub fn new(max: usize) -> Labels<L> {
+    pub fn new(max: usize) -> LabelLimiter<L> {
         let places = Places { taken: BTreeSet::new(), left_out: BTreeSet::new() };
-        Labels { max, places: Arc::new(Mutex::new(places)), left_out: Gauge::default() }
+        LabelLimiter { max, places: Arc::new(Mutex::new(places)), left_out: Gauge::default() }
     }
 
     /// How many have no place.
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn those_without_a_place_share_one() {
-        let labels = Labels::new(2);
+        let labels = LabelLimiter::new(2);
         assert_eq!(["a", "b", "c", "d", "a"].map(|name| labels.place(name)), ["a", "b", "", "", "a"]);
         assert_eq!(labels.left_out().get(), 2);
         assert_eq!(labels.sweep(|name| !["a", "c"].contains(name)), ["a"]);

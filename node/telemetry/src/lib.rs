@@ -14,25 +14,25 @@ use parking_lot::Mutex;
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use weft_host::BoxFuture;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+use weft_host::BoxFuture;
 
-pub use cluster::Cluster;
+pub use cluster::ClusterMetrics;
 pub use config::{LogConfig, LogFormat, TelemetryConfig};
 pub use export::start as start_tracer;
-pub use labels::{Labels, OTHER};
+pub use labels::{LabelLimiter, OTHER};
 pub use log::check_filter;
-pub use log::{Levels as LogLevels, start as start_log};
-pub use process::Process;
-pub use trace::{Kind, Span, TRACEPARENT, TRACESTATE, Tracer, trace_of};
+pub use log::{LogLevels, start as start_log};
+pub use process::ProcessMetrics;
+pub use trace::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The content type of what `Metrics::encode` writes.
+/// The content type of what `MetricsRegistry::encode` writes.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// How rooms are seen from outside. Cheap to clone.
@@ -51,22 +51,22 @@ impl Default for Telemetry {
 }
 
 /// Takes values that nobody counts as they change, when metrics are asked for.
-pub type Sampler = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+pub type MetricSampler = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// All metrics of this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct MetricsRegistry {
     registry: Arc<Mutex<Registry>>,
-    samplers: Arc<Mutex<Vec<Sampler>>>,
+    samplers: Arc<Mutex<Vec<MetricSampler>>>,
 }
 
-impl Metrics {
+impl MetricsRegistry {
     /// Holds the build's metric only: `weft_build_info{version, node}`.
-    pub fn new(node: &str) -> Metrics {
+    pub fn new(node: &str) -> MetricsRegistry {
         let mut registry = Registry::default();
         let labels = vec![("version", VERSION.to_string()), ("node", node.to_string())];
         registry.register("weft_build", "The binary's version and the node's name", Info::new(labels));
-        Metrics { registry: Arc::new(Mutex::new(registry)), samplers: Arc::default() }
+        MetricsRegistry { registry: Arc::new(Mutex::new(registry)), samplers: Arc::default() }
     }
 
     /// Lets a component register its metrics, once: `metrics.register(|registry| storage.register_metrics(registry))`.
@@ -75,7 +75,7 @@ impl Metrics {
     }
 
     /// Has `sampler` run before metrics are shown to who asks for them.
-    pub fn sample_with(&self, sampler: Sampler) {
+    pub fn sample_with(&self, sampler: MetricSampler) {
         self.samplers.lock().push(sampler);
     }
 
@@ -97,17 +97,17 @@ impl Metrics {
 }
 
 /// Counts what is open in a gauge while it lives.
-pub struct Counted<G: Borrow<Gauge> = Gauge>(G);
+pub struct GaugeGuard<G: Borrow<Gauge> = Gauge>(G);
 
-impl<G: Borrow<Gauge>> Counted<G> {
+impl<G: Borrow<Gauge>> GaugeGuard<G> {
     /// One more is open.
-    pub fn new(gauge: G) -> Counted<G> {
+    pub fn new(gauge: G) -> GaugeGuard<G> {
         gauge.borrow().inc();
-        Counted(gauge)
+        GaugeGuard(gauge)
     }
 }
 
-impl<G: Borrow<Gauge>> Drop for Counted<G> {
+impl<G: Borrow<Gauge>> Drop for GaugeGuard<G> {
     fn drop(&mut self) {
         self.0.borrow().dec();
     }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn what_is_registered_is_on_the_page() {
-        let metrics = Metrics::new("n1");
+        let metrics = MetricsRegistry::new("n1");
         let events: Counter = Counter::default();
         metrics.register(|registry| registry.register("weft_test_events", "Events", events.clone()));
         events.inc_by(3);

@@ -14,7 +14,7 @@ use super::log_limit::Repeats;
 /// # Errors
 /// One sentence: the filter cannot be read, or the log was started before.
 #[allow(clippy::disallowed_methods, reason = "the log is the process's, and no simulated node has one")]
-pub fn start(config: &LogConfig) -> Result<Levels, String> {
+pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
     let (filter, levels) = reload::Layer::new(filter(&config.filter)?);
     let colours = std::io::stderr().is_terminal();
     let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
@@ -26,14 +26,14 @@ pub fn start(config: &LogConfig) -> Result<Levels, String> {
     };
     started.map_err(|error| format!("start the log: {error}"))?;
     tokio::spawn(repeats.tell());
-    Ok(Levels(levels))
+    Ok(LogLevels(levels))
 }
 
 /// The levels of the log that was started.
 #[derive(Clone, Debug)]
-pub struct Levels(reload::Handle<EnvFilter, Registry>);
+pub struct LogLevels(reload::Handle<EnvFilter, Registry>);
 
-impl Levels {
+impl LogLevels {
     /// Takes others from now on.
     ///
     /// # Errors

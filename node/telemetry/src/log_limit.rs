@@ -7,11 +7,11 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_host::instants::interval;
 use prometheus_client::metrics::counter::Counter;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
+use weft_host::instants::interval;
 
 /// Seconds whose lines may come at once.
 const BURST: u64 = 60;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use weft_host::{Disk, Host, Open};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_host::{Disk, Host, Open};
 
 use super::log_limit::left_out;
 
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 16 << 10;
 
 /// The process's metrics. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Process {
+pub struct ProcessMetrics {
     resident_bytes: Gauge,
     cpu_seconds: Counter<f64, AtomicU64>,
     stage_cpu_seconds: Family<[(&'static str, &'static str); 1], Counter<f64, AtomicU64>>,
@@ -28,7 +28,7 @@ pub struct Process {
     open_files_max: Gauge,
 }
 
-impl Process {
+impl ProcessMetrics {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_node_resident_bytes", "Memory in use (RSS)", self.resident_bytes.clone());

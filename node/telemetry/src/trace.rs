@@ -4,15 +4,17 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use weft_cluster::caller::Trace;
-use weft_host::Host;
-use weft_proto::opentelemetry::proto::common::v1::{AnyValue, KeyValue, any_value};
-use weft_proto::opentelemetry::proto::trace::v1::{Span as Record, Status, span::SpanKind, status::StatusCode};
-use weft_proto::v1::Event;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use weft_cluster::caller::Trace;
+use weft_host::Host;
+use weft_proto::opentelemetry::proto::common::v1::{AnyValue, KeyValue, any_value};
+use weft_proto::opentelemetry::proto::trace::v1::{
+    Span as Record, Status, span::SpanKind as OtlpKind, status::StatusCode,
+};
+use weft_proto::v1::Event;
 
 /// Spans that wait for their export. More are lost, and counted.
 const WAITING_MAX: usize = 4_096;
@@ -32,7 +34,7 @@ pub fn trace_of(event: &Event) -> Trace {
 
 /// Whose work a span is, as collectors draw it.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum SpanKind {
     /// A request of a client is served.
     Server,
     /// An instance is called.
@@ -56,12 +58,12 @@ struct Inner {
     sample: f64,
     /// A moment of the wall clock, and when that was: spans are timed in microseconds, and in order.
     clock: Mutex<(i64, Instant)>,
-    metrics: Metrics,
+    metrics: TraceMetrics,
 }
 
 /// What becomes of spans.
 #[derive(Clone, Default)]
-pub(crate) struct Metrics {
+pub(crate) struct TraceMetrics {
     /// A collector has taken them.
     pub(super) exported: Counter,
     /// There was no room for them, or no collector took them.
@@ -73,7 +75,7 @@ impl Tracer {
     pub(super) fn new(host: Arc<dyn Host>, sample: f64) -> (Tracer, mpsc::Receiver<Record>) {
         let (ended, records) = mpsc::channel(WAITING_MAX);
         let clock = Mutex::new((host.wall().0, Instant::now()));
-        (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: Metrics::default() }))), records)
+        (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: TraceMetrics::default() }))), records)
     }
 
     /// Whether there is a collector.
@@ -83,7 +85,7 @@ impl Tracer {
 
     /// Begins a span for a request from outside, if its trace is recorded, or if it has none and is one of those in which one
     /// begins here.
-    pub fn begin(&self, parent: &Trace, kind: Kind, name: impl FnOnce() -> String) -> Option<Span> {
+    pub fn begin(&self, parent: &Trace, kind: SpanKind, name: impl FnOnce() -> String) -> Option<TraceSpan> {
         let inner = self.0.as_ref()?;
         if parent.parent().is_some() {
             return self.follow(parent, kind, name);
@@ -96,7 +98,7 @@ impl Tracer {
     }
 
     /// Begins a span within a trace that is recorded.
-    pub fn follow(&self, parent: &Trace, kind: Kind, name: impl FnOnce() -> String) -> Option<Span> {
+    pub fn follow(&self, parent: &Trace, kind: SpanKind, name: impl FnOnce() -> String) -> Option<TraceSpan> {
         let inner = self.0.as_ref()?;
         let ids = parent.ids().filter(|_| parent.is_sampled())?;
         Some(inner.span(ids, kind, name(), |span| parent.within(span)))
@@ -109,7 +111,7 @@ impl Tracer {
         registry.register("weft_telemetry_spans_lost", "Spans that no collector has taken in time", metrics.lost);
     }
 
-    pub(super) fn metrics(&self) -> Metrics {
+    pub(super) fn metrics(&self) -> TraceMetrics {
         self.0.as_ref().map(|inner| inner.metrics.clone()).unwrap_or_default()
     }
 }
@@ -118,10 +120,10 @@ impl Inner {
     fn span(
         self: &Arc<Self>,
         (trace, parent): (u128, u64),
-        kind: Kind,
+        kind: SpanKind,
         name: String,
         context: impl FnOnce(u64) -> Trace,
-    ) -> Span {
+    ) -> TraceSpan {
         let id = self.host.random_id();
         let record = Record {
             trace_id: trace.to_be_bytes().to_vec().into(),
@@ -129,17 +131,17 @@ impl Inner {
             parent_span_id: if parent == 0 { Vec::new() } else { parent.to_be_bytes().to_vec() }.into(),
             name,
             kind: match kind {
-                Kind::Server => SpanKind::Server,
-                Kind::Client => SpanKind::Client,
-                Kind::Producer => SpanKind::Producer,
-                Kind::Consumer => SpanKind::Consumer,
-                Kind::Internal => SpanKind::Internal,
+                SpanKind::Server => OtlpKind::Server,
+                SpanKind::Client => OtlpKind::Client,
+                SpanKind::Producer => OtlpKind::Producer,
+                SpanKind::Consumer => OtlpKind::Consumer,
+                SpanKind::Internal => OtlpKind::Internal,
             }
             .into(),
             start_time_unix_nano: self.now_ns(),
             ..Record::default()
         };
-        Span(Box::new(Open { inner: self.clone(), trace: context(id), record }))
+        TraceSpan(Box::new(Open { inner: self.clone(), trace: context(id), record }))
     }
 
     fn now_ns(&self) -> u64 {
@@ -155,7 +157,7 @@ impl Inner {
 }
 
 /// A span that is open; it ends when it is dropped.
-pub struct Span(Box<Open>);
+pub struct TraceSpan(Box<Open>);
 
 struct Open {
     inner: Arc<Inner>,
@@ -163,14 +165,14 @@ struct Open {
     record: Record,
 }
 
-impl Span {
+impl TraceSpan {
     /// The trace for what is done within the span.
     pub fn trace(&self) -> &Trace {
         &self.0.trace
     }
 
     /// Says more of it. Names are those of OpenTelemetry's conventions, where there is one.
-    pub fn with(mut self, name: &str, value: impl Into<String>) -> Span {
+    pub fn with(mut self, name: &str, value: impl Into<String>) -> TraceSpan {
         self.0.record.attributes.push(text(name, value.into()));
         self
     }
@@ -214,12 +216,12 @@ mod tests {
         let (tracer, mut records) = tracer(0.0);
         let unsampled = Trace::received(&SAMPLED.replace("-01", "-00"), "");
         for none in [Trace::default(), unsampled] {
-            assert!(tracer.begin(&none, Kind::Server, || unreachable!("no name is made")).is_none());
+            assert!(tracer.begin(&none, SpanKind::Server, || unreachable!("no name is made")).is_none());
         }
         let parent = Trace::received(SAMPLED, "vendor=1");
-        assert!(Tracer::default().begin(&parent, Kind::Server, || unreachable!("it is off")).is_none());
-        let outer = tracer.begin(&parent, Kind::Server, || "outer".into()).expect("it is recorded");
-        let mut inner = tracer.follow(outer.trace(), Kind::Client, || "inner".into()).expect("the same trace");
+        assert!(Tracer::default().begin(&parent, SpanKind::Server, || unreachable!("it is off")).is_none());
+        let outer = tracer.begin(&parent, SpanKind::Server, || "outer".into()).expect("it is recorded");
+        let mut inner = tracer.follow(outer.trace(), SpanKind::Client, || "inner".into()).expect("the same trace");
         assert_eq!((outer.trace().id(), outer.trace().state()), (parent.id(), "vendor=1"));
         inner.failed("NO_INSTANCE");
         drop(inner);
@@ -236,9 +238,9 @@ mod tests {
     #[test]
     fn a_trace_may_begin_here() {
         let (tracer, mut records) = tracer(1.0);
-        let span = tracer.begin(&Trace::default(), Kind::Producer, || "publish".into()).expect("all are sampled");
+        let span = tracer.begin(&Trace::default(), SpanKind::Producer, || "publish".into()).expect("all are sampled");
         assert!(span.trace().is_sampled());
-        assert!(tracer.follow(&Trace::default(), Kind::Internal, || "append".into()).is_none(), "only at the door");
+        assert!(tracer.follow(&Trace::default(), SpanKind::Internal, || "append".into()).is_none(), "only at the door");
         drop(span);
         assert!(records.try_recv().expect("it has ended").parent_span_id.is_empty());
     }

@@ -5,11 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::view::ClusterView;
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::Permission;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,8 +13,13 @@ use prost_reflect::ServiceDescriptor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::view::ClusterView;
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::Permission;
 
-use super::{Grpc, Undescribed, describe};
+use super::{DescribeError, GrpcChannel, describe};
 
 /// Bytes of the descriptors that are kept: with more, the oldest are forgotten.
 const DESCRIPTORS_BYTES_MAX: usize = 16 << 20;
@@ -28,7 +28,7 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// What services say of themselves. Cheap to clone.
 #[derive(Clone)]
-pub struct Kept {
+pub struct DescriptorCache {
     view: watch::Receiver<Arc<ClusterView>>,
     services: Arc<Mutex<BTreeMap<(String, String), Entry>>>,
     bytes: Gauge,
@@ -48,10 +48,10 @@ struct Sources {
     descriptors: Bytes,
 }
 
-impl Kept {
+impl DescriptorCache {
     /// Nothing yet; `view` says which instances there are.
-    pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Kept {
-        Kept { view, services: Arc::default(), bytes: Gauge::default() }
+    pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> DescriptorCache {
+        DescriptorCache { view, services: Arc::default(), bytes: Gauge::default() }
     }
 
     /// Makes visible how much is kept.
@@ -71,11 +71,11 @@ impl Kept {
     pub async fn service(
         &self,
         caller: &Caller,
-        grpc: Grpc,
+        grpc: GrpcChannel,
         namespace: &str,
         name: &str,
         metadata: &MetadataMap,
-    ) -> Result<ServiceDescriptor, Undescribed> {
+    ) -> Result<ServiceDescriptor, DescribeError> {
         let sources = self.sources(namespace, name);
         let key = (namespace.to_owned(), name.to_owned());
         let kept = self.services.lock().get(&key).filter(|entry| entry.is_of(&sources)).map(|it| it.service.clone());
@@ -153,13 +153,13 @@ mod tests {
         let state = RegistryState { services: vec![service], ..RegistryState::default() };
         let registry = Arc::new(State::from_proto(state).expect("a valid state"));
         let view = ClusterView { registry, enforces_access, ..ClusterView::empty(NodeId(1)) };
-        let kept = Kept::new(watch::channel(Arc::new(view)).1);
+        let kept = DescriptorCache::new(watch::channel(Arc::new(view)).1);
         let pool = DescriptorPool::decode(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET).expect("good descriptors");
         let service = pool.services().next().expect("there is one");
         let sources = kept.sources("", SERVICE);
         kept.keep((String::new(), SERVICE.to_owned()), Entry { service, bytes: 1, asked_at: Instant::now(), sources });
         let refuses = |_: Request<Body>| async { Err::<Response<Body>, _>(Status::unauthenticated("who asks?")) };
-        let grpc = Grpc::new(service_fn(refuses));
+        let grpc = GrpcChannel::new(service_fn(refuses));
         kept.service(&Caller::anonymous(), grpc, "", SERVICE, &MetadataMap::new()).await.is_ok()
     }
 

@@ -7,33 +7,33 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Encodes any message, decodes those of one method's answer.
 #[derive(Clone)]
-pub struct Dynamic {
+pub struct DynamicCodec {
     answer: MessageDescriptor,
 }
 
-impl Dynamic {
+impl DynamicCodec {
     /// For calls of `method`.
-    pub fn new(method: &MethodDescriptor) -> Dynamic {
-        Dynamic { answer: method.output() }
+    pub fn new(method: &MethodDescriptor) -> DynamicCodec {
+        DynamicCodec { answer: method.output() }
     }
 }
 
-impl Codec for Dynamic {
+impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
-    type Encoder = Dynamic;
-    type Decoder = Dynamic;
+    type Encoder = DynamicCodec;
+    type Decoder = DynamicCodec;
 
-    fn encoder(&mut self) -> Dynamic {
+    fn encoder(&mut self) -> DynamicCodec {
         self.clone()
     }
 
-    fn decoder(&mut self) -> Dynamic {
+    fn decoder(&mut self) -> DynamicCodec {
         self.clone()
     }
 }
 
-impl Encoder for Dynamic {
+impl Encoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
@@ -42,7 +42,7 @@ impl Encoder for Dynamic {
     }
 }
 
-impl Decoder for Dynamic {
+impl Decoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_proto::v1::{Error, ErrorCode};
 use prost::Message;
 use prost_reflect::{DescriptorPool, ServiceDescriptor};
 use prost_types::FileDescriptorProto;
@@ -14,8 +13,9 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use weft_proto::v1::{Error, ErrorCode};
 
-use super::Grpc;
+use super::GrpcChannel;
 use crate::{error, from_status, from_told};
 
 /// Files that one service may need, and their bytes together.
@@ -24,7 +24,7 @@ const FILES_BYTES_MAX: usize = 16 << 20;
 
 /// Why a service has no descriptor.
 #[derive(Debug)]
-pub enum Undescribed {
+pub enum DescribeError {
     /// What came in place of an answer.
     Refused(Status),
     /// What reflection says itself: a gRPC code and a sentence.
@@ -39,20 +39,20 @@ pub enum Undescribed {
     Unusable(String),
 }
 
-impl Undescribed {
+impl DescribeError {
     /// As all doors say it.
     pub fn error(self) -> Error {
         match self {
-            Undescribed::Refused(status) => from_status(&status),
-            Undescribed::Told(code, message) => {
+            DescribeError::Refused(status) => from_status(&status),
+            DescribeError::Told(code, message) => {
                 let other = || from_status(&Status::new(Code::from_i32(code), &message));
                 from_told(code, &message).unwrap_or_else(other)
             }
-            Undescribed::Unknown(message) => error(ErrorCode::UnknownService, message),
-            Undescribed::Silent(message) | Undescribed::Unusable(message) => {
+            DescribeError::Unknown(message) => error(ErrorCode::UnknownService, message),
+            DescribeError::Silent(message) | DescribeError::Unusable(message) => {
                 error(ErrorCode::FailedPrecondition, message)
             }
-            Undescribed::Misnamed(message) => error(ErrorCode::InvalidArgument, message),
+            DescribeError::Misnamed(message) => error(ErrorCode::InvalidArgument, message),
         }
     }
 }
@@ -62,10 +62,10 @@ impl Undescribed {
 /// # Errors
 /// There is none, or nobody tells it.
 pub async fn describe(
-    grpc: Grpc,
+    grpc: GrpcChannel,
     service: &str,
     metadata: &MetadataMap,
-) -> Result<(ServiceDescriptor, usize), Undescribed> {
+) -> Result<(ServiceDescriptor, usize), DescribeError> {
     let mut asking = Asking::open(grpc.clone(), metadata).await?;
     let found = asking.ask(MessageRequest::FileContainingSymbol(service.to_owned())).await?;
     let Found::Files(mut waiting) = found else {
@@ -83,7 +83,7 @@ pub async fn describe(
                 None => match asking.ask(MessageRequest::FileByFilename(name.clone())).await? {
                     Found::Files(files) => waiting.extend(files),
                     Found::Nothing(why) => {
-                        return Err(Undescribed::Unusable(format!("its file {name} is missing: {why}")));
+                        return Err(DescribeError::Unusable(format!("its file {name} is missing: {why}")));
                     }
                 },
             }
@@ -92,15 +92,16 @@ pub async fn describe(
         files.insert(file.name().to_owned(), file);
         if files.len() > FILES_MAX || bytes > FILES_BYTES_MAX {
             let max = format!("{FILES_MAX} files, or {FILES_BYTES_MAX} bytes of them");
-            return Err(Undescribed::Unusable(format!("{service} needs more than {max}")));
+            return Err(DescribeError::Unusable(format!("{service} needs more than {max}")));
         }
     }
     let pool = weft_schemas::pool(files.into_values().collect());
-    let pool = pool.map_err(|error| Undescribed::Unusable(format!("its descriptors do not fit together: {error}")))?;
+    let pool =
+        pool.map_err(|error| DescribeError::Unusable(format!("its descriptors do not fit together: {error}")))?;
     let described = pool.get_service_by_name(service).ok_or_else(|| {
         let slash = with_slash(service, pool.services().map(|service| service.full_name().to_owned()));
         let hint = slash.map_or_else(String::new, |path| format!(": write {path}"));
-        Undescribed::Misnamed(format!("{service} is the name of something, but of no service{hint}"))
+        DescribeError::Misnamed(format!("{service} is the name of something, but of no service{hint}"))
     })?;
     Ok((described, bytes))
 }
@@ -129,12 +130,12 @@ struct Asking {
 }
 
 impl Asking {
-    async fn open(grpc: Grpc, metadata: &MetadataMap) -> Result<Asking, Undescribed> {
+    async fn open(grpc: GrpcChannel, metadata: &MetadataMap) -> Result<Asking, DescribeError> {
         let (questions, asked) = mpsc::channel(1);
         let mut request = tonic::Request::new(ReceiverStream::new(asked));
         *request.metadata_mut() = metadata.clone();
         let answers = ServerReflectionClient::new(grpc).server_reflection_info(request).await;
-        let answers = answers.map_err(Undescribed::Refused)?;
+        let answers = answers.map_err(DescribeError::Refused)?;
         Ok(Asking { questions, answers: answers.into_inner() })
     }
 
@@ -145,33 +146,33 @@ impl Asking {
         Ok(self.answers.message().await?.ok_or_else(ended)?.message_response)
     }
 
-    async fn ask(&mut self, question: MessageRequest) -> Result<Found, Undescribed> {
+    async fn ask(&mut self, question: MessageRequest) -> Result<Found, DescribeError> {
         let response = match self.response(question).await {
             Ok(response) => response,
             // Some servers end the stream where others answer with an error.
             Err(status) if status.code() == Code::NotFound => return Ok(Found::Nothing(status.message().to_owned())),
-            Err(status) => return Err(Undescribed::Refused(status)),
+            Err(status) => return Err(DescribeError::Refused(status)),
         };
         match response {
             Some(MessageResponse::FileDescriptorResponse(response)) => {
                 let decode = |bytes: &Vec<u8>| FileDescriptorProto::decode(bytes.as_slice());
                 let files: Result<Vec<_>, _> = response.file_descriptor_proto.iter().map(decode).collect();
-                let wrong = |error| Undescribed::Unusable(format!("a descriptor is not readable: {error}"));
+                let wrong = |error| DescribeError::Unusable(format!("a descriptor is not readable: {error}"));
                 Ok(Found::Files(files.map_err(wrong)?))
             }
             Some(MessageResponse::ErrorResponse(error)) if error.error_code == Code::NotFound as i32 => {
                 Ok(Found::Nothing(error.error_message))
             }
             Some(MessageResponse::ErrorResponse(error)) => {
-                Err(Undescribed::Told(error.error_code, error.error_message))
+                Err(DescribeError::Told(error.error_code, error.error_message))
             }
-            _ => Err(Undescribed::Unusable("reflection gave another answer than was asked for".into())),
+            _ => Err(DescribeError::Unusable("reflection gave another answer than was asked for".into())),
         }
     }
 }
 
 /// Says what there is instead of `service`.
-async fn not_found(grpc: Grpc, metadata: &MetadataMap, service: &str) -> Undescribed {
+async fn not_found(grpc: GrpcChannel, metadata: &MetadataMap, service: &str) -> DescribeError {
     let mut names = Vec::new();
     if let Ok(mut asking) = Asking::open(grpc, metadata).await
         && let Ok(Some(MessageResponse::ListServicesResponse(list))) =
@@ -180,7 +181,7 @@ async fn not_found(grpc: Grpc, metadata: &MetadataMap, service: &str) -> Undescr
         names = list.service.into_iter().map(|service| service.name).collect();
     }
     if names.iter().any(|name| name == service) {
-        return Undescribed::Silent(format!(
+        return DescribeError::Silent(format!(
             "{service} is registered, but its instances tell of no gRPC service of that name by reflection: if it is an \
              alias, register it with --grpc-service NAME"
         ));
@@ -190,7 +191,7 @@ async fn not_found(grpc: Grpc, metadata: &MetadataMap, service: &str) -> Undescr
         None if names.is_empty() => "none is registered".to_owned(),
         None => format!("there are {}", names.join(", ")),
     };
-    Undescribed::Unknown(format!("there is no service {service:?}; {hint}"))
+    DescribeError::Unknown(format!("there is no service {service:?}; {hint}"))
 }
 
 #[cfg(test)]

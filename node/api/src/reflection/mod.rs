@@ -9,9 +9,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
-pub use cache::Kept;
-pub use codec::Dynamic;
-pub use describe::{Undescribed, describe};
+pub use cache::DescriptorCache;
+pub use codec::DynamicCodec;
+pub use describe::{DescribeError, describe};
 
 /// Whatever answers gRPC requests: a connection to a server, or this node itself.
-pub type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;
+pub type GrpcChannel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;

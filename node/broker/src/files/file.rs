@@ -11,38 +11,38 @@ use weft_proto::v1::{Error, ErrorCode, Event, Receipt};
 
 use super::assembly::Assembly;
 use super::id::producers;
-use super::log::{CHUNK, FILE, Log, Place};
-use super::progress::{About, Progress};
-use super::store::{Handling, store};
-use super::{CHUNK_BYTES, Id};
-use crate::sessions::Sessions;
-use crate::sessions::polled::Opener;
+use super::log::{CHUNK, FILE, Log, LogReader};
+use super::progress::{FileMetadata, Progress};
+use super::store::{HandledWait, store};
+use super::{CHUNK_BYTES, FileId};
+use crate::sessions::SessionManager;
+use crate::sessions::polled::SubscriptionOpener;
 
 /// A file in a topic.
-pub struct File {
+pub struct StoredFile {
     pub(super) topic: TopicRecord,
     /// Where the last progress of its upload is.
-    pub(super) id: Id,
+    pub(super) id: FileId,
     pub(super) key: String,
     pub(super) progress: Progress,
 }
 
 /// Bytes of a file on their way to a client, as it takes them.
-pub struct Reading {
+pub struct FileReader {
     log: Log,
     assembly: Assembly,
     /// The byte behind the last.
     end: u64,
 }
 
-impl File {
+impl StoredFile {
     /// By what it is found.
-    pub fn id(&self) -> Id {
+    pub fn id(&self) -> FileId {
         self.id
     }
 
     /// Its name and type.
-    pub fn about(&self) -> &About {
+    pub fn about(&self) -> &FileMetadata {
         &self.progress.about
     }
 
@@ -58,7 +58,7 @@ impl File {
 
     /// All that subscribers are told.
     pub fn json(&self) -> Value {
-        let About { name, media_type, fields } = self.about();
+        let FileMetadata { name, media_type, fields } = self.about();
         let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
         let mut shown = json!({
             "id": self.id.to_string(),
@@ -79,9 +79,9 @@ impl File {
     /// Publishes the event that says that it is there. Others may do so, too: it is stored once.
     pub(super) async fn tell(
         &self,
-        sessions: &Sessions,
+        sessions: &SessionManager,
         caller: &Caller,
-        handling: &Handling,
+        handling: &HandledWait,
     ) -> Result<Receipt, Error> {
         let trace = caller.trace.parent().map(|parent| ("traceparent".to_owned(), parent.to_owned()));
         let event = Event {
@@ -99,25 +99,30 @@ impl File {
     }
 
     /// Whether subscribers have been told of it.
-    pub(super) async fn is_told(&self, opener: &Opener, caller: &Caller) -> Result<bool, Error> {
-        let from = Place { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
+    pub(super) async fn is_told(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<bool, Error> {
+        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: self.id.offset + 1 };
         let mut log = Log::open(opener, caller, from, Some((&self.key, Some(FILE)))).await?;
         Ok(log.next().await?.is_some())
     }
 
     /// Begins to read the bytes of `range`, which are all there.
-    pub(super) async fn read(&self, opener: &Opener, caller: &Caller, range: Range<u64>) -> Result<Reading, Error> {
+    pub(super) async fn read(
+        &self,
+        opener: &SubscriptionOpener,
+        caller: &Caller,
+        range: Range<u64>,
+    ) -> Result<FileReader, Error> {
         let corrupt = || error(ErrorCode::Corrupt, "the file does not say where it begins");
         let mark = self.progress.mark_before(range.start).ok_or_else(corrupt)?;
         // At least so many chunks lie between, each at an offset of its own.
         let offset = mark.offset + (range.start - mark.bytes) / CHUNK_BYTES as u64;
-        let from = Place { topic: &self.topic, partition: self.id.partition, offset };
+        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset };
         let log = Log::open(opener, caller, from, Some((&self.key, Some(CHUNK)))).await?;
-        Ok(Reading { log, assembly: Assembly::new(range.start), end: range.end })
+        Ok(FileReader { log, assembly: Assembly::new(range.start), end: range.end })
     }
 }
 
-impl Reading {
+impl FileReader {
     /// The next bytes; `None` at the end.
     ///
     /// # Errors

@@ -4,24 +4,25 @@ use std::fmt;
 
 /// The place of an event that says how far an upload is: that of the first is the upload's id, that of the last the file's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Id {
+pub struct FileId {
     /// The topic's own id: its name may be another topic's later.
     pub topic: u32,
     pub partition: u32,
     pub offset: u64,
 }
 
-impl Id {
+impl FileId {
     /// Reads an id. `None`: it is none.
-    pub fn read(text: &str) -> Option<Id> {
+    pub fn read(text: &str) -> Option<FileId> {
         let [topic, partition, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
-        let id = Id { topic: topic.parse().ok()?, partition: partition.parse().ok()?, offset: offset.parse().ok()? };
+        let id =
+            FileId { topic: topic.parse().ok()?, partition: partition.parse().ok()?, offset: offset.parse().ok()? };
         // One thing has one id.
         (id.to_string() == text).then_some(id)
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for FileId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.topic, self.partition, self.offset)
     }
@@ -50,14 +51,14 @@ mod tests {
 
     #[test]
     fn fuzz_ids_are_read_as_they_are_written() {
-        let id = Id { topic: 3, partition: 0, offset: 1 << 40 };
-        assert_eq!(Id::read(&id.to_string()), Some(id));
+        let id = FileId { topic: 3, partition: 0, offset: 1 << 40 };
+        assert_eq!(FileId::read(&id.to_string()), Some(id));
         for wrong in ["", "1-2", "1-2-3-4", "1-2-x", "01-2-3", "+1-2-3", "1-2--3"] {
-            assert_eq!(Id::read(wrong), None, "{wrong}");
+            assert_eq!(FileId::read(wrong), None, "{wrong}");
         }
         weft_fuzz::run(&[id.to_string().into_bytes()], |input| {
             let text = String::from_utf8_lossy(input);
-            if let Some(id) = Id::read(&text) {
+            if let Some(id) = FileId::read(&text) {
                 assert_eq!(id.to_string(), text);
             }
         });

@@ -11,7 +11,7 @@ use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
-use crate::sessions::polled::{Observer, Opener, event};
+use crate::sessions::polled::{PolledObserver, SubscriptionOpener, event};
 
 /// The types of these events.
 pub(super) const PROGRESS: &str = "dev.weft.file.progress";
@@ -25,13 +25,13 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Events of a partition, from an offset to the end that it has now.
 pub(super) struct Log {
-    observer: Observer,
+    observer: PolledObserver,
     /// The node leaves.
     stop: CancellationToken,
 }
 
 /// All events from an offset on.
-pub(super) struct Place<'a> {
+pub(super) struct LogReader<'a> {
     pub(super) topic: &'a TopicRecord,
     pub(super) partition: u32,
     pub(super) offset: u64,
@@ -43,9 +43,9 @@ impl Log {
     /// # Errors
     /// Those of a subscription, as `OFFSET_TRIMMED`.
     pub(super) async fn open(
-        opener: &Opener,
+        opener: &SubscriptionOpener,
         caller: &Caller,
-        from: Place<'_>,
+        from: LogReader<'_>,
         of: Option<(&str, Option<&str>)>,
     ) -> Result<Log, Error> {
         let filter = match of {
@@ -62,7 +62,7 @@ impl Log {
             until_end: true,
             ..SubscribeOpen::default()
         };
-        let observer = Observer::open(opener, caller.clone(), open).await?;
+        let observer = PolledObserver::open(opener, caller.clone(), open).await?;
         Ok(Log { observer, stop: opener.sessions.inner.stop.clone() })
     }
 

@@ -6,19 +6,19 @@ use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::Id;
-use super::file::File;
+use super::FileId;
+use super::file::StoredFile;
 use super::history::History;
-use super::log::{CHUNK, Log, PROGRESS, Place, chunk};
+use super::log::{CHUNK, Log, LogReader, PROGRESS, chunk};
 use super::progress::{Progress, Turn};
 use super::window::Stored;
 use super::writer::superseded;
-use crate::sessions::polled::Opener;
+use crate::sessions::polled::SubscriptionOpener;
 
 /// What the log has of an upload.
 pub(super) struct Found {
     pub(super) topic: TopicRecord,
-    pub(super) id: Id,
+    pub(super) id: FileId,
     pub(super) history: History,
 }
 
@@ -27,10 +27,10 @@ impl Found {
     ///
     /// # Errors
     /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
-    pub(super) async fn read(opener: &Opener, caller: &Caller, id: Id) -> Result<Found, Error> {
+    pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<Found, Error> {
         let nothing = || error(ErrorCode::NotFound, format!("there is no file {id}"));
         let topic = topic(opener, id).await?.filter(|topic| id.partition < topic.partitions).ok_or_else(nothing)?;
-        let from = |offset| Place { topic: &topic, partition: id.partition, offset };
+        let from = |offset| LogReader { topic: &topic, partition: id.partition, offset };
         let first = Log::open(opener, caller, from(id.offset), None).await?.next().await?;
         let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(nothing)?;
         let mut history = History::begin(offset, &event).ok_or_else(nothing)?;
@@ -49,9 +49,9 @@ impl Found {
     ///
     /// # Errors
     /// Its events cannot be read.
-    pub(super) async fn stored(&self, opener: &Opener, caller: &Caller) -> Result<Stored, Error> {
+    pub(super) async fn stored(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<Stored, Error> {
         let mut stored = self.history.stored()?;
-        let from = Place { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
         let mut log = Log::open(opener, caller, from, Some((&self.history.key, Some(CHUNK)))).await?;
         while let Some((offset, at, data)) = log.next_chunk().await? {
             stored.add(offset, at, &data);
@@ -65,12 +65,12 @@ impl Found {
     /// `PRODUCER_FENCED`: another request did; its events cannot be read.
     pub(super) async fn catch_up(
         &mut self,
-        opener: &Opener,
+        opener: &SubscriptionOpener,
         caller: &Caller,
         stored: &mut Stored,
         (offset, turn): (u64, &Turn),
     ) -> Result<(), Error> {
-        let from = Place { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
+        let from = LogReader { topic: &self.topic, partition: self.id.partition, offset: stored.mark.offset };
         let mut log = Log::open(opener, caller, from, Some((&self.history.key, None))).await?;
         while let Some((at, event)) = log.next().await? {
             if at == offset {
@@ -87,14 +87,14 @@ impl Found {
     }
 
     /// The file that it has become.
-    pub(super) fn file(self) -> File {
+    pub(super) fn file(self) -> StoredFile {
         let History { key, progress, offset, .. } = self.history;
-        File { topic: self.topic, id: Id { offset, ..self.id }, key, progress }
+        StoredFile { topic: self.topic, id: FileId { offset, ..self.id }, key, progress }
     }
 }
 
 /// The topic of an id. One that this node does not know may be new: the registry is asked.
-async fn topic(opener: &Opener, id: Id) -> Result<Option<TopicRecord>, Error> {
+async fn topic(opener: &SubscriptionOpener, id: FileId) -> Result<Option<TopicRecord>, Error> {
     let inner = &opener.sessions.inner;
     let topic = TopicId(id.topic);
     if let Some(topic) = inner.forward.view().registry.topic_by_id(topic) {

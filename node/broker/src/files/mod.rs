@@ -34,14 +34,14 @@ use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Receipt};
 
-pub use file::{File, Reading};
-pub use id::Id;
+pub use file::{FileReader, StoredFile};
+pub use id::FileId;
 pub use name::cleaned;
-pub use progress::About;
-pub use store::Handling;
-pub use upload::Upload;
+pub use progress::FileMetadata;
+pub use store::HandledWait;
+pub use upload::FileUpload;
 
-use crate::sessions::polled::{Named, Opener};
+use crate::sessions::polled::{QualifiedName, SubscriptionOpener};
 use lookup::Found;
 use progress::{Mark, Progress, Turn};
 use store::may_publish;
@@ -54,33 +54,33 @@ pub const CHUNK_BYTES: usize = 512 << 10;
 
 /// Takes and gives files. Cheap to clone.
 #[derive(Clone)]
-pub struct Files {
-    opener: Opener,
+pub struct FileStore {
+    opener: SubscriptionOpener,
 }
 
 /// An upload that somebody asks for again.
-pub enum Resumed {
-    Upload(Box<Upload>),
+pub enum ResumedUpload {
+    Upload(Box<FileUpload>),
     /// It has so many bytes: the request is to go on there.
     Elsewhere(u64),
     /// It was all there.
-    File(Box<File>, Option<Receipt>),
+    File(Box<StoredFile>, Option<Receipt>),
 }
 
 /// How far an upload is.
-pub enum Seen {
+pub enum UploadStatus {
     /// `length`: the file's size, if it was announced.
     Upload {
         bytes: u64,
         length: Option<u64>,
     },
-    File(Box<File>),
+    File(Box<StoredFile>),
 }
 
-impl Files {
+impl FileStore {
     /// `opener`: where uploads and downloads run.
-    pub fn new(opener: Opener) -> Files {
-        Files { opener }
+    pub fn new(opener: SubscriptionOpener) -> FileStore {
+        FileStore { opener }
     }
 
     /// Begins an upload. `length`: the file's size, if it is known.
@@ -90,10 +90,10 @@ impl Files {
     pub async fn begin(
         &self,
         caller: &Caller,
-        topic: &Named,
-        (about, length): (About, Option<u64>),
-        handling: &Handling,
-    ) -> Result<Upload, Error> {
+        topic: &QualifiedName,
+        (about, length): (FileMetadata, Option<u64>),
+        handling: &HandledWait,
+    ) -> Result<FileUpload, Error> {
         let sessions = &self.opener.sessions;
         check_size(sessions, length.unwrap_or_default())?;
         let topic = sessions.topic(&topic.namespace, &topic.name).await?;
@@ -106,24 +106,24 @@ impl Files {
         let mut writer = Writer::new(sessions, caller, &topic, &key, 0);
         let mut progress = Progress { about, length, ..Progress::default() };
         let offset = writer.say(&progress).await?;
-        let id = Id { topic: topic.id, partition: partition_of(key.as_bytes(), topic.partitions), offset };
+        let id = FileId { topic: topic.id, partition: partition_of(key.as_bytes(), topic.partitions), offset };
         let mark = Mark { bytes: 0, offset: offset + 1 };
         progress.mark(mark);
         writer.go_on(Stored { mark, ..Stored::default() });
-        Ok(Upload::new(id, progress, writer, chunk_bytes))
+        Ok(FileUpload::new(id, progress, writer, chunk_bytes))
     }
 
     /// Says how far an upload is, and changes nothing.
     ///
     /// # Errors
     /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
-    pub async fn look(&self, caller: &Caller, id: Id) -> Result<Seen, Error> {
+    pub async fn look(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
         let found = Found::read(&self.opener, caller, id).await?;
         if found.history.is_whole() {
-            return Ok(Seen::File(found.file().into()));
+            return Ok(UploadStatus::File(found.file().into()));
         }
         let stored = found.stored(&self.opener, caller).await?;
-        Ok(Seen::Upload { bytes: stored.mark.bytes, length: found.history.progress.length })
+        Ok(UploadStatus::Upload { bytes: stored.mark.bytes, length: found.history.progress.length })
     }
 
     /// Goes on with an upload that has begun at any node, at the byte `offset`, in place of any other request that does.
@@ -131,7 +131,13 @@ impl Files {
     /// # Errors
     /// `NOT_FOUND`, `OFFSET_TRIMMED`, `UNKNOWN_GROUP`; its events cannot be read; its topic takes no files any more;
     /// `PRODUCER_FENCED`: another request was faster.
-    pub async fn resume(&self, caller: &Caller, id: Id, offset: u64, handling: &Handling) -> Result<Resumed, Error> {
+    pub async fn resume(
+        &self,
+        caller: &Caller,
+        id: FileId,
+        offset: u64,
+        handling: &HandledWait,
+    ) -> Result<ResumedUpload, Error> {
         let mut found = Found::read(&self.opener, caller, id).await?;
         may_publish(&self.opener.sessions, caller, &found.topic)?;
         if !found.history.is_whole() {
@@ -142,22 +148,22 @@ impl Files {
             let mut stored = found.stored(&self.opener, caller).await?;
             // Whoever does not know how far it is disturbs nobody.
             if stored.mark.bytes != offset {
-                return Ok(Resumed::Elsewhere(stored.mark.bytes));
+                return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
             }
             let (writer, progress) = self.take_over(caller, &mut found, &mut stored).await?;
             if !found.history.is_whole() {
                 // The one before may have stored more until then.
                 if stored.mark.bytes != offset {
-                    return Ok(Resumed::Elsewhere(stored.mark.bytes));
+                    return Ok(ResumedUpload::Elsewhere(stored.mark.bytes));
                 }
-                return Ok(Resumed::Upload(Upload::new(id, progress, writer, chunk_bytes).into()));
+                return Ok(ResumedUpload::Upload(FileUpload::new(id, progress, writer, chunk_bytes).into()));
             }
         }
         let file = found.file();
         // Its node may have died in between.
         let is_told = file.is_told(&self.opener, caller).await?;
         let told = if is_told { None } else { Some(file.tell(&self.opener.sessions, caller, handling).await?) };
-        Ok(Resumed::File(file.into(), told))
+        Ok(ResumedUpload::File(file.into(), told))
     }
 
     /// Becomes the writer of an upload, and learns what is stored of it by then.
@@ -183,7 +189,7 @@ impl Files {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`: the file is not as long as announced; those of a publish.
-    pub async fn finish(&self, upload: Upload, handling: Handling) -> Result<(File, Receipt), Error> {
+    pub async fn finish(&self, upload: FileUpload, handling: HandledWait) -> Result<(StoredFile, Receipt), Error> {
         let (done, finished) = oneshot::channel();
         self.opener.tasks.spawn("file", async move {
             let _ = done.send(upload.finish(&handling).await);
@@ -195,7 +201,7 @@ impl Files {
     ///
     /// # Errors
     /// `NOT_FOUND`; `FAILED_PRECONDITION`: not all of it is there; `OFFSET_TRIMMED`: it is not there any more.
-    pub async fn open(&self, caller: &Caller, id: Id) -> Result<File, Error> {
+    pub async fn open(&self, caller: &Caller, id: FileId) -> Result<StoredFile, Error> {
         let found = Found::read(&self.opener, caller, id).await?;
         if !found.history.is_whole() {
             let message = format!("the upload {id} is not at its end: it can be resumed");
@@ -208,7 +214,7 @@ impl Files {
     ///
     /// # Errors
     /// Those of a subscription.
-    pub async fn read(&self, caller: &Caller, file: &File, range: Range<u64>) -> Result<Reading, Error> {
+    pub async fn read(&self, caller: &Caller, file: &StoredFile, range: Range<u64>) -> Result<FileReader, Error> {
         file.read(&self.opener, caller, range).await
     }
 

@@ -19,7 +19,7 @@ const NUMBER_MAX: u64 = i64::MAX as u64;
 
 /// What is known of a file beside its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct FileMetadata {
     /// Its name: see [`super::name::cleaned`].
     pub name: String,
     pub media_type: String,
@@ -50,7 +50,7 @@ pub(super) struct Turn {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress {
     #[serde(flatten)]
-    pub(super) about: About,
+    pub(super) about: FileMetadata,
     /// The size that was announced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) length: Option<u64>,

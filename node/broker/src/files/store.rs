@@ -15,14 +15,14 @@ use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, Receipt, Retry};
 
 use crate::sessions::budget::EVENT_BYTES;
-use crate::sessions::{Sessions, named};
+use crate::sessions::{SessionManager, named};
 
 /// Before what was refused is published again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Whom the event that says that a file is there waits for, as a publish does.
 #[derive(Clone, Debug, Default)]
-pub struct Handling {
+pub struct HandledWait {
     pub ack: Ack,
     /// With HANDLED; none: all groups.
     pub groups: Vec<String>,
@@ -35,11 +35,11 @@ pub struct Handling {
 /// # Errors
 /// It is not there, or nobody knows for too long.
 pub(super) async fn store(
-    sessions: &Sessions,
+    sessions: &SessionManager,
     caller: &Caller,
     (topic, event): (&TopicRecord, &Event),
     producer: u64,
-    handling: &Handling,
+    handling: &HandledWait,
 ) -> Result<Receipt, Error> {
     may_publish(sessions, caller, topic)?;
     let waits = sessions.waits(caller, topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
@@ -68,11 +68,11 @@ pub(super) async fn store(
     }
 }
 
-/// Uploads publish past `Sessions::publish`: they ask here, with each event, whether their caller may.
+/// Uploads publish past `SessionManager::publish`: they ask here, with each event, whether their caller may.
 ///
 /// # Errors
 /// As of `access::check`.
-pub(super) fn may_publish(sessions: &Sessions, caller: &Caller, topic: &TopicRecord) -> Result<(), Error> {
+pub(super) fn may_publish(sessions: &SessionManager, caller: &Caller, topic: &TopicRecord) -> Result<(), Error> {
     sessions.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))
 }
 

@@ -6,22 +6,22 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use weft_api::{error, over};
 use weft_proto::v1::{Error, ErrorCode, Receipt};
-use weft_telemetry::Counted;
+use weft_telemetry::GaugeGuard;
 
-use super::Id;
-use super::file::File;
+use super::FileId;
+use super::file::StoredFile;
 use super::hash::Hash;
 use super::progress::Progress;
-use super::store::Handling;
+use super::store::HandledWait;
 use super::writer::Writer;
-use crate::sessions::Sessions;
+use crate::sessions::SessionManager;
 
 /// After so many chunks it is written down how far the upload is: nobody has to read more of it to go on.
 const PROGRESS_CHUNKS: u64 = 32;
 
 /// An upload that this node takes. What it is dropped with that was not flushed is sent again by its client.
-pub struct Upload {
-    id: Id,
+pub struct FileUpload {
+    id: FileId,
     progress: Progress,
     writer: Writer,
     /// Over all that the writer has.
@@ -30,19 +30,27 @@ pub struct Upload {
     filling: BytesMut,
     /// Not 0.
     chunk_bytes: usize,
-    _counted: Counted,
+    _counted: GaugeGuard,
 }
 
-impl Upload {
+impl FileUpload {
     /// Goes on behind what is stored. `chunk_bytes`: see [`super::topic::chunk_bytes`].
-    pub(super) fn new(id: Id, progress: Progress, writer: Writer, chunk_bytes: usize) -> Upload {
+    pub(super) fn new(id: FileId, progress: Progress, writer: Writer, chunk_bytes: usize) -> FileUpload {
         let uploads = writer.sessions.inner.metrics.uploads.clone();
         let hash = writer.stored().hash.clone();
-        Upload { id, progress, writer, hash, filling: BytesMut::new(), chunk_bytes, _counted: Counted::new(uploads) }
+        FileUpload {
+            id,
+            progress,
+            writer,
+            hash,
+            filling: BytesMut::new(),
+            chunk_bytes,
+            _counted: GaugeGuard::new(uploads),
+        }
     }
 
     /// By what it is resumed.
-    pub fn id(&self) -> Id {
+    pub fn id(&self) -> FileId {
         self.id
     }
 
@@ -121,7 +129,7 @@ impl Upload {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`: it is not as long as announced; why it cannot be stored.
-    pub(super) async fn finish(mut self, handling: &Handling) -> Result<(File, Receipt), Error> {
+    pub(super) async fn finish(mut self, handling: &HandledWait) -> Result<(StoredFile, Receipt), Error> {
         self.flush().await?;
         let bytes = self.bytes();
         if let Some(length) = self.length().filter(|length| *length != bytes) {
@@ -133,7 +141,7 @@ impl Upload {
         self.progress.sha256 = Some(self.hash.digest());
         let offset = self.writer.say(&self.progress).await?;
         let Writer { sessions, caller, topic, key, .. } = self.writer;
-        let file = File { topic, id: Id { offset, ..self.id }, key, progress: self.progress };
+        let file = StoredFile { topic, id: FileId { offset, ..self.id }, key, progress: self.progress };
         let receipt = file.tell(&sessions, &caller, handling).await?;
         sessions.inner.metrics.files.inc();
         Ok((file, receipt))
@@ -175,7 +183,7 @@ impl Upload {
 }
 
 /// Refuses a file of so many bytes, if that is too much.
-pub(super) fn check_size(sessions: &Sessions, bytes: u64) -> Result<(), Error> {
+pub(super) fn check_size(sessions: &SessionManager, bytes: u64) -> Result<(), Error> {
     const LIMIT: &str = "events.file_bytes_max";
     let bytes_max = sessions.inner.config.file_bytes_max.as_u64();
     if bytes <= bytes_max {

@@ -20,13 +20,13 @@ use super::log::{AT, CHUNK, PROGRESS};
 use super::progress::Progress;
 use super::store::{PAUSE, is_final, may_publish, pack};
 use super::window::{Chunk, Stored, Window};
-use crate::forward::Publisher;
+use crate::forward::BatchPublisher;
 use crate::sessions::budget::{EVENT_BYTES, Reservation};
-use crate::sessions::{Sessions, named};
+use crate::sessions::{SessionManager, named};
 
 /// Publishes the events of an upload.
 pub(super) struct Writer {
-    pub(super) sessions: Sessions,
+    pub(super) sessions: SessionManager,
     pub(super) caller: Caller,
     pub(super) topic: TopicRecord,
     /// That of all events of the upload.
@@ -35,7 +35,7 @@ pub(super) struct Writer {
     /// Each event holds its bytes of what this node publishes.
     window: Window<Reservation>,
     /// Names events by their numbers.
-    publisher: Publisher<u64>,
+    publisher: BatchPublisher<u64>,
     /// It is given up when nothing more is stored until then.
     until: Instant,
 }
@@ -48,7 +48,13 @@ pub(super) fn superseded() -> Error {
 
 impl Writer {
     /// Writes to the upload of this key once its first event is stored, in place of those with smaller epochs.
-    pub(super) fn new(sessions: &Sessions, caller: &Caller, topic: &TopicRecord, key: &str, epoch: u32) -> Writer {
+    pub(super) fn new(
+        sessions: &SessionManager,
+        caller: &Caller,
+        topic: &TopicRecord,
+        key: &str,
+        epoch: u32,
+    ) -> Writer {
         Writer {
             caller: caller.clone(),
             topic: topic.clone(),

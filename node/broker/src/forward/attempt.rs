@@ -15,7 +15,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Ack, Error, Receipt};
 
-use super::Forward;
+use super::Forwarder;
 
 /// Whose batches they are, and whom they are to wait for.
 pub(super) struct Origin {
@@ -33,7 +33,7 @@ pub(super) struct Attempt {
     pub(super) answer: BoxFuture<'static, Result<Receipt, Error>>,
 }
 
-impl Forward {
+impl Forwarder {
     /// Sends a batch to the owner, or to whom `redirect` names while the view has not changed since.
     /// Returns the node asked, the owner that the view shows, and the future of the answer. Batches come to an owner
     /// in the order of the calls.

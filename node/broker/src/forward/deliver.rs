@@ -25,7 +25,7 @@ use weft_link::{Lane, LinkStream};
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, deliver_request, deliver_response};
 use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
 
-use super::{Forward, buffered};
+use super::{Forwarder, buffered};
 
 /// Frames that wait for the subscriber, over all its shards.
 const FRAMES_WAITING_MAX: usize = 64;
@@ -65,7 +65,7 @@ pub struct DeliverySpec {
 }
 
 /// The open deliver streams of one subscriber. Dropping it breaks them off.
-pub struct Deliveries {
+pub struct DeliveryStreams {
     // Before the legs: one that is broken off must not see the end of its requests first, which is a leave.
     _stop: DropGuard,
     legs: Vec<LegHandle>,
@@ -101,12 +101,12 @@ struct Grants {
     room: u64,
 }
 
-impl Forward {
+impl Forwarder {
     /// Opens deliver streams to the owners of all of `spec`'s partitions. An owner that is not known yet, or
     /// goes away, is waited for.
     ///
     /// Frames of one partition arrive in order. `gone` is passed on only where nobody holds any more what comes next.
-    pub fn deliver(&self, spec: &DeliverySpec) -> Deliveries {
+    pub fn deliver(&self, spec: &DeliverySpec) -> DeliveryStreams {
         let view = self.view();
         let mut shards = BTreeMap::<ShardId, BTreeMap<u32, u64>>::new();
         for (index, offset) in &spec.partitions {
@@ -142,11 +142,11 @@ impl Forward {
             });
         }
         let ranges = Arc::new(Semaphore::new(SUBSCRIPTION_RANGES_MAX));
-        Deliveries { _stop: stop.drop_guard(), legs, shards: by_partition, ranges, frames }
+        DeliveryStreams { _stop: stop.drop_guard(), legs, shards: by_partition, ranges, frames }
     }
 }
 
-impl Deliveries {
+impl DeliveryStreams {
     /// How many shards take part.
     pub fn shards(&self) -> usize {
         self.legs.len()
@@ -240,7 +240,7 @@ struct Progress {
 
 /// The stream to the owner of one shard.
 struct Leg {
-    forward: Forward,
+    forward: Forwarder,
     view: watch::Receiver<Arc<ClusterView>>,
     index: usize,
     spec: DeliverySpec,

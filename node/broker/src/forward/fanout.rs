@@ -14,10 +14,10 @@ use weft_batch::Header;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::{FeedMember, GroupMember, ObserverStat, deliver_response};
-use weft_telemetry::Counted;
+use weft_telemetry::GaugeGuard;
 
 use super::ring::{Found, Ring};
-use super::{DeliverySpec, Forward};
+use super::{DeliverySpec, Forwarder};
 
 /// Bytes that all shared feeds hold, each its share within bounds.
 const HELD_BYTES_MAX: usize = 128 << 20;
@@ -52,7 +52,7 @@ struct Member {
     next: BTreeMap<u32, u64>,
 }
 
-impl Forward {
+impl Forwarder {
     /// Whether an observer that is at `next` may go on with a shared feed.
     pub(super) fn may_share(&self, topic: TopicId, next: &BTreeMap<u32, u64>) -> bool {
         let key = (topic, next.keys().copied().collect::<Vec<u32>>());
@@ -119,9 +119,9 @@ impl Forward {
 }
 
 /// Fills a feed until its last observer has gone.
-async fn feed(forward: Forward, spec: DeliverySpec, fan: Weak<Fan>) {
+async fn feed(forward: Forwarder, spec: DeliverySpec, fan: Weak<Fan>) {
     let feeding = forward.inner.fans.feeding.clone();
-    let _counted = Counted::new(&forward.inner.metrics.shared_feeds);
+    let _counted = GaugeGuard::new(&forward.inner.metrics.shared_feeds);
     let mut deliveries = forward.deliver(&spec);
     while let Some((shard, frame)) = deliveries.next().await {
         let Some(fan) = fan.upgrade() else { return };
@@ -161,20 +161,20 @@ impl Fan {
     }
 
     /// Lists an observer until the guard drops.
-    pub(super) fn enter(self: &Arc<Fan>, member: GroupMember, since_ms: i64, next: &BTreeMap<u32, u64>) -> Place {
+    pub(super) fn enter(self: &Arc<Fan>, member: GroupMember, since_ms: i64, next: &BTreeMap<u32, u64>) -> FeedCursor {
         let id = member.consumer;
         self.members.lock().insert(id, Member { member, since_ms, next: next.clone() });
-        Place { fan: self.clone(), id }
+        FeedCursor { fan: self.clone(), id }
     }
 }
 
 /// An observer's place at a shared feed.
-pub(super) struct Place {
+pub(super) struct FeedCursor {
     fan: Arc<Fan>,
     id: u64,
 }
 
-impl Place {
+impl FeedCursor {
     /// Notes how far the observer is.
     pub(super) fn moved(&self, partition: u32, next: u64) {
         if let Some(member) = self.fan.members.lock().get_mut(&self.id) {
@@ -183,7 +183,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for FeedCursor {
     fn drop(&mut self) {
         self.fan.members.lock().remove(&self.id);
     }

@@ -12,7 +12,7 @@ use weft_link::Lane;
 use weft_proto::internal::v1::{AwaitHandled, AwaitHandledAnswer, ControlResponse, DeliverReply, control_response};
 use weft_proto::v1::{Error, ErrorCode, Handled, Receipt};
 
-use super::Forward;
+use super::Forwarder;
 
 /// Questions to other nodes that are open at a time. Each is answered within about a second; more stand in line.
 pub(super) const QUESTIONS_MAX: usize = 1_024;
@@ -21,7 +21,7 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two tries while there is no owner.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-impl Forward {
+impl Forwarder {
     /// What groups have come to with the events of a receipt, once they are through with all. `None` if that is not known by
     /// `until`, or no longer.
     pub async fn handled(

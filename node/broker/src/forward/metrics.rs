@@ -5,7 +5,7 @@ use prometheus_client::registry::Registry;
 
 /// Metrics of forwarding. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct ForwardMetrics {
     /// Batches given to an owner on this node.
     pub local: Counter,
     /// Batches sent to an owner on another node.
@@ -26,7 +26,7 @@ pub struct Metrics {
     pub observer_bytes: Gauge,
 }
 
-impl Metrics {
+impl ForwardMetrics {
     /// Makes them visible under `weft_forward_*`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_forward_local_batches", "Batches given to an owner on this node", self.local.clone());

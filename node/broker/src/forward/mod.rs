@@ -20,29 +20,29 @@ use tokio::sync::{Semaphore, watch};
 use weft_cluster::view::ClusterView;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
-use weft_shard::Shards;
+use weft_shard::ShardManager;
 use weft_telemetry::Tracer;
 
 pub use config::ForwardConfig;
-pub use deliver::{Deliveries, DeliverySpec, end_of, room_of};
-pub use metrics::Metrics;
-pub use publish::Publisher;
+pub use deliver::{DeliverySpec, DeliveryStreams, end_of, room_of};
+pub use metrics::ForwardMetrics;
+pub use publish::BatchPublisher;
 
 use fanout::Fans;
 use frames::Frames;
 
 /// Routes to owners. Cheap to clone.
 #[derive(Clone)]
-pub struct Forward {
+pub struct Forwarder {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    shards: Shards,
+    shards: ShardManager,
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
     config: ForwardConfig,
-    metrics: Metrics,
+    metrics: ForwardMetrics,
     host: Arc<dyn Host>,
     tasks: Tasks,
     /// Questions for what became of events that are under way to other nodes.
@@ -51,24 +51,25 @@ struct Inner {
     frames: Frames,
 }
 
-impl Forward {
+impl Forwarder {
     /// `view` says who owns what.
     pub fn new(
-        shards: Shards,
+        shards: ShardManager,
         links: Links,
         view: watch::Receiver<Arc<ClusterView>>,
         config: ForwardConfig,
         host: Arc<dyn Host>,
         tasks: Tasks,
-    ) -> Forward {
-        let (metrics, fans, questions) = (Metrics::default(), Fans::default(), Semaphore::new(handled::QUESTIONS_MAX));
+    ) -> Forwarder {
+        let (metrics, fans, questions) =
+            (ForwardMetrics::default(), Fans::default(), Semaphore::new(handled::QUESTIONS_MAX));
         let frames = Frames::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
         let inner = Inner { shards, links, view, config, metrics, host, tasks, questions, fans, frames };
-        Forward { inner: Arc::new(inner) }
+        Forwarder { inner: Arc::new(inner) }
     }
 
     /// What it counts.
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &ForwardMetrics {
         &self.inner.metrics
     }
 

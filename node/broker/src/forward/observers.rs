@@ -9,9 +9,9 @@ use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{FeedMember, FeedMembers, PartitionStat};
 
-use super::Forward;
+use super::Forwarder;
 
-impl Forward {
+impl Forwarder {
     /// Puts the observers themselves in the place of the feeds that they share, as far as their nodes answer.
     pub async fn name_observers(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
         let shared = stats.iter().flat_map(|stat| &stat.observers).filter(|observer| observer.shared);

@@ -15,14 +15,14 @@ use weft_link::Lane;
 use weft_proto::internal::v1::{AskTicket, ControlResponse, DeliverReply, Settle, control_request, control_response};
 use weft_proto::v1::{Error, ErrorCode, Ticket};
 
-use super::Forward;
+use super::Forwarder;
 
 /// How long the node of an inbox may take.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two tries.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-impl Forward {
+impl Forwarder {
     /// Settles events of one partition; returns how many that has changed. Doing it twice is as good as once.
     ///
     /// # Errors

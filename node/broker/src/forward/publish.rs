@@ -17,7 +17,7 @@ use weft_cluster::view::ClusterView;
 use weft_host::Unordered;
 use weft_proto::v1::{Ack, Error, Receipt};
 
-use super::Forward;
+use super::Forwarder;
 use super::attempt::Origin;
 
 /// The answer of a batch, for whoever published it.
@@ -46,11 +46,11 @@ type TraceOf<T> = fn(&T) -> Option<&Trace>;
 
 /// Publishes batches for one stream, in order per partition, and retries them through failover.
 ///
-/// `T` is what the caller recognises an answer by. It works only while [`Publisher::answers`] is awaited.
-pub struct Publisher<T> {
+/// `T` is what the caller recognises an answer by. It works only while [`BatchPublisher::answers`] is awaited.
+pub struct BatchPublisher<T> {
     origin: Origin,
     trace_of: Option<TraceOf<T>>,
-    forward: Forward,
+    forward: Forwarder,
     /// Those that have come since it was made.
     views: WatchStream<Arc<ClusterView>>,
     windows: BTreeMap<PartitionId, Window<T>>,
@@ -63,12 +63,12 @@ pub struct Publisher<T> {
     answers: Vec<Answer<T>>,
 }
 
-impl Forward {
+impl Forwarder {
     /// A publisher for one stream of `caller`.
-    pub fn publisher<T>(&self, caller: Caller) -> Publisher<T> {
+    pub fn publisher<T>(&self, caller: Caller) -> BatchPublisher<T> {
         let mut view = self.inner.view.clone();
         view.mark_unchanged();
-        Publisher {
+        BatchPublisher {
             origin: Origin { caller, groups: Vec::new() },
             trace_of: None,
             forward: self.clone(),
@@ -88,15 +88,15 @@ impl Forward {
     }
 }
 
-impl<T> Publisher<T> {
+impl<T> BatchPublisher<T> {
     /// Has what is published with HANDLED wait for these groups, by id; none: for all.
-    pub(crate) fn waits_for(self, groups: Vec<u32>) -> Publisher<T> {
-        Publisher { origin: Origin { groups, ..self.origin }, ..self }
+    pub(crate) fn waits_for(self, groups: Vec<u32>) -> BatchPublisher<T> {
+        BatchPublisher { origin: Origin { groups, ..self.origin }, ..self }
     }
 
     /// Has each batch go on with the trace that `trace_of` finds for it, where spans are recorded.
-    pub(crate) fn traced_by(self, trace_of: TraceOf<T>) -> Publisher<T> {
-        Publisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
+    pub(crate) fn traced_by(self, trace_of: TraceOf<T>) -> BatchPublisher<T> {
+        BatchPublisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
     }
 
     /// Takes a packed batch. It is tried until `deadline`. How many are taken is up to the caller.

@@ -13,43 +13,43 @@ use weft_host::testing::MemoryDisk;
 use weft_host::{Host, Tasks};
 use weft_link::{LinkConfig, Links};
 use weft_proto::internal::v1::{self as internal, NodeRecord, registry_command, registry_outcome};
-use weft_registry::Registry;
+use weft_registry::RegistryHandle;
 use weft_replicas::gossip::{Gossip, GossipConfig};
-use weft_replicas::{RaftConfig, Replicas};
-use weft_shard::{ShardConfig, Shards};
+use weft_replicas::{RaftConfig, ReplicaManager};
+use weft_shard::{ShardConfig, ShardManager};
 use weft_storage::{Storage, StorageConfig};
 use weft_telemetry::Telemetry;
-use weft_telemetry::decisions::{Decisions, DecisionsConfig};
+use weft_telemetry::decisions::{DecisionLog, DecisionsConfig};
 use weft_tls::Authority;
 
-use super::{Forward, ForwardConfig};
+use super::{ForwardConfig, Forwarder};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Node {
-    pub forward: Forward,
-    pub registry: Registry,
+pub struct TestNode {
+    pub forward: Forwarder,
+    pub registry: RegistryHandle,
     pub host: Arc<dyn Host>,
     pub tasks: Tasks,
-    pub(super) replicas: Replicas,
+    pub(super) replicas: ReplicaManager,
     pub(super) storage: Storage,
     _gossip: Gossip,
 }
 
-pub async fn node(disk: &MemoryDisk) -> Node {
+pub async fn node(disk: &MemoryDisk) -> TestNode {
     node_with(disk, ShardConfig::default()).await
 }
 
 /// One that lets callers do only what their roles allow.
-pub async fn guarded_node(disk: &MemoryDisk) -> Node {
+pub async fn guarded_node(disk: &MemoryDisk) -> TestNode {
     node_on(Arc::new(Production::new(Arc::new(disk.clone()))), ShardConfig::default(), true).await
 }
 
-pub(super) async fn node_with(disk: &MemoryDisk, shards: ShardConfig) -> Node {
+pub(super) async fn node_with(disk: &MemoryDisk, shards: ShardConfig) -> TestNode {
     node_on(Arc::new(Production::new(Arc::new(disk.clone()))), shards, false).await
 }
 
-pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_access: bool) -> Node {
+pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_access: bool) -> TestNode {
     let _ = tracing_subscriber::fmt()
         .with_env_filter("weft=debug,weft_raft=off,weft_link=off,weft_storage=off,weft_host=off")
         .with_test_writer()
@@ -98,7 +98,7 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
         ..NodeRecord::default()
     };
     let config = RaftConfig { bootstrap_expect: 1, shards: 4, replication: 1, ..RaftConfig::default() };
-    let parts = weft_replicas::Parts {
+    let parts = weft_replicas::ReplicaParts {
         host: host.clone(),
         tasks: tasks.clone(),
         storage: storage.clone(),
@@ -110,10 +110,10 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
         config,
         enforces_access,
         audit_topic: Arc::default(),
-        decisions: Decisions::new(host.clone(), &DecisionsConfig::default()),
+        decisions: DecisionLog::new(host.clone(), &DecisionsConfig::default()),
     };
-    let (replicas, registry) = Replicas::open(parts).await;
-    let shards = Shards::start(
+    let (replicas, registry) = ReplicaManager::open(parts).await;
+    let shards = ShardManager::start(
         host.clone(),
         storage.clone(),
         links.clone(),
@@ -123,14 +123,14 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
         tasks.clone(),
     );
     replicas.serve(shards.clone()).await.expect("shards");
-    let forward = Forward::new(shards, links, registry.view(), ForwardConfig::default(), host.clone(), tasks.clone());
+    let forward = Forwarder::new(shards, links, registry.view(), ForwardConfig::default(), host.clone(), tasks.clone());
     timeout(TIMEOUT, registry.ready()).await.expect("the cluster is founded");
-    Node { forward, registry, host, tasks, replicas, storage, _gossip: gossip }
+    TestNode { forward, registry, host, tasks, replicas, storage, _gossip: gossip }
 }
 
-impl Node {
+impl TestNode {
     /// Who owns partitions here, and the way to other nodes.
-    pub fn rooms(&self) -> (Shards, Links) {
+    pub fn rooms(&self) -> (ShardManager, Links) {
         (self.forward.inner.shards.clone(), self.forward.inner.links.clone())
     }
 

@@ -19,7 +19,7 @@ use weft_proto::internal::v1::{self as internal, deliver_request, deliver_respon
 use weft_proto::v1::{self, Ack, AckFrame, ErrorCode, Event, OffsetRange};
 use weft_shard::ShardConfig;
 
-use super::testing::{Node, TIMEOUT, node, node_on, node_with};
+use super::testing::{TIMEOUT, TestNode, node, node_on, node_with};
 use super::*;
 
 /// What is given back is given out again long before the ack deadline of 30 s.
@@ -38,7 +38,13 @@ fn batches(count: u64, key: &str) -> Vec<Bytes> {
     (0..count).step_by(2).map(pack).collect()
 }
 
-async fn publish(node: &Node, topic: TopicId, partitions: u32, key: &str, batches: Vec<Bytes>) -> Vec<(usize, u64)> {
+async fn publish(
+    node: &TestNode,
+    topic: TopicId,
+    partitions: u32,
+    key: &str,
+    batches: Vec<Bytes>,
+) -> Vec<(usize, u64)> {
     let partition = PartitionId { topic, index: partition_of(key.as_bytes(), partitions) };
     let mut publisher = node.forward.publisher(Caller::anonymous());
     for (tag, packed) in batches.into_iter().enumerate() {
@@ -84,7 +90,7 @@ fn observer(topic: TopicId) -> DeliverySpec {
 }
 
 /// Everything from offset 0, by an observer, until `count` events have come.
-async fn observe(node: &Node, topic: TopicId, partitions: u32, count: u64) -> BTreeMap<u32, Vec<Bytes>> {
+async fn observe(node: &TestNode, topic: TopicId, partitions: u32, count: u64) -> BTreeMap<u32, Vec<Bytes>> {
     let partitions = (0..partitions).map(|index| (index, 0)).collect();
     let spec = DeliverySpec { partitions, ..observer(topic) };
     let mut deliveries = node.forward.deliver(&spec);
@@ -160,7 +166,7 @@ async fn events_are_found_by_the_time_when_they_were_stored() {
 }
 
 /// Handles `count` events of a group one by one and confirms each ack; returns their offsets in order.
-async fn handle(node: &Node, topic: TopicId, group: GroupId, count: usize) -> Vec<u64> {
+async fn handle(node: &TestNode, topic: TopicId, group: GroupId, count: usize) -> Vec<u64> {
     let partitions = (0..4).map(|index| (index, 0)).collect();
     let spec =
         DeliverySpec { partitions, group: Some(group), consumer: 2, credit: 100, room: 1 << 20, ..observer(topic) };
@@ -275,7 +281,7 @@ fn range_of(delivery: &v1::Delivery) -> OffsetRange {
 }
 
 /// The next delivery to a consumer; the answers to acks that come before it are put aside.
-async fn next_delivery(deliveries: &mut Deliveries) -> (usize, v1::Delivery) {
+async fn next_delivery(deliveries: &mut DeliveryStreams) -> (usize, v1::Delivery) {
     loop {
         match timeout(AT_ONCE, deliveries.next()).await.expect("given out again at once").expect("legs run") {
             (shard, deliver_response::Frame::Deliveries(frame)) => {

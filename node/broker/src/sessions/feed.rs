@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use weft_cluster::ids::PartitionId;
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::v1::PackedFrame;
-use weft_telemetry::Counted;
+use weft_telemetry::GaugeGuard;
 
-use super::Sessions;
+use super::SessionManager;
 use super::credit::Split;
-use crate::forward::{Deliveries, DeliverySpec, end_of};
+use crate::forward::{DeliverySpec, DeliveryStreams, end_of};
 
 /// How long events wait for a client that takes none.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What an observer has here, and how it goes on from there.
 pub(super) struct Feed {
-    events: Sessions,
+    events: SessionManager,
     /// Its partitions begin behind what has left for the client.
     spec: DeliverySpec,
     /// Batches that wait for the client, each with its shard.
@@ -43,16 +43,16 @@ pub(super) struct Feed {
     taken_at: Instant,
     paused: bool,
     _observer: Arc<()>,
-    _counted: Counted,
+    _counted: GaugeGuard,
 }
 
 /// Bytes that each of so many shards may send an observer ahead at first.
-pub(super) fn first_bytes(events: &Sessions, shards: usize) -> u64 {
+pub(super) fn first_bytes(events: &SessionManager, shards: usize) -> u64 {
     Split::share(shards, ahead_bytes_max(events).min(FIRST_BYTES))
 }
 
 /// The most that owners may send an observer ahead: its part of what the node has for all of them.
-fn ahead_bytes_max(events: &Sessions) -> u64 {
+fn ahead_bytes_max(events: &SessionManager) -> u64 {
     let (config, observers) = (&events.inner.config, Arc::strong_count(&events.inner.observers) - 1);
     let part = config.observers_bytes_max.as_u64() / observers.max(1) as u64;
     part.min(config.observer_bytes_max.as_u64())
@@ -64,7 +64,7 @@ fn bytes_of(frame: &PackedFrame) -> usize {
 
 impl Feed {
     /// That of an observer which reads as `spec` says.
-    pub(super) fn new(events: &Sessions, spec: DeliverySpec) -> Feed {
+    pub(super) fn new(events: &SessionManager, spec: DeliverySpec) -> Feed {
         Feed {
             events: events.clone(),
             spec,
@@ -75,7 +75,7 @@ impl Feed {
             taken_at: Instant::now(),
             paused: false,
             _observer: events.inner.observers.clone(),
-            _counted: Counted::new(events.inner.metrics.observers.clone()),
+            _counted: GaugeGuard::new(events.inner.metrics.observers.clone()),
         }
     }
 
@@ -148,7 +148,7 @@ impl Feed {
     }
 
     /// Reads on, in place of `deliveries`.
-    pub(super) async fn resume(&mut self, deliveries: &mut Deliveries) -> Deliveries {
+    pub(super) async fn resume(&mut self, deliveries: &mut DeliveryStreams) -> DeliveryStreams {
         let forward = &self.events.inner.forward;
         if let Some(live_from) = &mut self.spec.live_from {
             let topic = self.spec.topic;
@@ -165,7 +165,7 @@ impl Feed {
     }
 
     /// Begins where the first batch was let go, or behind all that has come.
-    fn go_on(&mut self, deliveries: &mut Deliveries) {
+    fn go_on(&mut self, deliveries: &mut DeliveryStreams) {
         let mut begins = deliveries.reached();
         while let Some((shard, frame)) = deliveries.ready() {
             if let Frame::Packed(frame) = frame {

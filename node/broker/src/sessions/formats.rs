@@ -7,17 +7,17 @@ use weft_formats::convert::{Accept, convert};
 use weft_proto::internal::v1::{PushEvent, PushRequest};
 use weft_proto::v1::Event;
 
-use super::Sessions;
-use super::polled::{Named, event};
+use super::SessionManager;
+use super::polled::{QualifiedName, event};
 
 /// The header that says why data is not in the format that was asked for.
 const WHY_KEPT: &str = "conversionerror";
 /// What conversion may make of the events of one call together. With all beside them that fits the 4 MiB that gRPC takes by default.
 const BATCH_BYTES_MAX: usize = 3 << 20;
 
-impl Sessions {
+impl SessionManager {
     /// What the settings of a group say now; `None`: data as it was published.
-    pub fn accept_of(&self, topic: &Named, group: &str) -> Option<Accept> {
+    pub fn accept_of(&self, topic: &QualifiedName, group: &str) -> Option<Accept> {
         let view = self.inner.forward.view();
         let topic = TopicId(view.registry.topic(&topic.namespace, &topic.name)?.id);
         let accept = view.registry.group(topic, group)?.settings.as_ref()?.accept();
@@ -25,7 +25,7 @@ impl Sessions {
     }
 
     /// An event of a topic with its data in a format that is accepted, or as it was and with the reason.
-    pub fn converted(&self, topic: &Named, mut event: Event, accept: Option<&Accept>) -> Event {
+    pub fn converted(&self, topic: &QualifiedName, mut event: Event, accept: Option<&Accept>) -> Event {
         let schema = self.described(topic);
         if let Some(schema) = &schema {
             schema.name_content(&mut event);
@@ -42,7 +42,7 @@ impl Sessions {
 
     /// Gives events for a handler the format of their group, if it has one.
     pub fn convert_pushed(&self, request: &mut PushRequest) {
-        let topic = Named { namespace: request.namespace.clone(), name: request.topic.clone() };
+        let topic = QualifiedName { namespace: request.namespace.clone(), name: request.topic.clone() };
         let Some(accept) = self.accept_of(&topic, &request.group) else { return };
         convert_batch(&mut request.events, &accept, |event, accept| self.converted(&topic, event, accept));
     }

@@ -11,7 +11,7 @@ use weft_cluster::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 
-use super::Sessions;
+use super::SessionManager;
 
 /// Whom the publishes of a request or stream wait for, and for how long.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub struct Waited {
     pub(super) leaving: bool,
 }
 
-impl Sessions {
+impl SessionManager {
     /// `None` if the publishes wait for no group.
     ///
     /// # Errors

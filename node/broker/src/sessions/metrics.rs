@@ -13,7 +13,7 @@ pub struct NamespaceLabel {
 
 /// Metrics of publishing and subscribing at this node's doors. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct SessionMetrics {
     /// Unary publish requests.
     pub publishes: Counter,
     /// Events published that ask for replies.
@@ -62,7 +62,7 @@ pub struct Metrics {
     pub released_deliveries: Counter,
 }
 
-impl Metrics {
+impl SessionMetrics {
     /// A publish is refused because its namespace has no quota left.
     pub(super) fn refused_by_quota(&self) {
         self.overloaded.inc();

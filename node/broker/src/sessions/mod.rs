@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::ProtocolError;
 use weft_api::checks;
-use weft_auth::Audit;
+use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
@@ -46,17 +46,17 @@ use weft_proto::v1::{
     Error, ErrorCode, OpenProducerResponse, Permission, PublishRequest, PublishResponse, PublishStreamRequest,
     PublishStreamResponse, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
 };
-use weft_registry::Registry;
-use weft_telemetry::Counted;
+use weft_registry::RegistryHandle;
+use weft_telemetry::GaugeGuard;
 
 pub use config::EventsConfig;
-pub use metrics::Metrics;
-pub use request::Inboxes;
+pub use metrics::SessionMetrics;
+pub use request::ReplyInboxes;
 
 use budget::ByteBudget;
 use decompress::PlainBatches;
 
-use crate::forward::Forward;
+use crate::forward::Forwarder;
 
 /// Responses that a door lets wait for a client on one stream.
 pub const RESPONSES_WAITING_MAX: usize = 4;
@@ -66,23 +66,23 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens sessions for every door of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Sessions {
+pub struct SessionManager {
     pub(crate) inner: Arc<Inner>,
 }
 
 pub(crate) struct Inner {
-    pub(crate) forward: Forward,
-    pub(crate) registry: Registry,
+    pub(crate) forward: Forwarder,
+    pub(crate) registry: RegistryHandle,
     pub(crate) config: EventsConfig,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: SessionMetrics,
     pub(crate) host: Arc<dyn Host>,
     /// The node leaves: streams end in order.
     pub(crate) stop: CancellationToken,
     pub(crate) budget: ByteBudget,
-    inboxes: Inboxes,
+    inboxes: ReplyInboxes,
     /// Everybody may do everything.
     is_open: bool,
-    audit: Audit,
+    audit: AuditLog,
     /// What clients have taken of the quotas of their namespaces, since this moment.
     quotas: (Rates, Instant),
     names: Arc<observer_names::Names>,
@@ -94,24 +94,25 @@ pub(crate) struct Inner {
     turn: std::sync::atomic::AtomicU32,
 }
 
-impl Sessions {
+impl SessionManager {
     /// Sessions over these rooms. Once `stop` is cancelled their streams end with
     /// NOT_READY, when all that was taken is answered: their clients go on at another node. What callers may not do goes to `audit`.
     pub fn new(
-        forward: Forward,
-        registry: Registry,
+        forward: Forwarder,
+        registry: RegistryHandle,
         config: EventsConfig,
         host: Arc<dyn Host>,
-        inboxes: Inboxes,
+        inboxes: ReplyInboxes,
         stop: CancellationToken,
-        audit: Audit,
-    ) -> Sessions {
+        audit: AuditLog,
+    ) -> SessionManager {
         let budget = ByteBudget::new(usize::try_from(config.publish_bytes_max.as_u64()).unwrap_or(usize::MAX));
-        let (metrics, turn) = (Metrics { reply_bytes: inboxes.bytes(), ..Metrics::default() }, Default::default());
+        let (metrics, turn) =
+            (SessionMetrics { reply_bytes: inboxes.bytes(), ..SessionMetrics::default() }, Default::default());
         let (names, schemas) = (Arc::default(), schemas::Schemas::default());
         let is_open = forward.view().is_open();
         let plain = PlainBatches::new(forward.metrics().observer_bytes.clone());
-        Sessions {
+        SessionManager {
             inner: Arc::new(Inner {
                 forward,
                 registry,
@@ -134,7 +135,7 @@ impl Sessions {
     }
 
     /// What it counts.
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &SessionMetrics {
         &self.inner.metrics
     }
 
@@ -249,7 +250,7 @@ impl Sessions {
         requests: impl Stream<Item = Result<PublishStreamRequest, E>> + Send + Unpin,
         responses: &Sender<Result<PublishStreamResponse, E>>,
     ) -> Result<(), E> {
-        let _counted = Counted::new(&self.inner.metrics.publish_streams);
+        let _counted = GaugeGuard::new(&self.inner.metrics.publish_streams);
         Stage::Session.of(publisher::serve(self, caller, requests, responses)).await
     }
 
@@ -263,7 +264,7 @@ impl Sessions {
         requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
         responses: &Sender<Result<SubscribeResponse, E>>,
     ) -> Result<(), E> {
-        let _counted = Counted::new(&self.inner.metrics.subscriptions);
+        let _counted = GaugeGuard::new(&self.inner.metrics.subscriptions);
         Stage::Session.of(subscribe::serve(self, caller, requests, responses)).await
     }
 

@@ -11,7 +11,7 @@ use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ObserverSeen, ObserversSeen};
 
-use super::Sessions;
+use super::SessionManager;
 
 /// Names of one command.
 const NAMES_MAX: usize = 1_000;
@@ -84,7 +84,7 @@ impl Drop for Named {
     }
 }
 
-impl Sessions {
+impl SessionManager {
     /// Tells the registry of named observers for as long as the node runs.
     pub async fn keep_names(self) {
         let names = self.inner.names.clone();

@@ -21,14 +21,14 @@ use weft_proto::v1::{
 use super::budget::EVENT_BYTES;
 use super::packing::{Packed, Packing};
 use super::quota::makes_room;
-use super::{Sessions, named, traces};
-use crate::forward::Publisher;
+use super::{SessionManager, named, traces};
+use crate::forward::BatchPublisher;
 
 /// Bytes of a batch packed from one request: as many as a request may hold.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 pub(super) async fn publish(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     mut request: PublishRequest,
     timeout: Option<Duration>,
@@ -121,7 +121,7 @@ pub(super) async fn publish(
     Ok(PublishResponse { results: results.into_iter().map(result).collect() })
 }
 
-fn push(publisher: &mut Publisher<Vec<usize>>, packed: Packed<usize>, ack: Ack, deadline: Instant) {
+fn push(publisher: &mut BatchPublisher<Vec<usize>>, packed: Packed<usize>, ack: Ack, deadline: Instant) {
     publisher.push(packed.partition, packed.batch, ack, deadline, packed.names);
 }
 

@@ -26,15 +26,15 @@ use weft_proto::v1::{
     Ack, Error, ErrorCode, Event, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen,
     PublishStreamRequest, PublishStreamResponse, Receipt, publish_answer, publish_stream_request,
 };
-use weft_telemetry::Span;
+use weft_telemetry::TraceSpan;
 
 use super::budget::{EVENT_BYTES, Reservation};
 use super::handled::{Waited, Waits};
 use super::packing::{Packed, Packing};
 use super::publish::each;
 use super::quota::{batch_makes_room, makes_room};
-use super::{Sessions, first_frame, named, traces};
-use crate::forward::Publisher;
+use super::{SessionManager, first_frame, named, traces};
+use crate::forward::BatchPublisher;
 
 /// Batches of one partition under way, before single events wait to be packed together.
 const PACKED_UNDER_WAY_MAX: usize = 2;
@@ -54,7 +54,7 @@ type Responses<E> = Sender<Result<PublishStreamResponse, E>>;
 
 /// Serves one publish stream until the client ends it and all is answered.
 pub(super) async fn serve<E: ProtocolError>(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     mut requests: impl Stream<Item = Result<PublishStreamRequest, E>> + Send + Unpin,
     responses: &Responses<E>,
@@ -140,16 +140,16 @@ fn bytes_of(event: &Event) -> usize {
 }
 
 /// What an answer of the publisher is for, and the room that it gives back.
-struct Asked {
+struct PendingBatch {
     ids: Ids,
     bytes: usize,
     /// Of the batch, or of the first of its single events that has one.
-    span: Option<Arc<Span>>,
+    span: Option<Arc<TraceSpan>>,
 }
 
-impl Asked {
+impl PendingBatch {
     fn trace(&self) -> Option<&Trace> {
-        self.span.as_deref().map(Span::trace)
+        self.span.as_deref().map(TraceSpan::trace)
     }
 }
 
@@ -172,20 +172,20 @@ struct Name {
     id: u64,
     bytes: usize,
     /// That of its frame, which ends when all of the frame is answered.
-    span: Option<Arc<Span>>,
+    span: Option<Arc<TraceSpan>>,
 }
 
 /// One stream of publishes.
 struct Publishing<'a> {
-    events: &'a Sessions,
+    events: &'a SessionManager,
     caller: Caller,
     topic: TopicRecord,
     ack: Ack,
-    publisher: Publisher<Asked>,
+    publisher: BatchPublisher<PendingBatch>,
     /// With HANDLED.
     waits: Option<Waits>,
     /// Committed; groups are waited for.
-    under_way: FuturesUnordered<BoxFuture<'static, (Asked, Waited)>>,
+    under_way: FuturesUnordered<BoxFuture<'static, (PendingBatch, Waited)>>,
     packing: Packing<Name>,
     reserved: Reservation,
     bytes_max: usize,
@@ -197,7 +197,7 @@ struct Publishing<'a> {
 }
 
 impl<'a> Publishing<'a> {
-    async fn open(events: &'a Sessions, caller: Caller, open: PublishOpen) -> Result<Publishing<'a>, Error> {
+    async fn open(events: &'a SessionManager, caller: Caller, open: PublishOpen) -> Result<Publishing<'a>, Error> {
         let ack = checks::ack(open.ack)?;
         let topic = events.topic(&open.namespace, &open.topic).await?;
         events.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
@@ -206,7 +206,7 @@ impl<'a> Publishing<'a> {
         let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
         let config = &events.inner.config;
         // A stream outlives the request that has opened it: its events have traces of their own.
-        let publisher = events.inner.forward.publisher(caller.traced(Trace::default())).traced_by(Asked::trace);
+        let publisher = events.inner.forward.publisher(caller.traced(Trace::default())).traced_by(PendingBatch::trace);
         Ok(Publishing {
             events,
             ack,
@@ -317,7 +317,7 @@ impl<'a> Publishing<'a> {
         // What came before goes before.
         self.send_packed(partition);
         let span = traces::begin_batch(self.events.inner.forward.tracer(), &self.topic.name, &batch.packed);
-        let asked = Asked { ids: Ids::Batch(batch.request_id), bytes, span: span.map(Arc::new) };
+        let asked = PendingBatch { ids: Ids::Batch(batch.request_id), bytes, span: span.map(Arc::new) };
         let deadline = self.events.inner.forward.publish_deadline();
         self.publisher.push(partition, batch.packed, self.ack, deadline, asked);
     }
@@ -396,12 +396,12 @@ impl<'a> Publishing<'a> {
     fn push(&mut self, packed: Packed<Name>) {
         let bytes = packed.names.iter().map(|name| name.bytes).sum();
         let span = packed.names.iter().find_map(|name| name.span.clone());
-        let asked = Asked { ids: Ids::Events(packed.names), bytes, span };
+        let asked = PendingBatch { ids: Ids::Events(packed.names), bytes, span };
         let deadline = self.events.inner.forward.publish_deadline();
         self.publisher.push(packed.partition, packed.batch, self.ack, deadline, asked);
     }
 
-    fn answered(&mut self, answers: Vec<(Asked, Result<Receipt, Error>)>) {
+    fn answered(&mut self, answers: Vec<(PendingBatch, Result<Receipt, Error>)>) {
         for (mut asked, outcome) in answers {
             match (outcome, &self.waits) {
                 (Ok(receipt), Some(waits)) => {
@@ -417,7 +417,7 @@ impl<'a> Publishing<'a> {
         }
     }
 
-    fn waited(&mut self, asked: Asked, waited: Waited) {
+    fn waited(&mut self, asked: PendingBatch, waited: Waited) {
         if waited.leaving && matches!(asked.ids, Ids::Batch(_)) {
             // Without an answer its producer sends it again, to a node that can tell what became of it.
             return self.reserved.release(asked.bytes);
@@ -425,7 +425,7 @@ impl<'a> Publishing<'a> {
         self.told(asked, Ok(waited.receipt));
     }
 
-    fn told(&mut self, asked: Asked, outcome: Result<Receipt, Error>) {
+    fn told(&mut self, asked: PendingBatch, outcome: Result<Receipt, Error>) {
         self.reserved.release(asked.bytes);
         match asked.ids {
             Ids::Batch(id) => self.answer(id, outcome),

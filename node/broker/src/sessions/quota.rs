@@ -13,7 +13,7 @@ use weft_cluster::retention::compaction::is_tombstone;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
-use super::Sessions;
+use super::SessionManager;
 
 /// Before a quota is asked again that has too many waiting for it.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ fn is_compacted(topic: &TopicRecord) -> bool {
     topic.retention.is_some_and(|retention| retention.compacted())
 }
 
-impl Sessions {
+impl SessionManager {
     /// Has the caller's connection count for a namespace.
     ///
     /// # Errors
@@ -161,38 +161,38 @@ mod tests {
     };
 
     use super::*;
-    use crate::files::{About, CHUNK_BYTES, Files, Handling};
-    use crate::forward::testing::{Node, node};
-    use crate::sessions::polled::{Named, Opener};
-    use crate::sessions::{EventsConfig, Inboxes};
-    use weft_auth::Audit;
+    use crate::files::{CHUNK_BYTES, FileMetadata, FileStore, HandledWait};
+    use crate::forward::testing::{TestNode, node};
+    use crate::sessions::polled::{QualifiedName, SubscriptionOpener};
+    use crate::sessions::{EventsConfig, ReplyInboxes};
+    use weft_auth::AuditLog;
 
     /// A node with a topic `t`, whose namespace may publish so many bytes in a second.
-    async fn bounded(publish_bytes_per_second: u64) -> (Node, Sessions) {
+    async fn bounded(publish_bytes_per_second: u64) -> (TestNode, SessionManager) {
         bounded_by(Quota { publish_bytes_per_second, ..Quota::default() }).await
     }
 
     /// The same with any quota.
-    async fn bounded_by(quota: Quota) -> (Node, Sessions) {
+    async fn bounded_by(quota: Quota) -> (TestNode, SessionManager) {
         let node = node(&MemoryDisk::default()).await;
         node.topic(1).await;
         node.propose(Command::SetQuota(SetQuota { quota: Some(quota) })).await;
         let is_bounded = |view: &Arc<ClusterView>| view.registry.quota("").is_some();
         drop(node.registry.view().wait_for(is_bounded).await.expect("the node runs"));
-        let sessions = Sessions::new(
+        let sessions = SessionManager::new(
             node.forward.clone(),
             node.registry.clone(),
             EventsConfig::default(),
             node.host.clone(),
-            Inboxes::default(),
+            ReplyInboxes::default(),
             CancellationToken::new(),
-            Audit::default(),
+            AuditLog::default(),
         );
         (node, sessions)
     }
 
     /// How long one more byte has to wait.
-    fn debt(sessions: &Sessions) -> Duration {
+    fn debt(sessions: &SessionManager) -> Duration {
         let (rates, since) = &sessions.inner.quotas;
         let taken = (1, u64::try_from(since.elapsed().as_micros()).expect("a test is short"));
         rates.publish(&sessions.inner.forward.view(), "", taken, Duration::MAX).expect("however long")
@@ -333,9 +333,10 @@ mod tests {
     #[tokio::test]
     async fn the_bytes_of_files_count() {
         let (node, sessions) = bounded(2_000).await;
-        let files = Files::new(Opener { sessions: sessions.clone(), tasks: node.tasks.clone() });
-        let topic = Named { namespace: String::new(), name: "t".into() };
-        let begun = files.begin(&Caller::anonymous(), &topic, (About::default(), None), &Handling::default()).await;
+        let files = FileStore::new(SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() });
+        let topic = QualifiedName { namespace: String::new(), name: "t".into() };
+        let begun =
+            files.begin(&Caller::anonymous(), &topic, (FileMetadata::default(), None), &HandledWait::default()).await;
         let mut upload = begun.expect("a little is free");
         let chunk = Ok::<_, Error>(Bytes::from(vec![7; CHUNK_BYTES]));
         upload.receive(stream::iter([chunk])).await.expect("it is the first one");

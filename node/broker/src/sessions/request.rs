@@ -15,12 +15,12 @@ use weft_api::checks::{ALL_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX};
 use weft_batch::REPLY_TO;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{NodeId, PartitionId, TopicId};
-use weft_net::budget::{Budget, Grant};
+use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::{
     Ack, Error, ErrorCode, Event, PublishRequest, ReplyEvent, RequestEvent, RequestReplies, publish_result,
 };
 
-use super::{Sessions, publish};
+use super::{SessionManager, publish};
 
 /// What the header `REPLY_TO` begins with where replies go to a topic: `topic/NAMESPACE/NAME`.
 const TO_TOPIC: &str = "topic/";
@@ -34,10 +34,10 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where replies are waited for at this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Inboxes {
+pub struct ReplyInboxes {
     open: Arc<Mutex<BTreeMap<u64, Sender>>>,
     /// Bytes of replies that wait for others, over all inboxes.
-    budget: Budget,
+    budget: MemoryBudget,
     bytes: Gauge,
 }
 
@@ -45,23 +45,23 @@ pub struct Inboxes {
 #[derive(Clone)]
 struct Sender {
     replies: mpsc::UnboundedSender<Reply>,
-    budget: Budget,
+    budget: MemoryBudget,
 }
 
 /// A reply with its bytes, of the inbox and of the node.
 struct Reply {
     event: Event,
-    _grants: [Grant; 2],
+    _grants: [MemoryGrant; 2],
 }
 
-impl Default for Inboxes {
-    fn default() -> Inboxes {
+impl Default for ReplyInboxes {
+    fn default() -> ReplyInboxes {
         let bytes = Gauge::default();
-        Inboxes { open: Arc::default(), budget: Budget::new(ALL_REPLIES_BYTES_MAX, bytes.clone()), bytes }
+        ReplyInboxes { open: Arc::default(), budget: MemoryBudget::new(ALL_REPLIES_BYTES_MAX, bytes.clone()), bytes }
     }
 }
 
-impl Inboxes {
+impl ReplyInboxes {
     /// Bytes of replies that wait for others or for their asker.
     pub(super) fn bytes(&self) -> Gauge {
         self.bytes.clone()
@@ -86,7 +86,7 @@ impl Inboxes {
 
     fn open(&self, id: u64) -> Inbox {
         let (replies, replies_out) = mpsc::unbounded_channel();
-        let budget = Budget::new(REPLIES_BYTES_MAX, Gauge::default());
+        let budget = MemoryBudget::new(REPLIES_BYTES_MAX, Gauge::default());
         self.open.lock().insert(id, Sender { replies, budget });
         Inbox { inboxes: self.clone(), id, replies: replies_out }
     }
@@ -94,7 +94,7 @@ impl Inboxes {
 
 /// An inbox; dropped, it takes no more replies.
 struct Inbox {
-    inboxes: Inboxes,
+    inboxes: ReplyInboxes,
     id: u64,
     replies: mpsc::UnboundedReceiver<Reply>,
 }
@@ -105,7 +105,11 @@ impl Drop for Inbox {
     }
 }
 
-pub(super) async fn request(events: &Sessions, caller: Caller, request: RequestEvent) -> Result<RequestReplies, Error> {
+pub(super) async fn request(
+    events: &SessionManager,
+    caller: Caller,
+    request: RequestEvent,
+) -> Result<RequestReplies, Error> {
     let (timeout, replies_max) = checks::request(&request)?;
     let deadline = Instant::now() + timeout;
     let me = events.inner.forward.view().me;
@@ -153,7 +157,7 @@ pub(super) async fn request(events: &Sessions, caller: Caller, request: RequestE
 }
 
 /// Resolves if a partition has no observer, and its topic no group: a group keeps the request for whoever consumes later.
-async fn nobody_there(events: &Sessions, caller: &Caller, partition: PartitionId) {
+async fn nobody_there(events: &SessionManager, caller: &Caller, partition: PartitionId) {
     tokio::time::sleep(LOOK_AFTER).await;
     let forward = &events.inner.forward;
     while forward.view().registry.groups_of(partition.topic).next().is_none() {
@@ -171,7 +175,7 @@ async fn nobody_there(events: &Sessions, caller: &Caller, partition: PartitionId
     std::future::pending().await
 }
 
-pub(super) async fn reply(events: &Sessions, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
+pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
     let invalid = || {
         let message = format!("reply_to is {:?}: use the header {REPLY_TO} of the event as it is", reply.reply_to);
         weft_api::error(ErrorCode::InvalidArgument, message)
@@ -192,7 +196,7 @@ pub(super) async fn reply(events: &Sessions, caller: &Caller, reply: ReplyEvent)
 
 /// A reply to a topic is an event like any other.
 async fn reply_to_topic(
-    events: &Sessions,
+    events: &SessionManager,
     caller: &Caller,
     namespace: &str,
     topic: &str,

@@ -16,8 +16,8 @@ use weft_proto::internal::v1::SchemaVersion;
 use weft_proto::v1::{Error, ErrorCode, Event};
 use weft_schemas::{Fault, MessageDescriptor, Schema};
 
-use super::Sessions;
-use super::polled::Named;
+use super::SessionManager;
+use super::polled::QualifiedName;
 
 /// The schemas of topics that were published to. What they take is bounded by what the registry holds.
 #[derive(Default)]
@@ -46,7 +46,7 @@ fn newest(registry: &State, topic: TopicId) -> Option<&SchemaVersion> {
     registry.schema_of(topic)?.versions.last()
 }
 
-impl Sessions {
+impl SessionManager {
     /// What the events of a topic must fit. For a topic without a schema that is one look into a table.
     pub fn schema_of(&self, topic: TopicId) -> Option<Arc<Ready>> {
         let view = self.inner.forward.view();
@@ -63,7 +63,7 @@ impl Sessions {
     }
 
     /// What the events of a topic are, for who reads them; `None` if it has no schema.
-    pub fn described(&self, topic: &Named) -> Option<Arc<Ready>> {
+    pub fn described(&self, topic: &QualifiedName) -> Option<Arc<Ready>> {
         let topic = TopicId(self.inner.forward.view().registry.topic(&topic.namespace, &topic.name)?.id);
         self.schema_of(topic)
     }

@@ -10,7 +10,7 @@ use weft_cluster::registry::State;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BytesStored, NamespaceBytes};
 
-use super::Sessions;
+use super::SessionManager;
 
 /// How often owners are asked.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -19,7 +19,7 @@ const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Partitions that are asked for at once.
 const PARTITIONS_MAX: usize = 1_024;
 
-impl Sessions {
+impl SessionManager {
     /// Tells the registry what namespaces store for as long as the node runs.
     pub async fn keep_stored(self) {
         let mut silent = Silent::default();

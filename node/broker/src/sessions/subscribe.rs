@@ -26,7 +26,7 @@ use weft_proto::v1::{
 use super::credit::Split;
 use super::feed::{self, Feed};
 use super::subscription::Subscription;
-use super::{Sessions, first_frame};
+use super::{SessionManager, first_frame};
 use crate::forward::DeliverySpec;
 
 /// Credit of a subscriber that names none.
@@ -54,7 +54,7 @@ type Responses<E> = Sender<Result<SubscribeResponse, E>>;
 
 /// Serves one subscription until either side ends it.
 pub(super) async fn serve<E: ProtocolError>(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
     responses: &Responses<E>,
@@ -166,7 +166,7 @@ fn allowed(view: &ClusterView, caller: &Caller, topic: &Topic) -> Result<(), Err
 }
 
 /// Resolves when the topic or the group is no longer in the registry, or the caller may not have its events any more.
-async fn gone(events: &Sessions, caller: &Caller, topic: &Topic, group: Option<GroupId>) -> Error {
+async fn gone(events: &SessionManager, caller: &Caller, topic: &Topic, group: Option<GroupId>) -> Error {
     let mut view = events.inner.registry.view();
     loop {
         {
@@ -189,7 +189,7 @@ async fn gone(events: &Sessions, caller: &Caller, topic: &Topic, group: Option<G
 }
 
 async fn open_subscription(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
@@ -239,7 +239,7 @@ fn is_new(group: &GroupRecord, registry: &State) -> bool {
 
 /// The group, which is created if it is not there.
 async fn join(
-    events: &Sessions,
+    events: &SessionManager,
     caller: &Caller,
     open: &SubscribeOpen,
     topic: &TopicRecord,
@@ -265,12 +265,12 @@ async fn join(
 }
 
 async fn observe(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
     topic: TopicRecord,
     consumer: u64,
-    metrics: super::Metrics,
+    metrics: super::SessionMetrics,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
     let partitions = observed(&open, &topic)?;
     let start = StartAt::try_from(open.start)
@@ -336,7 +336,7 @@ fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId
 
 /// The offsets of all these partitions, from their owners, waiting for those that are not known yet.
 async fn stats(
-    events: &Sessions,
+    events: &SessionManager,
     caller: &Caller,
     partitions: &[PartitionId],
     since: Option<Millis>,
@@ -361,7 +361,7 @@ async fn stats(
 }
 
 fn spec(
-    events: &Sessions,
+    events: &SessionManager,
     caller: Caller,
     topic: &TopicRecord,
     partitions: BTreeMap<u32, u64>,

@@ -15,12 +15,12 @@ use weft_proto::v1::{
     OffsetRange, PackedFrame, SubscribeRequest, SubscribeResponse, subscribe_request, subscribe_response,
 };
 
-use super::Metrics;
+use super::SessionMetrics;
 use super::continued_acks::ContinuedAcks;
 use super::credit::Split;
 use super::feed::Feed;
 use super::observer_names::Named;
-use crate::forward::{Deliveries, DeliverySpec, room_of};
+use crate::forward::{DeliverySpec, DeliveryStreams, room_of};
 
 /// Responses that wait for the client before no more is taken from the shards.
 const OUTBOX_MAX: usize = 64;
@@ -33,7 +33,7 @@ const ANSWER_BYTES: usize = 256;
 
 /// The state of one subscription.
 pub(super) struct Subscription {
-    pub(super) deliveries: Deliveries,
+    pub(super) deliveries: DeliveryStreams,
     /// Of a consumer; `None`: an observer.
     pub(super) group: Option<GroupId>,
     /// What goes to the client next.
@@ -63,7 +63,7 @@ pub(super) struct Subscription {
     acks: BTreeMap<u64, Waiting>,
     acks_sent: u64,
     continued: ContinuedAcks,
-    metrics: Metrics,
+    metrics: SessionMetrics,
     /// Of an observer.
     pub(super) feed: Option<Feed>,
     /// Of an observer: how batches may be compressed that it is sent.
@@ -104,11 +104,11 @@ impl Waiting {
 
 impl Subscription {
     pub(super) fn new(
-        deliveries: Deliveries,
+        deliveries: DeliveryStreams,
         spec: &DeliverySpec,
         credit: u64,
         ack_deadline: Duration,
-        metrics: Metrics,
+        metrics: SessionMetrics,
     ) -> Self {
         Subscription {
             group: spec.group,

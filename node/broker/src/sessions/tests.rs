@@ -1,4 +1,4 @@
-//! A second door, for tests alone: length-prefixed postcard over a pipe. That it is short, and needs nothing but `Sessions`, is
+//! A second door, for tests alone: length-prefixed postcard over a pipe. That it is short, and needs nothing but `SessionManager`, is
 //! what it shows.
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use weft_proto::v1::{
 };
 
 use super::*;
-use crate::forward::testing::{Node, node};
+use crate::forward::testing::{TestNode, node};
 
 /// What a client says. The first frame opens the session.
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ impl Pipe {
 }
 
 /// The door: one pipe is one session.
-async fn serve(sessions: Sessions, mut pipe: Pipe) {
+async fn serve(sessions: SessionManager, mut pipe: Pipe) {
     let caller = Caller::anonymous();
     let ended = match pipe.hear().await {
         Some(Ask::Publish { topic }) => {
@@ -187,7 +187,7 @@ fn deliveries(response: SubscribeResponse) -> Vec<Tell> {
     }
 }
 
-async fn connect(sessions: &Sessions, node: &Node, first: Ask) -> Pipe {
+async fn connect(sessions: &SessionManager, node: &TestNode, first: Ask) -> Pipe {
     let (here, there) = tokio::io::duplex(64 << 10);
     let framed = |io| Pipe(Framed::new(io, LengthDelimitedCodec::new()));
     node.tasks.spawn("pipe", serve(sessions.clone(), framed(there)));
@@ -197,15 +197,15 @@ async fn connect(sessions: &Sessions, node: &Node, first: Ask) -> Pipe {
 }
 
 /// Those of a node.
-pub(super) fn sessions(node: &Node) -> Sessions {
-    Sessions::new(
+pub(super) fn sessions(node: &TestNode) -> SessionManager {
+    SessionManager::new(
         node.forward.clone(),
         node.registry.clone(),
         EventsConfig::default(),
         node.host.clone(),
-        super::Inboxes::default(),
+        super::ReplyInboxes::default(),
         CancellationToken::new(),
-        weft_auth::Audit::default(),
+        weft_auth::AuditLog::default(),
     )
 }
 

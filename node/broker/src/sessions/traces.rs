@@ -4,11 +4,11 @@ use bytes::Bytes;
 use weft_batch::{Batch, HEADERS_MAX};
 use weft_cluster::caller::{Caller, Trace};
 use weft_proto::v1::{Event, PublishRequest};
-use weft_telemetry::{Kind, Span, TRACEPARENT, Tracer, trace_of};
+use weft_telemetry::{SpanKind, TRACEPARENT, TraceSpan, Tracer, trace_of};
 
 /// Begins what is seen of a publish. Its events go on with the trace of the request, unless they have their own; the caller that
 /// comes back is for what is done for the publish.
-pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishRequest) -> (Caller, Option<Span>) {
+pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishRequest) -> (Caller, Option<TraceSpan>) {
     let of_request = Some(caller.trace.clone()).filter(|trace| trace.parent().is_some());
     let parent = of_request.or_else(|| request.events.first().map(trace_of)).unwrap_or_default();
     let span = span(tracer, &parent, &request.topic, request.events.len());
@@ -21,13 +21,13 @@ pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishReques
 }
 
 /// Begins what is seen of single events that come in one frame of a stream, by the trace of the first.
-pub(super) fn begin_events(tracer: &Tracer, topic: &str, events: &[Event]) -> Option<Span> {
+pub(super) fn begin_events(tracer: &Tracer, topic: &str, events: &[Event]) -> Option<TraceSpan> {
     let first = events.first().filter(|_| tracer.is_on())?;
     span(tracer, &trace_of(first), topic, events.len())
 }
 
 /// The same for a batch that its producer has packed. It is stored as it is: a trace that begins here ends at the owner.
-pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Option<Span> {
+pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Option<TraceSpan> {
     if !tracer.is_on() {
         return None;
     }
@@ -42,8 +42,8 @@ pub(super) fn go_on(trace: &Trace, event: &mut Event) {
     }
 }
 
-fn span(tracer: &Tracer, parent: &Trace, topic: &str, events: usize) -> Option<Span> {
-    let span = tracer.begin(parent, Kind::Producer, || format!("publish {topic}"))?;
+fn span(tracer: &Tracer, parent: &Trace, topic: &str, events: usize) -> Option<TraceSpan> {
+    let span = tracer.begin(parent, SpanKind::Producer, || format!("publish {topic}"))?;
     let span = span.with("messaging.system", "weft").with("messaging.destination.name", topic);
     Some(span.with("messaging.batch.message_count", events.to_string()))
 }

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 use weft_batch::is_webhook;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
@@ -9,17 +13,13 @@ use weft_cluster::registry::HANDLE;
 use weft_cluster::registry::names::THRIFT;
 use weft_cluster::route;
 use weft_host::BoxFuture;
-use weft_mesh::{Call, Calls, Failure, Http2, Thrift, Unanswered};
+use weft_mesh::{CallError, CallProxy, CallSpec, Http2Pool, ThriftPool, UnaryError};
 use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
-use weft_telemetry::{Kind, Span, Tracer, trace_of};
-use bytes::Bytes;
-use prost::Message;
-use tokio::time::Instant;
-use tonic::{Code, Status};
+use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
 
 use super::token::Token;
-use super::{Reply, Spec, Webhooks, thrift};
+use super::{ReplySender, Spec, WebhookClient, thrift};
 
 /// The service that handlers serve.
 const SERVICE: &str = "weft.v1.EventHandler";
@@ -38,7 +38,7 @@ pub struct Invocation {
 
 /// Why a call has no answer.
 #[derive(Debug)]
-pub struct Unheard {
+pub struct InvokeError {
     /// It may have come to the handler: to an instance that has its method.
     pub sent: bool,
     /// One sentence.
@@ -46,17 +46,17 @@ pub struct Unheard {
 }
 
 /// Makes calls of handlers; returns the message that one answers with.
-pub type Invoke = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, Unheard>> + Send + Sync>;
+pub type HandlerInvoker = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, InvokeError>> + Send + Sync>;
 
 /// Calls handlers as all services are called, also those of Thrift, and webhooks. A call is part of its first event's trace, and has its
 /// key.
 pub fn through(
-    calls: Calls<Http2>,
-    of_thrift: Calls<Thrift>,
-    webhooks: Webhooks,
+    calls: CallProxy<Http2Pool>,
+    of_thrift: CallProxy<ThriftPool>,
+    webhooks: WebhookClient,
     caller: Caller,
     tracer: Tracer,
-) -> Invoke {
+) -> HandlerInvoker {
     Arc::new(move |invocation| {
         let (calls, of_thrift, caller) = (calls.clone(), of_thrift.clone(), caller.clone());
         let (webhooks, tracer) = (webhooks.clone(), tracer.clone());
@@ -75,7 +75,7 @@ pub fn through(
             let Invocation { namespace, handler, request, deadline } = invocation;
             let (namespace, service, method) = (&namespace, &handler.service, &handler.method);
             // Whether an event is tried again is for its group to say.
-            let call = Call {
+            let call = CallSpec {
                 caller,
                 client: "",
                 namespace,
@@ -110,30 +110,30 @@ pub(super) fn key_of(event: &Event) -> Option<u64> {
 }
 
 /// What is seen of the events in their trace, while they are with their handler.
-fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<Span> {
+fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<TraceSpan> {
     let PushRequest { topic, group, events, .. } = &invocation.request;
-    let span = tracer.follow(trace, Kind::Consumer, || format!("process {topic}"))?;
+    let span = tracer.follow(trace, SpanKind::Consumer, || format!("process {topic}"))?;
     let span = span.with("messaging.system", "weft").with("messaging.destination.name", topic.as_str());
     let span = span.with("messaging.consumer.group.name", group.as_str());
     Some(span.with("messaging.batch.message_count", events.len().to_string()))
 }
 
-fn unheard(unanswered: Unanswered, service: &str, method: &str) -> Unheard {
+fn unheard(unanswered: UnaryError, service: &str, method: &str) -> InvokeError {
     let said = |status: Status| {
         let (code, message) = (status.code(), status.message());
         format!("{service} answers {SERVICE}/{method} with {code:?}: {message}")
     };
     match unanswered {
         // One that lacks the method has not looked at the events: they wait for an instance that has it.
-        Unanswered::Refused(status) => Unheard { sent: status.code() != Code::Unimplemented, reason: said(status) },
-        Unanswered::Failed(failure) => lost(failure, service),
+        UnaryError::Refused(status) => InvokeError { sent: status.code() != Code::Unimplemented, reason: said(status) },
+        UnaryError::Failed(failure) => lost(failure, service),
     }
 }
 
 /// What a call that has failed says of its events.
-pub(super) fn lost(failure: Failure, service: &str) -> Unheard {
+pub(super) fn lost(failure: CallError, service: &str) -> InvokeError {
     match failure {
-        Failure::Failed(failed) => {
+        CallError::Failed(failed) => {
             // What was refused for anything else, as its size, would be refused again.
             let later = [
                 ErrorCode::NoInstance,
@@ -143,12 +143,12 @@ pub(super) fn lost(failure: Failure, service: &str) -> Unheard {
                 ErrorCode::NotReady,
             ];
             let sent = !(failed.not_sent && later.contains(&failed.error.code()));
-            Unheard { sent, reason: failed.error.message }
+            InvokeError { sent, reason: failed.error.message }
         }
-        Failure::Reset(code) => {
-            Unheard { sent: true, reason: format!("an instance of {service} has reset the call with code {code}") }
+        CallError::Reset(code) => {
+            InvokeError { sent: true, reason: format!("an instance of {service} has reset the call with code {code}") }
         }
-        Failure::Gone => Unheard { sent: true, reason: "nobody waits for the answer".into() },
+        CallError::Gone => InvokeError { sent: true, reason: "nobody waits for the answer".into() },
     }
 }
 
@@ -160,9 +160,9 @@ pub(super) async fn handle(
     spec: &Spec,
     events: &[Delivery],
     deadline: Instant,
-    invoke: &Invoke,
-    reply: &Reply,
-) -> Result<Vec<HandleResponse>, Unheard> {
+    invoke: &HandlerInvoker,
+    reply: &ReplySender,
+) -> Result<Vec<HandleResponse>, InvokeError> {
     let request = request(spec, events);
     let (namespace, handler) = (spec.namespace.clone(), spec.handler.clone());
     let answer = invoke(Invocation { namespace, handler, request, deadline }).await?;
@@ -194,13 +194,13 @@ fn request(spec: &Spec, events: &[Delivery]) -> PushRequest {
     }
 }
 
-fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>, Unheard> {
+fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
     let responses = match spec.handler.method == HANDLE {
         true => HandleResponse::decode(answer).map(|response| vec![response]),
         false => HandleBatchResponse::decode(answer).map(|batch| batch.responses),
     };
     let HandlerRecord { service, method, .. } = &spec.handler;
-    let wrong = |what: String| Unheard { sent: true, reason: format!("{service} answers {method} with {what}") };
+    let wrong = |what: String| InvokeError { sent: true, reason: format!("{service} answers {method} with {what}") };
     let responses = responses.map_err(|error| wrong(format!("what is no message of it: {error}")))?;
     if responses.len() != events {
         return Err(wrong(format!("{} responses to {events} events", responses.len())));
@@ -213,7 +213,7 @@ fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>
 }
 
 /// Brings a result to whoever has asked for it, if anybody has.
-async fn answered(spec: &Spec, delivery: &Delivery, result: Event, reply: &Reply) -> Result<(), String> {
+async fn answered(spec: &Spec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
     let asked = Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
     let Some(result) = weft_batch::reply_to(&asked, result) else { return Ok(()) };
     // Not in the node's name, which may publish anywhere: whoever publishes an event says where its reply goes.
@@ -245,7 +245,7 @@ mod tests {
     async fn a_reply_is_made_in_the_name_of_the_handler() {
         let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/bank/payments".to_owned())].into();
         let event = Event { headers, ..Event::default() }.encode_to_vec().into();
-        let refuse: Reply = Arc::new(|caller, _| {
+        let refuse: ReplySender = Arc::new(|caller, _| {
             let refusal = weft_api::error(ErrorCode::PermissionDenied, format!("not for {caller}"));
             Box::pin(std::future::ready(Err(refusal)))
         });
@@ -257,12 +257,12 @@ mod tests {
     async fn an_event_whose_reply_is_over_a_quota_comes_again() {
         let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/default/answers".to_owned())].into();
         let event = Event { headers, ..Event::default() }.encode_to_vec().into();
-        let invoke: Invoke = Arc::new(|_| {
+        let invoke: HandlerInvoker = Arc::new(|_| {
             let (verdict, result) = (Verdict::Handled.into(), Some(Event::default()));
             let handled = HandleResponse { verdict, result, ..HandleResponse::default() };
             Box::pin(std::future::ready(Ok(handled.encode_to_vec().into())))
         });
-        let refuse: Reply =
+        let refuse: ReplySender =
             Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "no room")))));
         let events = [Delivery { event, ..Delivery::default() }];
         let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse).await.expect("it has answered");
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn events_wait_while_no_instance_has_the_method() {
-        let said = |code| unheard(Unanswered::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
+        let said = |code| unheard(UnaryError::Refused(Status::new(code, "no")), "shop.Billing", HANDLE);
         let lacking = said(Code::Unimplemented);
         assert!(!lacking.sent && lacking.reason.contains("weft.v1.EventHandler/Handle"), "{lacking:?}");
         assert!(said(Code::Internal).sent);

@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use weft_cluster::ids::GroupId;
 use weft_cluster::registry::Webhook;
-use tokio::sync::watch;
 
 use super::{HandlersConfig, Spec};
 

@@ -5,7 +5,7 @@ use prometheus_client::registry::Registry;
 
 /// Metrics of pushing. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct HandlerMetrics {
     /// Calls made.
     pub(super) calls: Counter,
     /// Of these, those under way.
@@ -28,7 +28,7 @@ pub struct Metrics {
     pub(super) waiting: Gauge,
 }
 
-impl Metrics {
+impl HandlerMetrics {
     /// Makes them visible under `weft_handlers_*`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_handlers_calls", "Calls of handlers", self.calls.clone());

@@ -17,6 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
@@ -33,17 +38,12 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{
     Error, ErrorCode, FinishEventRequest, HandleResponse, OffsetRange, Permission, ReplyEvent, Verdict,
 };
-use weft_shard::Shards;
-use futures::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use weft_shard::ShardManager;
 
-pub use call::{Invoke, through};
+pub use call::{HandlerInvoker, through};
 pub use config::HandlersConfig;
-pub use metrics::Metrics;
-pub use webhook::{Webhooks, roots};
+pub use metrics::HandlerMetrics;
+pub use webhook::{WebhookClient, roots};
 
 use concurrency::Rooms;
 use health::{Health, worse};
@@ -64,40 +64,40 @@ const FINISH_PAUSE: Duration = Duration::from_millis(50);
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Brings a handler's result to whoever asked for it.
-pub type Reply = Arc<dyn Fn(Caller, ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+pub type ReplySender = Arc<dyn Fn(Caller, ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
 /// Asks the webhook at a URL whether it takes events; the error says why not.
-pub type Ask = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type WebhookValidator = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// What pushing needs of the node.
-pub struct Parts {
+pub struct HandlerParts {
     /// The world.
     pub host: Arc<dyn Host>,
     /// The groups.
-    pub shards: Shards,
+    pub shards: ShardManager,
     /// The way to handlers.
-    pub invoke: Invoke,
+    pub invoke: HandlerInvoker,
     /// Whether webhooks are to be pushed to.
-    pub ask: Ask,
+    pub ask: WebhookValidator,
     /// The way to whoever waits for replies.
-    pub reply: Reply,
+    pub reply: ReplySender,
     /// Settings.
     pub config: HandlersConfig,
 }
 
 struct Shared {
     host: Arc<dyn Host>,
-    shards: Shards,
+    shards: ShardManager,
     view: watch::Receiver<Arc<ClusterView>>,
-    invoke: Invoke,
+    invoke: HandlerInvoker,
     consents: Consents,
     rooms: Rooms,
-    reply: Reply,
+    reply: ReplySender,
     /// This node, as the consumer.
     caller: Caller,
     /// Groups that are pushed here, once for each shard.
     groups: AtomicUsize,
-    metrics: Metrics,
+    metrics: HandlerMetrics,
 }
 
 impl Shared {
@@ -138,7 +138,7 @@ type Table = BTreeMap<(GroupId, ShardId), Running>;
 
 /// The handlers of the groups whose shards this node owns. Cheap to clone.
 #[derive(Clone)]
-pub struct Handlers {
+pub struct HandlerDispatcher {
     /// The way to other owners.
     links: Links,
     /// Who owns what, and which groups have handlers.
@@ -146,16 +146,16 @@ pub struct Handlers {
     running: Arc<Mutex<Table>>,
 }
 
-impl Handlers {
+impl HandlerDispatcher {
     /// Those of this node; nothing is pushed before `start`.
-    pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> Handlers {
-        Handlers { links, view, running: Arc::default() }
+    pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> HandlerDispatcher {
+        HandlerDispatcher { links, view, running: Arc::default() }
     }
 
     /// Pushes, from now on, for as long as the node runs.
-    pub fn start(&self, parts: Parts, tasks: &Tasks) -> Metrics {
-        let Parts { host, shards, invoke, ask, reply, config } = parts;
-        let (caller, metrics) = (Caller::node(&self.links.me().name), Metrics::default());
+    pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
+        let HandlerParts { host, shards, invoke, ask, reply, config } = parts;
+        let (caller, metrics) = (Caller::node(&self.links.me().name), HandlerMetrics::default());
         let shared = Arc::new(Shared {
             host,
             shards,

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use weft_proto::internal::v1::deliver_request::Frame;
 use weft_proto::v1::{AckFrame, ExtendFrame, NackFrame, OffsetRange};
-use bytes::Bytes;
 
 /// Gathered until the group takes it: what is acked meanwhile goes together.
 #[derive(Default)]

@@ -7,6 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_batch::{handler_name, is_webhook, shown_url};
 use weft_cluster::Backoff;
@@ -20,16 +27,9 @@ use weft_proto::v1::{
     AckAnswer, Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
 };
 use weft_shard::room_of;
-use weft_telemetry::Counted;
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use weft_telemetry::GaugeGuard;
 
-use super::call::{self, Unheard};
+use super::call::{self, InvokeError};
 use super::concurrency::Callee;
 use super::health::Health;
 use super::pending::Due;
@@ -116,7 +116,7 @@ impl Push {
     /// Runs until it is told to stop.
     pub(super) async fn run(mut self) {
         let shared = self.shared.clone();
-        let _running = Counted::new(&shared.metrics.running);
+        let _running = GaugeGuard::new(&shared.metrics.running);
         let mut tries = 0;
         while self.until_callable().await {
             let began = Instant::now();
@@ -135,7 +135,7 @@ impl Push {
     /// Waits for an instance, or until a webhook takes events. False when there is nothing to wait for any more.
     async fn until_callable(&mut self) -> bool {
         let shared = self.shared.clone();
-        let _waiting = Counted::new(&shared.metrics.waiting);
+        let _waiting = GaugeGuard::new(&shared.metrics.waiting);
         match is_webhook(&self.spec.handler.service) {
             true => self.until_agreed(&shared).await,
             false => self.until_registered(&shared).await,
@@ -261,7 +261,7 @@ struct Session<'a> {
 }
 
 /// Events, and what their handler says of each.
-type Called = (Vec<Held>, Result<Vec<HandleResponse>, Unheard>);
+type Called = (Vec<Held>, Result<Vec<HandleResponse>, InvokeError>);
 
 impl<'a> Session<'a> {
     fn new(push: &'a mut Push, form: Form) -> Session<'a> {
@@ -402,7 +402,7 @@ impl<'a> Session<'a> {
             let deadline = now + self.ack_deadline().mul_f64(0.9);
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
-                let (_taken, _open) = (taken, Counted::new(shared.metrics.calls_open.clone()));
+                let (_taken, _open) = (taken, GaugeGuard::new(shared.metrics.calls_open.clone()));
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let said = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply).await;
                 (events, said)
@@ -444,7 +444,7 @@ impl<'a> Session<'a> {
     }
 
     /// What the handler says of some events, or that it says nothing.
-    fn called(&mut self, events: Vec<Held>, said: Result<Vec<HandleResponse>, Unheard>) {
+    fn called(&mut self, events: Vec<Held>, said: Result<Vec<HandleResponse>, InvokeError>) {
         let shared = self.push.shared.clone();
         let instance = events.first().map(|held| held.instance);
         if let Some(at) = self.callees.iter().position(|callee| Some(*callee) == instance) {
@@ -456,13 +456,13 @@ impl<'a> Session<'a> {
                 self.push.health.set(&shared, HandlerState::Ready, String::new());
                 events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));
             }
-            Err(Unheard { sent: false, reason }) => {
+            Err(InvokeError { sent: false, reason }) => {
                 self.push.health.set(&shared, HandlerState::Waiting, reason);
                 self.rest_until = Some(Instant::now() + BACKOFF.pause(self.rests, shared.roll()));
                 self.rests = self.rests.saturating_add(1);
                 events.into_iter().rev().for_each(|held| self.waiting.push_front(held));
             }
-            Err(Unheard { sent: true, reason }) => {
+            Err(InvokeError { sent: true, reason }) => {
                 shared.metrics.failures.inc();
                 self.push.health.set(&shared, HandlerState::Failing, reason.clone());
                 let again = HandleResponse { verdict: Verdict::Retry.into(), reason, ..HandleResponse::default() };

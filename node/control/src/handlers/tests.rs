@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
+use prost::Message;
 use weft_batch::{Limits, Packer};
-use weft_broker::forward::testing::{Node, node};
+use weft_broker::forward::testing::{TestNode, node};
 use weft_cluster::registry::HANDLE;
 use weft_cluster::route;
 use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BindHandler, ConfigureService, CreateGroup, InstanceRecord, PushEvent, PutInstance};
 use weft_proto::v1::{Ack, Balance, Event, HandleBatchResponse, HandlerState};
-use bytes::Bytes;
-use prost::Message;
 
-use super::call::{Invocation, Unheard};
+use super::call::{Invocation, InvokeError};
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,11 +24,11 @@ const CALLS_MAX: u32 = 8;
 /// A group whose calls nobody answers.
 const STUCK: &str = "stuck";
 
-type Answer = Result<Vec<Verdict>, Unheard>;
+type Answer = Result<Vec<Verdict>, InvokeError>;
 
 struct World {
-    node: Node,
-    handlers: Handlers,
+    node: TestNode,
+    handlers: HandlerDispatcher,
     topic: TopicId,
     group: GroupId,
     /// Events of each call.
@@ -39,7 +39,7 @@ struct World {
     stuck: Arc<AtomicUsize>,
     /// Answers are held back.
     slow: Arc<AtomicBool>,
-    metrics: Metrics,
+    metrics: HandlerMetrics,
 }
 
 impl World {
@@ -52,42 +52,44 @@ impl World {
         let (noted, stuck) = (pushed.clone(), Arc::<AtomicUsize>::default());
         let (held, slow) = (stuck.clone(), Arc::<AtomicBool>::default());
         let waits = slow.clone();
-        let invoke: Invoke = Arc::new(move |invocation: Invocation| -> BoxFuture<'static, Result<Bytes, Unheard>> {
-            if invocation.request.group == STUCK {
-                held.fetch_add(1, Ordering::SeqCst);
-                return Box::pin(std::future::pending());
-            }
-            let (events, one) = (invocation.request.events, invocation.handler.method == HANDLE);
-            let mut noted = noted.lock();
-            let verdicts = answer(noted.len(), &events);
-            noted.push(events);
-            let response = |verdict: Verdict| HandleResponse { verdict: verdict.into(), ..HandleResponse::default() };
-            let answer = verdicts.map(|verdicts| {
-                let responses: Vec<HandleResponse> = verdicts.into_iter().map(response).collect();
-                match &responses[..] {
-                    [response] if one => Bytes::from(response.encode_to_vec()),
-                    _ => HandleBatchResponse { responses }.encode_to_vec().into(),
+        let invoke: HandlerInvoker =
+            Arc::new(move |invocation: Invocation| -> BoxFuture<'static, Result<Bytes, InvokeError>> {
+                if invocation.request.group == STUCK {
+                    held.fetch_add(1, Ordering::SeqCst);
+                    return Box::pin(std::future::pending());
                 }
+                let (events, one) = (invocation.request.events, invocation.handler.method == HANDLE);
+                let mut noted = noted.lock();
+                let verdicts = answer(noted.len(), &events);
+                noted.push(events);
+                let response =
+                    |verdict: Verdict| HandleResponse { verdict: verdict.into(), ..HandleResponse::default() };
+                let answer = verdicts.map(|verdicts| {
+                    let responses: Vec<HandleResponse> = verdicts.into_iter().map(response).collect();
+                    match &responses[..] {
+                        [response] if one => Bytes::from(response.encode_to_vec()),
+                        _ => HandleBatchResponse { responses }.encode_to_vec().into(),
+                    }
+                });
+                let waits = waits.clone();
+                Box::pin(async move {
+                    while waits.load(Ordering::SeqCst) {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
+                    answer
+                })
             });
-            let waits = waits.clone();
-            Box::pin(async move {
-                while waits.load(Ordering::SeqCst) {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-                answer
-            })
-        });
         let (shards, links) = node.rooms();
-        let handlers = Handlers::new(links, node.registry.view());
-        let reply: Reply = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
+        let handlers = HandlerDispatcher::new(links, node.registry.view());
+        let reply: ReplySender = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
         let agreed = Arc::<AtomicBool>::default();
         let asked = agreed.clone();
-        let ask: Ask = Arc::new(move |_| {
+        let ask: WebhookValidator = Arc::new(move |_| {
             let agreed = asked.load(Ordering::SeqCst);
             Box::pin(std::future::ready(if agreed { Ok(()) } else { Err("it does not agree".to_owned()) }))
         });
         let (host, config) = (node.host.clone(), HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() });
-        let metrics = handlers.start(Parts { host, shards, invoke, ask, reply, config }, &node.tasks);
+        let metrics = handlers.start(HandlerParts { host, shards, invoke, ask, reply, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world
@@ -177,7 +179,7 @@ fn all(verdict: Verdict, events: &[PushEvent]) -> Answer {
 async fn events_wait_for_an_instance_and_are_handled_once() {
     let world = World::start(|turn, events| match turn {
         // Nobody could be reached: not a failure of the events.
-        0..3 => Err(Unheard { sent: false, reason: "no way".into() }),
+        0..3 => Err(InvokeError { sent: false, reason: "no way".into() }),
         _ => all(Verdict::Handled, events),
     })
     .await;
@@ -228,7 +230,7 @@ async fn a_group_whose_calls_are_stuck_leaves_others_half_of_an_instance() {
 #[tokio::test]
 async fn what_fails_is_tried_again() {
     let world = World::start(|turn, events| match turn {
-        0 => Err(Unheard { sent: true, reason: "Internal".into() }),
+        0 => Err(InvokeError { sent: true, reason: "Internal".into() }),
         1 => Ok(Vec::new()),
         _ => all(Verdict::Handled, events),
     })
@@ -272,7 +274,7 @@ async fn the_log_says_whose_handler_fails() {
     let written = log.clone();
     let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(move || written.clone()).finish();
     let _of_this_thread = tracing::subscriber::set_default(logged);
-    let world = World::start(|_, _| Err(Unheard { sent: true, reason: "no".into() })).await;
+    let world = World::start(|_, _| Err(InvokeError { sent: true, reason: "no".into() })).await;
     world.register().await;
     world.store(1).await;
     world.until("it fails", async || world.state() == HandlerState::Failing).await;
@@ -320,7 +322,7 @@ async fn who_finishes_before_the_answer_is_read_makes_room_at_once() {
     let response = Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() });
     assert_eq!(world.handlers.finish(&Caller::anonymous(), FinishEventRequest { token, response }).await, Ok(()));
     world.slow.store(false, Ordering::SeqCst);
-    let Metrics { calls_open, accepted, handled, .. } = &world.metrics;
+    let HandlerMetrics { calls_open, accepted, handled, .. } = &world.metrics;
     world.until("it has room", async || (calls_open.get(), accepted.get(), handled.get()) == (0, 0, 1)).await;
     world.node.stop().await;
 }

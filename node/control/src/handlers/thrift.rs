@@ -1,15 +1,15 @@
 //! Handlers that are Thrift services: the same events and answers as `weft.thrift` has them.
 
+use prost::Message;
+use tokio::time::timeout_at;
 use weft_cluster::caller::Caller;
-use weft_mesh::{Call, Calls, Failure, Thrift, ThriftRequest};
+use weft_mesh::{CallError, CallProxy, CallSpec, ThriftPool, ThriftRequest};
 use weft_proto::internal::v1::PushEvent;
 use weft_proto::v1::{Event, HandleResponse};
 use weft_thrift::{EventContext, HANDLE, handle_arguments, handle_result};
 use weft_thrift_wire::{Exception, ExceptionType, Limits, MessageType, Protocol};
-use prost::Message;
-use tokio::time::timeout_at;
 
-use super::call::{Invocation, Unheard, key_of, lost};
+use super::call::{Invocation, InvokeError, key_of, lost};
 
 /// Values of an answer: those of one event, and more than enough.
 const VALUES_MAX: usize = 1_000;
@@ -19,19 +19,19 @@ const VALUES_MAX: usize = 1_000;
 /// # Errors
 /// It has not answered, or nothing that can be read.
 pub(super) async fn handle(
-    calls: &Calls<Thrift>,
+    calls: &CallProxy<ThriftPool>,
     caller: Caller,
     invocation: Invocation,
     plain: &str,
-) -> Result<HandleResponse, Unheard> {
+) -> Result<HandleResponse, InvokeError> {
     let Invocation { namespace, handler, mut request, deadline } = invocation;
     let wrong =
-        |what: String| Unheard { sent: true, reason: format!("{} answers {HANDLE} with {what}", handler.service) };
+        |what: String| InvokeError { sent: true, reason: format!("{} answers {HANDLE} with {what}", handler.service) };
     let PushEvent { partition, offset, attempt, event, token } =
         request.events.pop().ok_or_else(|| wrong("nothing: there is no event".into()))?;
     let event = Event::decode(event).map_err(|error| wrong(format!("nothing: the event cannot be read: {error}")))?;
     let context = EventContext { topic: request.topic, group: request.group, partition, offset, attempt, token };
-    let call = Call {
+    let call = CallSpec {
         caller,
         client: "",
         namespace: &namespace,
@@ -45,13 +45,13 @@ pub(super) async fn handle(
     };
     let head = ThriftRequest::new(plain, HANDLE, Protocol::Binary, false).within(&call.caller.trace);
     let exchange = Box::pin(calls.exchange(&call, &head, handle_arguments(event, context).into()));
-    let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(Failure::late()));
+    let whole = timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late()));
     let answer = whole.map_err(|failure| lost(failure, &handler.service))?;
     if answer.head.kind == MessageType::Exception {
         let exception = Exception::read(Protocol::Binary, &answer.data).map_err(|error| wrong(error.to_string()))?;
         // One that lacks the method has not looked at the event: that waits for an instance that has it.
         let sent = exception.kind != ExceptionType::UnknownMethod as i32;
-        return Err(Unheard { sent, ..wrong(exception.message) });
+        return Err(InvokeError { sent, ..wrong(exception.message) });
     }
     handle_result(&answer.data, Limits { values_max: VALUES_MAX, ..Limits::default() }).map_err(wrong)
 }
@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
     use weft_mesh::CallsConfig;
-    use weft_mesh::testing::{MemoryNet, Node, authority, record, view};
+    use weft_mesh::testing::{MemoryNet, MeshTestNode, authority, record, view};
 
     fn invocation(service: &str) -> Invocation {
         let event = Event { key: "k".into(), data: "tea".into(), ..Event::default() };
@@ -136,7 +136,7 @@ mod tests {
     #[tokio::test]
     async fn events_of_a_key_go_to_one_instance_where_the_service_is_balanced_so() {
         let net = MemoryNet::new();
-        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         let ports = [80, 81, 82, 83];
         let mut keyed = view(node.id(), &ports.map(|port| record(port.into(), node.id(), port)), &[]);
         let mut state = keyed.registry.to_proto();
@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test]
     async fn an_instance_that_lacks_the_method_has_not_looked_at_the_event() {
         let net = MemoryNet::new();
-        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
         serve(&net, 80, unknown);
         let said = handle(&node.calls, Caller::anonymous(), invocation("thrift:Echo"), "Echo").await;
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn an_event_goes_to_an_instance_and_its_answer_comes_back() {
         let net = MemoryNet::new();
-        let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+        let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
         node.view.send_replace(Arc::new(view(node.id(), &[record(1, node.id(), 80)], &[])));
         serve(&net, 80, handled);
         let said =

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_cluster::Backoff;
 use tokio::time::{Instant, sleep_until};
+use weft_cluster::Backoff;
 
-use super::Ask;
+use super::WebhookValidator;
 
 /// Between two questions to a webhook that does not take events.
 const ASKED_AGAIN: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(10));
@@ -17,12 +17,12 @@ const GOOD_FOR: Duration = Duration::from_secs(10);
 
 /// What is known of the webhooks that somebody waits for, by their URLs.
 pub(super) struct Consents {
-    ask: Ask,
-    asked: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Asked>>>>,
+    ask: WebhookValidator,
+    asked: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<ValidationState>>>>,
 }
 
 #[derive(Default)]
-struct Asked {
+struct ValidationState {
     /// Refusals since it has last agreed.
     refusals: u32,
     /// Not to be asked before.
@@ -31,7 +31,7 @@ struct Asked {
 }
 
 impl Consents {
-    pub(super) fn new(ask: Ask) -> Consents {
+    pub(super) fn new(ask: WebhookValidator) -> Consents {
         Consents { ask, asked: Mutex::default() }
     }
 
@@ -53,16 +53,16 @@ impl Consents {
         let answer = (self.ask)(url.to_owned()).await;
         let now = Instant::now();
         *asked = match &answer {
-            Ok(()) => Asked { agreed: Some(now), ..Asked::default() },
+            Ok(()) => ValidationState { agreed: Some(now), ..ValidationState::default() },
             Err(_) => {
                 let next = Some(now + ASKED_AGAIN.pause(asked.refusals, roll));
-                Asked { refusals: asked.refusals.saturating_add(1), next, agreed: None }
+                ValidationState { refusals: asked.refusals.saturating_add(1), next, agreed: None }
             }
         };
         answer
     }
 
-    fn of(&self, url: &str) -> Arc<tokio::sync::Mutex<Asked>> {
+    fn of(&self, url: &str) -> Arc<tokio::sync::Mutex<ValidationState>> {
         let mut asked = self.asked.lock();
         // What nobody waits for may be forgotten once its time is over.
         asked.retain(|_, asked| Arc::strong_count(asked) > 1 || asked.try_lock().is_ok_and(|asked| asked.matters()));
@@ -70,7 +70,7 @@ impl Consents {
     }
 }
 
-impl Asked {
+impl ValidationState {
     fn matters(&self) -> bool {
         self.next.is_some_and(|next| next.elapsed() < ASKED_AGAIN.max)
             || self.agreed.is_some_and(|at| at.elapsed() < GOOD_FOR)
@@ -89,7 +89,7 @@ mod tests {
     async fn a_webhook_is_asked_once_for_all_who_wait() {
         let count = Arc::<AtomicU32>::default();
         let counted = count.clone();
-        let ask: Ask = Arc::new(move |_| {
+        let ask: WebhookValidator = Arc::new(move |_| {
             let agrees = counted.fetch_add(1, Ordering::SeqCst) == 4;
             Box::pin(std::future::ready(if agrees { Ok(()) } else { Err("no".to_owned()) }))
         });

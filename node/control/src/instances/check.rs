@@ -2,12 +2,6 @@
 
 use std::time::Duration;
 
-use weft_cluster::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
-use weft_cluster::registry::names::{self, HTTP, THRIFT};
-use weft_host::Io;
-use weft_net::endpoint::{Dialer, Endpoint, Speaks};
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::health_check::Kind;
 use bytes::Bytes;
 use http::uri::InvalidUri;
 use http_body_util::Empty;
@@ -17,6 +11,12 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
+use weft_cluster::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
+use weft_cluster::registry::names::{self, HTTP, THRIFT};
+use weft_host::Io;
+use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::health_check::Kind;
 
 use super::thrift;
 
@@ -32,7 +32,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// One sentence: why it may not be called.
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<(), String> {
-    let connecting = async { Ok(dialer.open(&Endpoint::of(record), speaks(record)).await?.io) };
+    let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), speaks(record)).await?.io) };
     over(connecting, record).await
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn misnamed(dialer: &Dialer, record: &InstanceRecord) -> Option
     if !names::is_grpc(service) || matches!(kind(record), Some(Kind::GrpcService(_))) {
         return None;
     }
-    let greeting = async { greets(dialer.open(&Endpoint::of(record), Speaks::Http2).await?.io).await };
+    let greeting = async { greets(dialer.open(&InstanceEndpoint::of(record), AppProtocol::Http2).await?.io).await };
     let greets = tokio::time::timeout(GREETING_TIMEOUT, greeting).await.is_ok_and(|greets| greets == Ok(true));
     (!greets).then(|| {
         format!(
@@ -66,13 +66,13 @@ async fn greets(mut io: Box<dyn Io>) -> Result<bool, String> {
     Ok(head[3] == SETTINGS)
 }
 
-fn speaks(record: &InstanceRecord) -> Speaks {
+fn speaks(record: &InstanceRecord) -> AppProtocol {
     match kind(record) {
-        Some(Kind::HttpPath(_)) => Speaks::Http1,
-        Some(Kind::ThriftMethod(_)) => Speaks::Other,
-        Some(Kind::Tcp(_)) | None if record.thrift.is_some() => Speaks::Other,
-        Some(Kind::Tcp(_)) | None if record.service.starts_with(HTTP) => Speaks::Http1,
-        Some(Kind::GrpcService(_) | Kind::Tcp(_)) | None => Speaks::Http2,
+        Some(Kind::HttpPath(_)) => AppProtocol::Http1,
+        Some(Kind::ThriftMethod(_)) => AppProtocol::Other,
+        Some(Kind::Tcp(_)) | None if record.thrift.is_some() => AppProtocol::Other,
+        Some(Kind::Tcp(_)) | None if record.service.starts_with(HTTP) => AppProtocol::Http1,
+        Some(Kind::GrpcService(_) | Kind::Tcp(_)) | None => AppProtocol::Http2,
     }
 }
 

@@ -7,7 +7,7 @@ use weft_host::{Disk, Open};
 use weft_proto::internal::v1::PutInstance;
 use weft_proto::v1::Retry;
 
-use super::Instances;
+use super::InstanceManager;
 
 /// Between two tries.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const CA_BYTES_MAX: u64 = 64 << 10;
 
 /// Registers an instance as soon as the registry takes it. `tls_ca`: a PEM file for it, or empty.
-pub(super) async fn register(instances: Instances, mut put: PutInstance, tls_ca: PathBuf) {
+pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, tls_ca: PathBuf) {
     let inner = &instances.inner;
     inner.registry.ready().await;
     let service = put.service.clone();

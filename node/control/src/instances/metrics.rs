@@ -1,12 +1,12 @@
 //! What a home node counts.
 
-use weft_cluster::home::Counts;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
+use weft_cluster::home::Counts;
 
 /// Metrics of the instances whose home this node is. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct InstanceMetrics {
     at_home: Gauge,
     healthy: Gauge,
     checking: Gauge,
@@ -19,7 +19,7 @@ pub struct Metrics {
     pub(super) rehomed: Counter,
 }
 
-impl Metrics {
+impl InstanceMetrics {
     /// Makes them visible under `weft_instances_*`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("weft_instances_home", "Instances whose home this node is", self.at_home.clone());

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::home;
@@ -32,12 +34,10 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, RenewLease};
 use weft_proto::v1::{self, ErrorCode};
-use weft_registry::Registry;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
+use weft_registry::RegistryHandle;
 
 pub use config::InstancesConfig;
-pub use metrics::Metrics;
+pub use metrics::InstanceMetrics;
 
 use watch::{Message, Watch};
 
@@ -60,20 +60,20 @@ const DOUBTS_MAX: usize = 10_000;
 
 /// The instances of this cluster, as this node serves them. Cheap to clone.
 #[derive(Clone)]
-pub struct Instances {
+pub struct InstanceManager {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     host: Arc<dyn Host>,
     tasks: Tasks,
-    registry: Registry,
+    registry: RegistryHandle,
     links: Links,
     dialer: Dialer,
     me: NodeId,
     doors: Vec<SocketAddr>,
     config: InstancesConfig,
-    metrics: Metrics,
+    metrics: InstanceMetrics,
     messages: mpsc::Sender<Message>,
     registrations: Semaphore,
     doubts: Mutex<BTreeSet<InstanceId>>,
@@ -87,18 +87,18 @@ impl Inner {
     }
 }
 
-impl Instances {
+impl InstanceManager {
     /// Starts checking the instances whose home this node is, and, while it leads the registry, gives those of dead
     /// homes new ones. `doors`: where this node listens; no instance can be there.
     pub fn start(
         host: Arc<dyn Host>,
         tasks: Tasks,
-        registry: Registry,
+        registry: RegistryHandle,
         links: Links,
         dialer: Dialer,
         doors: Vec<SocketAddr>,
         config: InstancesConfig,
-    ) -> Instances {
+    ) -> InstanceManager {
         let (messages, inbox) = mpsc::channel(MESSAGES_MAX);
         let inner = Inner {
             host,
@@ -110,13 +110,13 @@ impl Instances {
             doors,
             registrations: Semaphore::new(config.registrations_max as usize),
             config,
-            metrics: Metrics::default(),
+            metrics: InstanceMetrics::default(),
             messages,
             doubts: Mutex::default(),
             doubted: Notify::new(),
             leaving: AtomicBool::new(false),
         };
-        let instances = Instances { inner: Arc::new(inner) };
+        let instances = InstanceManager { inner: Arc::new(inner) };
         tasks.spawn_vital("instances", Watch::new(instances.clone()).run(inbox));
         instances
     }
@@ -128,7 +128,7 @@ impl Instances {
     }
 
     /// What it counts.
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &InstanceMetrics {
         &self.inner.metrics
     }
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use weft_cluster::registry::names::THRIFT;
-use weft_host::Io;
-use weft_net::endpoint::{Dialer, Endpoint, Speaks, thrift};
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
-use weft_thrift_wire::{Error, Exception, Head, Limits, MessageType, Messages, Protocol};
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
+use weft_cluster::registry::names::THRIFT;
+use weft_host::Io;
+use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint, thrift};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
+use weft_thrift_wire::{Error, Exception, Head, Limits, MessageType, Messages, Protocol};
 
 /// A method that no service has: each answers that it does not know it.
 const NO_METHOD: &str = "weftDetect";
@@ -78,7 +78,7 @@ async fn answers(
     within: Duration,
 ) -> bool {
     let asking = async {
-        let io = dialer.open(&Endpoint::of(record), Speaks::Other).await?.io;
+        let io = dialer.open(&InstanceEndpoint::of(record), AppProtocol::Other).await?.io;
         ask(io, speaks, &record.address, service, NO_METHOD).await
     };
     matches!(timeout(within, asking).await, Ok(Ok(_)))

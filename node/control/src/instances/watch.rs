@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 use weft_cluster::home::{Effect, Home, Homes, Input};
 use weft_cluster::ids::{InstanceId, Millis, NodeId};
 use weft_cluster::registry::State;
@@ -12,10 +14,8 @@ use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, RemoveInstance};
 use weft_proto::v1::ErrorCode;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep_until};
 
-use super::{Instances, check};
+use super::{InstanceManager, check};
 
 /// How often homes that have ended are looked for, beside every change of the view.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub(super) enum Message {
 }
 
 pub(super) struct Watch {
-    instances: Instances,
+    instances: InstanceManager,
     home: Home,
     homes: Homes,
     /// The state that `home` and `homes` have seen.
@@ -47,7 +47,7 @@ fn now() -> std::time::Instant {
 }
 
 impl Watch {
-    pub(super) fn new(instances: Instances) -> Watch {
+    pub(super) fn new(instances: InstanceManager) -> Watch {
         let view = instances.inner.registry.view();
         Watch {
             home: Home::new(now(), instances.inner.config.checks_max as usize),

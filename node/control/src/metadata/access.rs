@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use weft_cluster::access::{On, Token, without_secrets};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::ADMIN;
@@ -10,10 +12,8 @@ use weft_host::Host;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};
 use weft_proto::v1::{self, ErrorCode, Permission};
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
-use super::{Catalogue, unexpected};
+use super::{MetadataStore, unexpected};
 
 /// Before a node tells the registry again of its administrator's token.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -22,15 +22,15 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 ///
 /// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Access {
-    catalogue: Catalogue,
+pub struct AccessAdmin {
+    catalogue: MetadataStore,
     host: Arc<dyn Host>,
 }
 
-impl Access {
+impl AccessAdmin {
     /// Of this node.
-    pub fn new(catalogue: Catalogue, host: Arc<dyn Host>) -> Access {
-        Access { catalogue, host }
+    pub fn new(catalogue: MetadataStore, host: Arc<dyn Host>) -> AccessAdmin {
+        AccessAdmin { catalogue, host }
     }
 
     /// Makes a role, or changes what it allows.

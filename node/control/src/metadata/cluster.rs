@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::Stream;
+use futures::stream;
+use tokio::sync::watch;
 use weft_cluster::access;
 use weft_cluster::caller::Caller;
 use weft_cluster::decisions::EventPlace;
@@ -12,19 +15,16 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLevel};
 use weft_proto::v1::{self, ErrorCode};
-use weft_replicas::Replicas;
-use futures::Stream;
-use futures::stream;
-use tokio::sync::watch;
+use weft_replicas::ReplicaManager;
 
-use super::topics::Topics;
-use super::{Catalogue, unexpected};
+use super::topics::TopicAdmin;
+use super::{MetadataStore, unexpected};
 
 /// A plan for an older version of the shard table is made anew so often.
 const PLANS_MAX: usize = 5;
 
 /// What is needed of the node beside the registry.
-pub trait Backend: Send + Sync + 'static {
+pub trait ClusterBackend: Send + Sync + 'static {
     /// Nodes that this one has had no link with for a while, and why.
     fn missing_links(&self) -> Vec<(NodeId, String)>;
     /// What this node's replica of a shard knows of its leader.
@@ -43,13 +43,13 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>>;
 }
 
-impl Backend for Replicas {
+impl ClusterBackend for ReplicaManager {
     fn missing_links(&self) -> Vec<(NodeId, String)> {
-        Replicas::missing_links(self)
+        ReplicaManager::missing_links(self)
     }
 
     fn leader_of(&self, shard: ShardId) -> Leader {
-        Replicas::leader_of(self, shard)
+        ReplicaManager::leader_of(self, shard)
     }
 
     fn transfer<'a>(
@@ -58,29 +58,29 @@ impl Backend for Replicas {
         shard: ShardId,
         to: NodeId,
     ) -> BoxFuture<'a, Result<Epoch, v1::Error>> {
-        Box::pin(Replicas::transfer(self, caller, RaftGroup::of(shard), to))
+        Box::pin(ReplicaManager::transfer(self, caller, RaftGroup::of(shard), to))
     }
 
     fn explain<'a>(
         &'a self,
         request: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
-        Box::pin(Replicas::explain(self, request))
+        Box::pin(ReplicaManager::explain(self, request))
     }
 }
 
 /// Nodes, shards, and what operators do with them. Cheap to clone.
 #[derive(Clone)]
-pub struct Cluster {
-    catalogue: Catalogue,
-    backend: Arc<dyn Backend>,
-    topics: Topics,
+pub struct ClusterAdmin {
+    catalogue: MetadataStore,
+    backend: Arc<dyn ClusterBackend>,
+    topics: TopicAdmin,
 }
 
-impl Cluster {
+impl ClusterAdmin {
     /// Of this node. `topics`: say what has become of events.
-    pub fn new(catalogue: Catalogue, backend: Arc<dyn Backend>, topics: Topics) -> Cluster {
-        Cluster { catalogue, backend, topics }
+    pub fn new(catalogue: MetadataStore, backend: Arc<dyn ClusterBackend>, topics: TopicAdmin) -> ClusterAdmin {
+        ClusterAdmin { catalogue, backend, topics }
     }
 
     /// What this node knows, once it knows its cluster.
@@ -154,7 +154,7 @@ impl Cluster {
     /// Moves a shard's leadership to a node that holds a replica, for good.
     ///
     /// # Errors
-    /// As of `operate::may_transfer` and `Replicas::transfer`.
+    /// As of `operate::may_transfer` and `ReplicaManager::transfer`.
     pub async fn transfer(&self, caller: &Caller, shard: ShardId, name: &str) -> Result<Epoch, v1::Error> {
         let view = self.view()?;
         let node = operate::may_transfer(&view, shard, name)?;

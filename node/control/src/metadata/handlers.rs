@@ -17,22 +17,22 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode, GroupSettings, Permission};
 
 use super::topics::unknown_topic;
-use super::{Catalogue, unexpected};
-use crate::handlers::Handlers;
+use super::{MetadataStore, unexpected};
+use crate::handlers::HandlerDispatcher;
 
 /// The handlers of all groups. Cheap to clone.
 ///
 /// Each method but `finish` is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Bindings {
-    catalogue: Catalogue,
-    handlers: Handlers,
+pub struct HandlerAdmin {
+    catalogue: MetadataStore,
+    handlers: HandlerDispatcher,
 }
 
-impl Bindings {
+impl HandlerAdmin {
     /// Of this node.
-    pub fn new(catalogue: Catalogue, handlers: Handlers) -> Bindings {
-        Bindings { catalogue, handlers }
+    pub fn new(catalogue: MetadataStore, handlers: HandlerDispatcher) -> HandlerAdmin {
+        HandlerAdmin { catalogue, handlers }
     }
 
     /// Binds a group to a handler, in place of the one it had. A group that is new is created.

@@ -13,8 +13,9 @@ pub mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use weft_api::error;
-use weft_auth::{Audit, is_refusal};
+use weft_auth::{AuditLog, is_refusal};
 use weft_cluster::access::{self as rules, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::{self, State};
@@ -24,8 +25,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{RegistryCommand, RegistryOutcome};
 use weft_proto::v1::{self, ErrorCode, Permission};
-use weft_registry::Registry;
-use tokio::sync::watch;
+use weft_registry::RegistryHandle;
 
 /// How long a change of the registry may take, failover included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is needed of the registry.
-pub trait Backend: Send + Sync + 'static {
+pub trait RegistryBackend: Send + Sync + 'static {
     /// Whether this node knows its cluster well enough, since its start, to speak of it.
     fn settled(&self) -> Result<(), v1::Error>;
     /// Runs a command of `caller`; a refusal is an `Err`.
@@ -47,9 +47,9 @@ pub trait Backend: Send + Sync + 'static {
     fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>>;
 }
 
-impl Backend for Registry {
+impl RegistryBackend for RegistryHandle {
     fn settled(&self) -> Result<(), v1::Error> {
-        Registry::settled(self)
+        RegistryHandle::settled(self)
     }
 
     fn propose<'a>(
@@ -58,31 +58,31 @@ impl Backend for Registry {
         command: RegistryCommand,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>> {
-        Box::pin(Registry::propose(self, caller, command, timeout))
+        Box::pin(RegistryHandle::propose(self, caller, command, timeout))
     }
 
     fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>> {
-        Box::pin(Registry::read(self, timeout))
+        Box::pin(RegistryHandle::read(self, timeout))
     }
 }
 
 /// The registry, and this node's view of the cluster. Cheap to clone.
 #[derive(Clone)]
-pub struct Catalogue {
-    registry: Arc<dyn Backend>,
+pub struct MetadataStore {
+    registry: Arc<dyn RegistryBackend>,
     view: watch::Receiver<Arc<ClusterView>>,
-    audit: Audit,
+    audit: AuditLog,
 }
 
-impl Catalogue {
+impl MetadataStore {
     /// Of this node.
-    pub fn new(registry: Arc<dyn Backend>, view: watch::Receiver<Arc<ClusterView>>) -> Catalogue {
-        Catalogue { registry, view, audit: Audit::default() }
+    pub fn new(registry: Arc<dyn RegistryBackend>, view: watch::Receiver<Arc<ClusterView>>) -> MetadataStore {
+        MetadataStore { registry, view, audit: AuditLog::default() }
     }
 
     /// The same, that has noted what administrators change, and what others may not.
-    pub fn audited(self, audit: Audit) -> Catalogue {
-        Catalogue { audit, ..self }
+    pub fn audited(self, audit: AuditLog) -> MetadataStore {
+        MetadataStore { audit, ..self }
     }
 
     /// What this node knows now.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::{checks, error};
-use weft_broker::forward::Forward;
-use weft_broker::sessions::Sessions;
+use weft_broker::forward::Forwarder;
+use weft_broker::sessions::SessionManager;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Millis, TopicId};
@@ -18,7 +18,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{AskTicket, CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord};
 use weft_proto::v1::{self, ErrorCode, Permission, publish_result};
 
-use super::{CHANGE_TIMEOUT, Catalogue, unexpected};
+use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 
 /// How long a description waits for the owner of the schedule's partition before it does without.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,25 +27,25 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Schedules {
-    catalogue: Catalogue,
-    forward: Forward,
-    sessions: Sessions,
+pub struct ScheduleAdmin {
+    catalogue: MetadataStore,
+    forward: Forwarder,
+    sessions: SessionManager,
     host: Arc<dyn Host>,
     /// `events.schedule_interval_min`.
     interval_min: Duration,
 }
 
-impl Schedules {
+impl ScheduleAdmin {
     /// Of this node.
     pub fn new(
-        catalogue: Catalogue,
-        forward: Forward,
-        sessions: Sessions,
+        catalogue: MetadataStore,
+        forward: Forwarder,
+        sessions: SessionManager,
         host: Arc<dyn Host>,
         interval_min: Duration,
-    ) -> Schedules {
-        Schedules { catalogue, forward, sessions, host, interval_min }
+    ) -> ScheduleAdmin {
+        ScheduleAdmin { catalogue, forward, sessions, host, interval_min }
     }
 
     /// Makes a schedule.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Mutex;
 use weft_api::{checks, error};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
@@ -13,26 +14,25 @@ use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSch
 use weft_proto::v1::check_schema_request::What;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{self, Compatibility, ErrorCode, ProtobufSchema, SchemaDefinition, ThriftSchema};
-use tokio::sync::Mutex;
 
 use super::topics::unknown_topic;
-use super::{Catalogue, unexpected};
+use super::{MetadataStore, unexpected};
 
 /// The schemas of all topics. Cheap to clone.
 ///
 /// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Schemas {
-    catalogue: Catalogue,
+pub struct SchemaAdmin {
+    catalogue: MetadataStore,
     host: Arc<dyn Host>,
     /// Held while two schemas are compared.
     comparing: Arc<Mutex<()>>,
 }
 
-impl Schemas {
+impl SchemaAdmin {
     /// Of this node.
-    pub fn new(catalogue: Catalogue, host: Arc<dyn Host>) -> Schemas {
-        Schemas { catalogue, host, comparing: Arc::default() }
+    pub fn new(catalogue: MetadataStore, host: Arc<dyn Host>) -> SchemaAdmin {
+        SchemaAdmin { catalogue, host, comparing: Arc::default() }
     }
 
     /// Gives a topic a schema, or a new version of it.

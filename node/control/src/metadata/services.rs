@@ -5,6 +5,7 @@ mod descriptors;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use weft_api::{checks, error};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
@@ -16,13 +17,12 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureService, InstanceRecord, PutInstance};
 use weft_proto::v1::{self, ErrorCode, Permission};
-use bytes::Bytes;
 
-use super::{Catalogue, unexpected};
-use crate::instances::Instances;
+use super::{MetadataStore, unexpected};
+use crate::instances::InstanceManager;
 
 /// Instances and their home nodes.
-pub trait Backend: Send + Sync + 'static {
+pub trait InstanceBackend: Send + Sync + 'static {
     /// Registers an instance; this node becomes its home.
     fn register<'a>(&'a self, caller: &'a Caller, put: PutInstance)
     -> BoxFuture<'a, Result<InstanceRecord, v1::Error>>;
@@ -32,21 +32,21 @@ pub trait Backend: Send + Sync + 'static {
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>>;
 }
 
-impl Backend for Instances {
+impl InstanceBackend for InstanceManager {
     fn register<'a>(
         &'a self,
         caller: &'a Caller,
         put: PutInstance,
     ) -> BoxFuture<'a, Result<InstanceRecord, v1::Error>> {
-        Box::pin(Instances::register(self, caller, put))
+        Box::pin(InstanceManager::register(self, caller, put))
     }
 
     fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>> {
-        Box::pin(Instances::renew(self, caller, id))
+        Box::pin(InstanceManager::renew(self, caller, id))
     }
 
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
-        Box::pin(Instances::deregister(self, caller, id))
+        Box::pin(InstanceManager::deregister(self, caller, id))
     }
 }
 
@@ -54,15 +54,15 @@ impl Backend for Instances {
 ///
 /// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Services {
-    catalogue: Catalogue,
-    instances: Arc<dyn Backend>,
+pub struct ServiceAdmin {
+    catalogue: MetadataStore,
+    instances: Arc<dyn InstanceBackend>,
 }
 
-impl Services {
+impl ServiceAdmin {
     /// Of this node.
-    pub fn new(catalogue: Catalogue, instances: Arc<dyn Backend>) -> Services {
-        Services { catalogue, instances }
+    pub fn new(catalogue: MetadataStore, instances: Arc<dyn InstanceBackend>) -> ServiceAdmin {
+        ServiceAdmin { catalogue, instances }
     }
 
     /// Registers an instance, or changes its settings; this node becomes its home.

@@ -4,6 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint, Server};
 use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Epoch, Generation, LogPosition, NodeId, ShardId};
@@ -16,12 +20,8 @@ use weft_proto::internal::v1::{
     Bootstrap, NodeRecord, PlanShards, PlannedShard, RegistryCommand, RegistryEntry, RegistryOutcome,
 };
 use weft_proto::v1::{self, ErrorCode};
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint, Server};
 
-use super::{Backend, Catalogue};
+use super::{MetadataStore, RegistryBackend};
 
 /// Runs commands at once.
 pub struct FakeRegistry {
@@ -59,8 +59,8 @@ impl FakeRegistry {
         fake
     }
 
-    pub fn catalogue(self: &Arc<FakeRegistry>) -> Catalogue {
-        Catalogue::new(self.clone(), self.view.subscribe())
+    pub fn catalogue(self: &Arc<FakeRegistry>) -> MetadataStore {
+        MetadataStore::new(self.clone(), self.view.subscribe())
     }
 
     pub fn run(&self, command: Command) -> RegistryOutcome {
@@ -78,7 +78,7 @@ impl FakeRegistry {
     }
 }
 
-impl Backend for FakeRegistry {
+impl RegistryBackend for FakeRegistry {
     fn settled(&self) -> Result<(), v1::Error> {
         match self.view.borrow().registry.cluster_id() {
             0 => Err(error(ErrorCode::NotReady, "1 of 3 nodes")),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::{checks, error};
-use weft_broker::forward::Forward;
+use weft_broker::forward::Forwarder;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{PartitionId, TopicId};
 use weft_cluster::registry::{State, names};
@@ -21,7 +21,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode};
 
-use super::{CHANGE_TIMEOUT, Catalogue, unexpected};
+use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 use groups::{described_group, subscriber};
 
 /// How long a description waits for the owners of partitions before it does without.
@@ -36,7 +36,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(20);
 type Stats = BTreeMap<u32, PartitionStat>;
 
 /// Who owns partitions.
-pub trait Owners: Send + Sync + 'static {
+pub trait PartitionOwners: Send + Sync + 'static {
     /// What they say of partitions; those that do not answer are left out.
     fn stats<'a>(
         &'a self,
@@ -54,7 +54,7 @@ pub trait Owners: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<u64, v1::Error>>;
 }
 
-impl Owners for Forward {
+impl PartitionOwners for Forwarder {
     fn stats<'a>(
         &'a self,
         caller: &'a Caller,
@@ -62,7 +62,7 @@ impl Owners for Forward {
         timeout: Duration,
     ) -> BoxFuture<'a, Vec<PartitionStat>> {
         Box::pin(async move {
-            let mut stats = Forward::stats(self, caller, partitions, None, timeout).await;
+            let mut stats = Forwarder::stats(self, caller, partitions, None, timeout).await;
             if let Some(partition) = partitions.first() {
                 self.name_observers(partition.topic, &mut stats, timeout).await;
             }
@@ -77,7 +77,7 @@ impl Owners for Forward {
         settle: Settle,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>> {
-        Box::pin(Forward::settle(self, caller, partition, settle, timeout))
+        Box::pin(Forwarder::settle(self, caller, partition, settle, timeout))
     }
 }
 
@@ -85,15 +85,15 @@ impl Owners for Forward {
 ///
 /// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
 #[derive(Clone)]
-pub struct Topics {
-    catalogue: Catalogue,
-    owners: Arc<dyn Owners>,
+pub struct TopicAdmin {
+    catalogue: MetadataStore,
+    owners: Arc<dyn PartitionOwners>,
 }
 
-impl Topics {
+impl TopicAdmin {
     /// Of this node.
-    pub fn new(catalogue: Catalogue, owners: Arc<dyn Owners>) -> Topics {
-        Topics { catalogue, owners }
+    pub fn new(catalogue: MetadataStore, owners: Arc<dyn PartitionOwners>) -> TopicAdmin {
+        TopicAdmin { catalogue, owners }
     }
 
     /// Creates a topic.

@@ -1,31 +1,31 @@
 //! The door `weft.v1.Access`.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::access as room;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Access(room::Access);
+pub struct AccessService(room::AccessAdmin);
 
-impl Access {
+impl AccessService {
     /// The service over this room.
-    pub fn new(access: room::Access) -> Access {
-        Access(access)
+    pub fn new(access: room::AccessAdmin) -> AccessService {
+        AccessService(access)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> AccessServer<Access> {
+    pub fn service(&self) -> AccessServer<AccessService> {
         AccessServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl access_server::Access for Access {
+impl access_server::Access for AccessService {
     async fn set_role(&self, request: Request<v1::Role>) -> Answer<v1::Role> {
         self.0.set_role(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

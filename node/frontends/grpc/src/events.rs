@@ -3,7 +3,12 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use weft_broker::sessions::{RESPONSES_WAITING_MAX, Sessions};
+use futures::Stream;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use weft_broker::sessions::{RESPONSES_WAITING_MAX, SessionManager};
 use weft_host::{BoxFuture, Subtask, Tasks};
 use weft_net::http2;
 use weft_proto::v1::{
@@ -11,41 +16,36 @@ use weft_proto::v1::{
     PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
     events_server,
 };
-use futures::Stream;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TryRecvError;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
 
 /// The service; wrap it in an `EventsServer`.
 #[derive(Clone)]
-pub struct Events {
-    sessions: Sessions,
+pub struct EventsService {
+    sessions: SessionManager,
     tasks: Tasks,
 }
 
-impl Events {
+impl EventsService {
     /// The service over these sessions, whose streams run in `tasks`.
-    pub fn new(sessions: Sessions, tasks: Tasks) -> Events {
-        Events { sessions, tasks }
+    pub fn new(sessions: SessionManager, tasks: Tasks) -> EventsService {
+        EventsService { sessions, tasks }
     }
 }
 
 #[tonic::async_trait]
-impl events_server::Events for Events {
+impl events_server::Events for EventsService {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
         let (caller, timeout) = (weft_api::caller(&request), http2::grpc_timeout(request.metadata().as_ref()));
         self.sessions.publish(caller, request.into_inner(), timeout).await.map(Response::new).map_err(weft_api::status)
     }
 
-    type PublishStreamStream = Answers<PublishStreamResponse>;
+    type PublishStreamStream = ResponseStream<PublishStreamResponse>;
 
     async fn publish_stream(
         &self,
         request: Request<Streaming<PublishStreamRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
         let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
-        Ok(Response::new(Answers::of(|responses| async move {
+        Ok(Response::new(ResponseStream::of(|responses| async move {
             if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
                 // A client that has gone does not want to know.
                 let _ = responses.send(Err(status)).await;
@@ -91,7 +91,7 @@ impl events_server::Events for Events {
 }
 
 /// What a session answers. It is worked on by whoever reads this: no task, and so no wake-up, lies between it and its client.
-pub struct Answers<T> {
+pub struct ResponseStream<T> {
     /// `None` once it has ended.
     session: Option<BoxFuture<'static, ()>>,
     /// One that gives others a turn goes on after that, however many of its answers are read before.
@@ -99,21 +99,25 @@ pub struct Answers<T> {
     responses: mpsc::Receiver<Result<T, Status>>,
 }
 
-impl<T> Answers<T> {
+impl<T> ResponseStream<T> {
     /// The answers that a session sends to what it is given, until it ends.
     fn of<S: Future<Output = ()> + Send + 'static>(
         session: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> S,
-    ) -> Answers<T> {
+    ) -> ResponseStream<T> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
-        Answers { session: Some(Box::pin(session(responses))), subtask: Subtask::default(), responses: responses_out }
+        ResponseStream {
+            session: Some(Box::pin(session(responses))),
+            subtask: Subtask::default(),
+            responses: responses_out,
+        }
     }
 }
 
-impl<T> Stream for Answers<T> {
+impl<T> Stream for ResponseStream<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Answers { session, subtask, .. } = &mut *self;
+        let ResponseStream { session, subtask, .. } = &mut *self;
         if session.as_mut().is_some_and(|session| subtask.poll(cx, |cx| session.as_mut().poll(cx)).is_ready()) {
             *session = None;
         }
@@ -134,7 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_goes_on_while_its_answers_are_read() {
-        let answers = Answers::of(|responses| async move {
+        let answers = ResponseStream::of(|responses| async move {
             for number in 0..3 * RESPONSES_WAITING_MAX {
                 responses.send(Ok(number)).await.expect("they are read");
                 if number % 5 == 0 {
@@ -148,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_that_gives_others_a_turn_does_not_go_on_before() {
-        let mut answers = Answers::of(|responses| async move {
+        let mut answers = ResponseStream::of(|responses| async move {
             for number in 0..2 {
                 responses.send(Ok(number)).await.expect("they are read");
                 tokio::task::yield_now().await;

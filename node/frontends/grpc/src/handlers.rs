@@ -1,31 +1,31 @@
 //! The door `weft.v1.Handlers`: which services the events of groups are pushed to.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::handlers as room;
 use weft_proto::v1;
 use weft_proto::v1::handlers_server::{self, HandlersServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Bindings(room::Bindings);
+pub struct HandlersService(room::HandlerAdmin);
 
-impl Bindings {
+impl HandlersService {
     /// The service over this room.
-    pub fn new(bindings: room::Bindings) -> Bindings {
-        Bindings(bindings)
+    pub fn new(bindings: room::HandlerAdmin) -> HandlersService {
+        HandlersService(bindings)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> HandlersServer<Bindings> {
+    pub fn service(&self) -> HandlersServer<HandlersService> {
         HandlersServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl handlers_server::Handlers for Bindings {
+impl handlers_server::Handlers for HandlersService {
     async fn bind_handler(&self, request: Request<v1::BindHandlerRequest>) -> Answer<v1::Handler> {
         self.0.bind(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

@@ -2,10 +2,6 @@
 
 use std::sync::Arc;
 
-use weft_cluster::ids::NodeId;
-use weft_cluster::view::ClusterView;
-use weft_listener::builtin;
-use weft_proto::v1::ErrorCode;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +9,10 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use weft_cluster::ids::NodeId;
+use weft_cluster::view::ClusterView;
+use weft_listener::builtin;
+use weft_proto::v1::ErrorCode;
 
 /// The metadata key that names the namespace of a user's service; "default" without it.
 pub(super) const NAMESPACE: &str = "weft-namespace";
@@ -21,24 +21,24 @@ type Changes = (watch::Receiver<Arc<ClusterView>>, Option<ServingStatus>);
 
 /// The service. Cheap to clone.
 #[derive(Clone)]
-pub struct Health {
+pub struct HealthService {
     view: watch::Receiver<Arc<ClusterView>>,
     draining: CancellationToken,
     stop: CancellationToken,
 }
 
-impl Health {
+impl HealthService {
     /// Health as `view` has it. Once `draining` is cancelled nothing serves through this node; watches end at `stop`.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         draining: CancellationToken,
         stop: CancellationToken,
-    ) -> Health {
-        Health { view, draining, stop }
+    ) -> HealthService {
+        HealthService { view, draining, stop }
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> HealthServer<Health> {
+    pub fn service(&self) -> HealthServer<HealthService> {
         HealthServer::new(self.clone())
     }
 
@@ -98,7 +98,7 @@ pub(super) fn namespace<T>(request: &Request<T>) -> String {
 }
 
 #[tonic::async_trait]
-impl health_server::Health for Health {
+impl health_server::Health for HealthService {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let namespace = namespace(&request);
         let service = request.into_inner().service;
@@ -170,7 +170,7 @@ mod tests {
     async fn a_service_serves_while_an_instance_does() {
         let (sender, receiver) = watch::channel(view(&[(1, false), (9, true)]));
         let (draining, stop) = (CancellationToken::new(), CancellationToken::new());
-        let health = Health::new(receiver, draining.clone(), stop.clone());
+        let health = HealthService::new(receiver, draining.clone(), stop.clone());
         let status = |service| health.status("", service);
         assert_eq!(status(""), ServingStatus::Serving);
         assert_eq!(status("weft.v1.Events"), ServingStatus::Serving);

@@ -1,23 +1,23 @@
 //! gRPC requests that come from within this node: what other doors translate to gRPC is answered here as clients' requests are,
 //! without a connection.
 
-use weft_api::reflection::Grpc;
-use weft_auth::Access;
-use weft_cluster::caller::Caller;
-use weft_listener::builtin;
-use weft_net::http2;
 use http::Request;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service, service_fn};
+use weft_api::reflection::GrpcChannel;
+use weft_auth::Authenticator;
+use weft_cluster::caller::Caller;
+use weft_listener::builtin;
+use weft_net::http2;
 
-use super::proxy::Proxy;
+use super::proxy::GrpcProxy;
 
 /// Answers requests to Weft's own services from `routes`, all others through `proxy`. Who asks is the `Caller` among a
 /// request's extensions.
-pub fn answering(routes: Routes, proxy: Proxy, access: Access) -> Grpc {
+pub fn answering(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
     let routes = routes.prepare();
-    Grpc::new(service_fn(move |request: Request<Body>| {
+    GrpcChannel::new(service_fn(move |request: Request<Body>| {
         let (mut routes, proxy, access) = (routes.clone(), proxy.clone(), access.clone());
         async move {
             let path = request.uri().path().to_owned();

@@ -15,5 +15,5 @@ pub mod schemas;
 pub mod services;
 pub mod topics;
 
-pub use health::Health;
-pub use reflection::Reflection;
+pub use health::HealthService;
+pub use reflection::ReflectionService;

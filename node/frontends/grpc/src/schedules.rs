@@ -1,31 +1,31 @@
 //! The door `weft.v1.Schedules`: schedules, and the tickets of delayed events.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::schedules as room;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Schedules(room::Schedules);
+pub struct SchedulesService(room::ScheduleAdmin);
 
-impl Schedules {
+impl SchedulesService {
     /// The service over this room.
-    pub fn new(schedules: room::Schedules) -> Schedules {
-        Schedules(schedules)
+    pub fn new(schedules: room::ScheduleAdmin) -> SchedulesService {
+        SchedulesService(schedules)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> SchedulesServer<Schedules> {
+    pub fn service(&self) -> SchedulesServer<SchedulesService> {
         SchedulesServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl schedules_server::Schedules for Schedules {
+impl schedules_server::Schedules for SchedulesService {
     async fn create_schedule(&self, request: Request<v1::CreateScheduleRequest>) -> Answer<v1::Schedule> {
         let caller = caller(&request);
         let schedule = request.into_inner().schedule.unwrap_or_default();

@@ -1,31 +1,31 @@
 //! The door `weft.v1.Schemas`.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::schemas as room;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Schemas(room::Schemas);
+pub struct SchemasService(room::SchemaAdmin);
 
-impl Schemas {
+impl SchemasService {
     /// The service over this room.
-    pub fn new(schemas: room::Schemas) -> Schemas {
-        Schemas(schemas)
+    pub fn new(schemas: room::SchemaAdmin) -> SchemasService {
+        SchemasService(schemas)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> SchemasServer<Schemas> {
+    pub fn service(&self) -> SchemasServer<SchemasService> {
         SchemasServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl schemas_server::Schemas for Schemas {
+impl schemas_server::Schemas for SchemasService {
     async fn set_schema(&self, request: Request<v1::SetSchemaRequest>) -> Answer<v1::Schema> {
         self.0.set(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

@@ -3,25 +3,25 @@
 use std::error::Error as _;
 use std::io;
 
-use weft_api::{Problem, over};
-use weft_net::budget::{Budget, Grant};
-use weft_proto::v1::ErrorCode;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http_body::Body as _;
 use http_body_util::BodyExt;
+use weft_api::{Problem, over};
+use weft_net::budget::{MemoryBudget, MemoryGrant};
+use weft_proto::v1::ErrorCode;
 
 /// A body, and what it holds of the node's memory.
-pub struct Whole {
+pub struct BufferedBody {
     pub bytes: Bytes,
-    _grant: Grant,
+    _grant: MemoryGrant,
 }
 
 /// An answer's body, counted until the client has taken it.
 struct Answer {
     bytes: Vec<u8>,
-    _grant: Grant,
+    _grant: MemoryGrant,
 }
 
 impl AsRef<[u8]> for Answer {
@@ -34,7 +34,7 @@ impl AsRef<[u8]> for Answer {
 ///
 /// # Errors
 /// 429 without memory.
-pub(crate) fn counted(bytes: Vec<u8>, mut grant: Grant) -> Result<Bytes, Problem> {
+pub(crate) fn counted(bytes: Vec<u8>, mut grant: MemoryGrant) -> Result<Bytes, Problem> {
     reserve(&mut grant, bytes.len())?;
     Ok(Bytes::from_owner(Answer { bytes, _grant: grant }))
 }
@@ -43,7 +43,7 @@ pub(crate) fn counted(bytes: Vec<u8>, mut grant: Grant) -> Result<Bytes, Problem
 ///
 /// # Errors
 /// 429 without memory.
-pub(crate) fn reserve(grant: &mut Grant, bytes: usize) -> Result<(), Problem> {
+pub(crate) fn reserve(grant: &mut MemoryGrant, bytes: usize) -> Result<(), Problem> {
     if grant.resize(bytes as u64) {
         return Ok(());
     }
@@ -56,7 +56,7 @@ pub(crate) fn reserve(grant: &mut Grant, bytes: usize) -> Result<(), Problem> {
 ///
 /// # Errors
 /// 413 beyond `bytes_max`, 429 without memory, 408 when nothing more comes, 400 for a body that is broken.
-pub(crate) async fn read(memory: &Budget, bytes_max: u64, mut body: Body) -> Result<Whole, Problem> {
+pub(crate) async fn read(memory: &MemoryBudget, bytes_max: u64, mut body: Body) -> Result<BufferedBody, Problem> {
     let mut grant = memory.grant();
     // One that says so itself is refused before it comes.
     check(body.size_hint().lower(), bytes_max)?;
@@ -68,7 +68,7 @@ pub(crate) async fn read(memory: &Budget, bytes_max: u64, mut body: Body) -> Res
         reserve(&mut grant, size)?;
         bytes.extend_from_slice(&data);
     }
-    Ok(Whole { bytes: bytes.freeze(), _grant: grant })
+    Ok(BufferedBody { bytes: bytes.freeze(), _grant: grant })
 }
 
 fn check(bytes: u64, bytes_max: u64) -> Result<(), Problem> {

@@ -5,9 +5,6 @@
 
 use std::sync::Arc;
 
-use weft_api::Problem;
-use weft_batch::{is_local, name_of};
-use weft_cluster::registry::names::shown;
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
@@ -16,6 +13,9 @@ use http::header::{HOST, ORIGIN, RETRY_AFTER, UPGRADE, USER_AGENT};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
+use weft_api::Problem;
+use weft_batch::{is_local, name_of};
+use weft_cluster::registry::names::shown;
 
 use super::events::LAST_EVENT_ID;
 use super::files;

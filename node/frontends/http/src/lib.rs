@@ -13,55 +13,55 @@ mod request;
 
 use std::sync::Arc;
 
-use weft_api::reflection::{Grpc, Kept};
-use weft_broker::files::Files;
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::{Opener, SharedConsumers};
-use weft_host::Tasks;
-use weft_mesh::{Calls, Http};
-use weft_net::budget::Budget;
 use axum::Router;
 use axum::routing::{get, post};
 use tokio_util::sync::CancellationToken;
+use weft_api::reflection::{DescriptorCache, GrpcChannel};
+use weft_broker::files::FileStore;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::{SharedConsumers, SubscriptionOpener};
+use weft_host::Tasks;
+use weft_mesh::{CallProxy, Http1Pool};
+use weft_net::budget::MemoryBudget;
 
 use events::Events;
 use files::Transfers;
 
-pub use api::Api;
+pub use api::JsonApi;
 
 /// What requests are translated to. Cheap to clone.
 #[derive(Clone)]
-pub struct State {
-    pub sessions: Sessions,
+pub struct HttpState {
+    pub sessions: SessionManager,
     /// Answers gRPC requests within this node.
-    pub grpc: Grpc,
+    pub grpc: GrpcChannel,
     /// What users' services say of themselves.
-    pub described: Kept,
+    pub described: DescriptorCache,
     /// Requests to users' HTTP services.
-    pub calls: Calls<Http>,
+    pub calls: CallProxy<Http1Pool>,
     /// The JSON API's table.
-    pub api: Arc<Api>,
+    pub api: Arc<JsonApi>,
     /// Where subscriptions run.
     pub tasks: Tasks,
     /// What bodies that are read whole take: `api.memory_max`.
-    pub memory: Budget,
+    pub memory: MemoryBudget,
     /// The largest of them: `api.message_bytes_max`.
     pub body_bytes_max: u64,
     /// The node leaves.
     pub stop: CancellationToken,
 }
 
-impl State {
+impl HttpState {
     /// Reads a body to its end.
     ///
     /// # Errors
     /// 413 beyond `api.message_bytes_max`, 429 without memory, 408 when nothing more comes, 400 for a body that is broken.
-    pub async fn read(&self, body: axum::body::Body) -> Result<body::Whole, weft_api::Problem> {
+    pub async fn read(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
 
     fn events(&self) -> Events {
-        let opener = Opener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
+        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Events {
             sessions: self.sessions.clone(),
             consumers: SharedConsumers::new(opener, self.stop.clone()),
@@ -72,18 +72,18 @@ impl State {
     }
 
     fn transfers(&self) -> Transfers {
-        let opener = Opener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
-        Transfers { files: Files::new(opener), memory: self.memory.clone() }
+        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
+        Transfers { files: FileStore::new(opener), memory: self.memory.clone() }
     }
 }
 
 /// Calls of users' gRPC services with JSON, and nothing else: for rooms of this node that make some as its clients do.
-pub fn calling<S: Clone + Send + Sync + 'static>(state: State) -> Router<S> {
+pub fn calling<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
     Router::new().route("/v1/call/{service}/{method}", post(api::call)).with_state(state)
 }
 
 /// All that is served, users' HTTP services before Weft's own paths. What nothing serves gets problem details. `origins`: whose pages may use it (`api.cors_origins`).
-pub fn router(state: State, origins: &[String]) -> Router {
+pub fn router(state: HttpState, origins: &[String]) -> Router {
     let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
     let routes = Router::new()
         .route("/", get(page::show))

@@ -1,13 +1,13 @@
 //! What a browser or curl sees at this port: a page that says what this is, and what it says to requests for nothing.
 
-use weft_api::Problem;
-use weft_cluster::registry::names::shown;
-use weft_telemetry::VERSION;
 use axum::Extension;
 use axum::response::{IntoResponse, Response};
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::uri::Scheme;
 use http::{Method, StatusCode, Uri};
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
+use weft_telemetry::VERSION;
 
 /// `GET /`.
 pub(super) async fn show(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_api::{Problem, error};
-use weft_broker::sessions::polled::{Group, Named};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names::{namespace_or_default, shown};
-use weft_proto::v1::ErrorCode;
 use axum::extract::{FromRequestParts, Path};
 use http::header::{CONTENT_ENCODING, HeaderName};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
+use weft_api::{Problem, error};
+use weft_broker::sessions::polled::{GroupName, QualifiedName};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names::{namespace_or_default, shown};
+use weft_proto::v1::ErrorCode;
 
 /// The parts of a request that handlers look at.
-pub(super) struct Asked {
+pub(super) struct RequestContext {
     pub(super) caller: Caller,
     pub(super) headers: HeaderMap,
     path: BTreeMap<String, String>,
     query: BTreeMap<String, String>,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Asked {
+impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Asked, Problem> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<RequestContext, Problem> {
         let path = Path::<BTreeMap<String, String>>::from_request_parts(parts, state).await;
         let Path(path) = path.map_err(|wrong| Problem::of_http(StatusCode::BAD_REQUEST, wrong.body_text()))?;
         let mut query = BTreeMap::new();
@@ -34,11 +34,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Asked {
             }
         }
         let caller = parts.extensions.get().cloned().unwrap_or_else(Caller::anonymous);
-        Ok(Asked { caller, headers: parts.headers.clone(), path, query })
+        Ok(RequestContext { caller, headers: parts.headers.clone(), path, query })
     }
 }
 
-impl Asked {
+impl RequestContext {
     /// Refuses parameters that are none of these: one that is misspelt would do nothing.
     pub(super) fn takes(&self, names: &[&str]) -> Result<(), Problem> {
         match self.query.keys().find(|name| !names.contains(&name.as_str())) {
@@ -90,14 +90,14 @@ impl Asked {
     }
 
     /// The topic that the path names, in the namespace that the query does.
-    pub(super) fn topic(&self) -> Named {
+    pub(super) fn topic(&self) -> QualifiedName {
         let namespace = namespace_or_default(self.get("namespace").unwrap_or_default()).to_owned();
-        Named { namespace, name: self.named("topic") }
+        QualifiedName { namespace, name: self.named("topic") }
     }
 
     /// The group of the topic that the path names.
-    pub(super) fn group(&self) -> Group {
-        Group { topic: self.topic(), name: self.named("group") }
+    pub(super) fn group(&self) -> GroupName {
+        GroupName { topic: self.topic(), name: self.named("group") }
     }
 
     /// A part of the path.

@@ -2,13 +2,13 @@
 
 use std::future::pending;
 
-use weft_api::over;
-use weft_host::Io;
-use weft_mesh::{Client, Failure, Part, Source, Target, Thrift, ThriftAnswer};
-use weft_net::budget::Grant;
-use weft_proto::v1::{Error, ErrorCode};
 use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
+use weft_api::over;
+use weft_host::Io;
+use weft_mesh::{BodyPart, BodySink, BodySource, CallClient, CallError, ThriftAnswer, ThriftPool};
+use weft_net::budget::MemoryGrant;
+use weft_proto::v1::{Error, ErrorCode};
 
 /// Bytes that are read of what comes behind a call, while it is open.
 pub(super) const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -20,7 +20,7 @@ pub(super) struct Waiting<'a> {
     /// What follows the call.
     buffer: &'a mut BytesMut,
     /// What the connection holds, and the call with it.
-    grant: &'a mut Grant,
+    grant: &'a mut MemoryGrant,
     answer: Option<ThriftAnswer>,
     result: Vec<u8>,
     bytes_max: usize,
@@ -33,14 +33,14 @@ impl<'a> Waiting<'a> {
     pub(super) fn new(
         io: Option<&'a mut Box<dyn Io>>,
         buffer: &'a mut BytesMut,
-        grant: &'a mut Grant,
+        grant: &'a mut MemoryGrant,
         bytes_max: usize,
     ) -> Waiting<'a> {
         Waiting { io, buffer, grant, answer: None, result: Vec::new(), bytes_max, refusal: None }
     }
 
     /// The answer, once the call has ended so.
-    pub(super) fn end(self, ended: Result<(), Failure>) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
+    pub(super) fn end(self, ended: Result<(), CallError>) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         match (ended, self.refusal) {
             (Err(_), Some(refusal)) => Err(refusal.into()),
             (Err(failure), None) => Err(failure),
@@ -48,16 +48,16 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    fn refuse(&mut self, limit: &str, max: u64, why: &str) -> Failure {
+    fn refuse(&mut self, limit: &str, max: u64, why: &str) -> CallError {
         let message = format!("the call has run, but {why}: {limit} is {max}");
         self.refusal = Some(over(ErrorCode::OutcomeUnknown, limit, max, message));
-        Failure::Gone
+        CallError::Gone
     }
 }
 
-impl Target<Thrift> for Waiting<'_> {
-    async fn put(&mut self, part: Part<Thrift>) -> Result<(), Failure> {
-        let Part::Data(data, _) = part else { return Ok(()) };
+impl BodySink<ThriftPool> for Waiting<'_> {
+    async fn put(&mut self, part: BodyPart<ThriftPool>) -> Result<(), CallError> {
+        let BodyPart::Data(data, _) = part else { return Ok(()) };
         let bytes = self.result.len() + data.len();
         if bytes > self.bytes_max {
             return Err(self.refuse("thrift.message_bytes_max", self.bytes_max as u64, "its answer is too large"));
@@ -70,12 +70,12 @@ impl Target<Thrift> for Waiting<'_> {
         Ok(())
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         if let Some(io) = &mut self.io {
             while self.buffer.len() < AHEAD_BYTES_MAX {
                 self.buffer.reserve(1 << 10);
                 if io.read_buf(self.buffer).await.unwrap_or_default() == 0 {
-                    return Err(Failure::Gone);
+                    return Err(CallError::Gone);
                 }
             }
         }
@@ -83,8 +83,8 @@ impl Target<Thrift> for Waiting<'_> {
     }
 }
 
-impl Client<Thrift> for Waiting<'_> {
-    async fn head(&mut self, head: ThriftAnswer, _end: bool) -> Result<(), Failure> {
+impl CallClient<ThriftPool> for Waiting<'_> {
+    async fn head(&mut self, head: ThriftAnswer, _end: bool) -> Result<(), CallError> {
         // A call that is made again has had a part of another answer.
         self.result.clear();
         self.answer = Some(head);
@@ -100,9 +100,9 @@ impl Client<Thrift> for Waiting<'_> {
 /// The arguments of a call.
 pub(super) struct Arguments(pub(super) Option<Bytes>);
 
-impl Source<Thrift> for Arguments {
-    async fn next(&mut self) -> Result<Part<Thrift>, Failure> {
-        Ok(self.0.take().map_or(Part::End, |data| Part::Data(data, true)))
+impl BodySource<ThriftPool> for Arguments {
+    async fn next(&mut self) -> Result<BodyPart<ThriftPool>, CallError> {
+        Ok(self.0.take().map_or(BodyPart::End, |data| BodyPart::Data(data, true)))
     }
 
     fn release(&mut self, _bytes: usize) {}

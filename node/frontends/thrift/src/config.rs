@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use weft_cluster::registry::names;
-use weft_tls::ServerTlsConfig;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_cluster::registry::names;
+use weft_tls::ServerTlsConfig;
 
 /// The door for Thrift clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,30 +5,30 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use weft_api::{error, reason};
 use weft_cluster::caller::Caller;
 use weft_cluster::connections;
 use weft_cluster::registry::names::shown;
 use weft_cluster::route;
-use weft_host::{Connection, Io, Place, hang_up};
-use weft_mesh::{Call, Failure, ThriftAnswer};
-use weft_net::budget::Grant;
+use weft_host::{Connection, ConnectionPermit, Io, hang_up};
+use weft_mesh::{CallError, CallSpec, ThriftAnswer};
+use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
-use weft_telemetry::Counted;
+use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{
     self as wire, Envelope, Head, Header, Message, MessageType, Messages, Opening, Protocol, Transport,
 };
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use super::Inner;
 use super::api;
 use super::client::{AHEAD_BYTES_MAX, Arguments, Waiting};
 use super::errors;
 use super::metrics::Ending;
-use super::route::Asked;
+use super::route::RoutedCall;
 
 /// What a connection costs beside its messages: its task, and what is read behind a call.
 const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
@@ -39,7 +39,7 @@ const READ_BYTES: usize = 8 << 10;
 pub(super) async fn serve(
     door: &Arc<Inner>,
     connection: Connection,
-    place: &Place,
+    place: &ConnectionPermit,
     service: &str,
     stop: CancellationToken,
 ) {
@@ -98,7 +98,7 @@ pub(super) struct Served<'a> {
     /// What has come and is no whole message.
     pub(super) buffer: BytesMut,
     /// What it holds.
-    pub(super) grant: Grant,
+    pub(super) grant: MemoryGrant,
     /// What its client has begun with Weft's own API.
     pub(super) own: Option<api::Client>,
     /// The node leaves.
@@ -117,7 +117,7 @@ pub(super) enum Then {
 }
 
 impl Served<'_> {
-    async fn run(&mut self, place: &Place, stop: &CancellationToken) -> Result<(), Ending> {
+    async fn run(&mut self, place: &ConnectionPermit, stop: &CancellationToken) -> Result<(), Ending> {
         let Some(transport) = self.detect(place, stop).await? else { return Ok(()) };
         let mut messages = Messages::new(transport, self.door.limits());
         loop {
@@ -135,7 +135,11 @@ impl Served<'_> {
     }
 
     /// What the client speaks; `None` if it says nothing.
-    async fn detect(&mut self, place: &Place, stop: &CancellationToken) -> Result<Option<Transport>, Ending> {
+    async fn detect(
+        &mut self,
+        place: &ConnectionPermit,
+        stop: &CancellationToken,
+    ) -> Result<Option<Transport>, Ending> {
         let opening = if self.wants_tls() {
             let shaken = place.handshake(self.door.config.handshake_timeout, self.open(stop)).await;
             shaken.unwrap_or(Err(Ending::Handshake))?
@@ -239,10 +243,10 @@ impl Served<'_> {
         };
         let door = self.door;
         door.metrics.called(head.protocol, transport);
-        let _open = (door.open.subscribe(), Counted::new(&door.metrics.open));
+        let _open = (door.open.subscribe(), GaugeGuard::new(&door.metrics.open));
         let asked = match self.refusal() {
             Some(refusal) => Err(refusal),
-            None => Asked::read(&head, &envelope, self.service, Instant::now(), door.config.call_timeout),
+            None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), door.config.call_timeout),
         };
         let ended = match &asked {
             Ok(asked) => match (self.caller(asked), door.api.as_ref().filter(|_| asked.is_own())) {
@@ -252,21 +256,21 @@ impl Served<'_> {
             },
             Err(refusal) => Err(refusal.clone().into()),
         };
-        let service = asked.as_ref().map_or("", Asked::service);
+        let service = asked.as_ref().map_or("", RoutedCall::service);
         let (answer, result) = match ended {
             Ok(answered) => answered,
-            Err(Failure::Gone) => {
+            Err(CallError::Gone) => {
                 door.calls.metrics().cancelled.inc();
                 return Ok(Then::End);
             }
-            Err(Failure::Reset(_)) => self.failed(service, &head, error(ErrorCode::Internal, "Thrift has no resets")),
-            Err(Failure::Failed(failed)) => self.failed(service, &head, failed.error),
+            Err(CallError::Reset(_)) => self.failed(service, &head, error(ErrorCode::Internal, "Thrift has no resets")),
+            Err(CallError::Failed(failed)) => self.failed(service, &head, failed.error),
         };
         self.answer(&head, envelope, answer, &result).await
     }
 
     /// The hash of the argument that is the key of a call, where its service says one.
-    fn key(&self, call: &Call<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
+    fn key(&self, call: &CallSpec<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
         let fields = self.door.calls.key_fields(call)?;
         // Arguments that cannot be read are the instance's to refuse.
         let key = wire::field(protocol, arguments, &fields, self.door.limits()).ok()??;
@@ -274,7 +278,7 @@ impl Served<'_> {
     }
 
     /// Who makes a call.
-    fn caller(&self, asked: &Asked) -> Result<Caller, Error> {
+    fn caller(&self, asked: &RoutedCall) -> Result<Caller, Error> {
         let access = &self.door.access;
         let caller = access.caller(asked.token.as_deref(), self.certified.as_ref(), self.remote)?;
         if asked.is_own() {
@@ -287,9 +291,9 @@ impl Served<'_> {
     async fn call(
         &mut self,
         caller: Caller,
-        asked: &Asked,
+        asked: &RoutedCall,
         arguments: Bytes,
-    ) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
+    ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         let mut call = asked.call(caller);
         let default = || self.door.calls.default_deadline(call.namespace, call.service);
         call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
@@ -299,7 +303,7 @@ impl Served<'_> {
         let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
         let carried = self.door.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
         let deadline = call.deadline.unwrap_or_else(Instant::now);
-        let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(Failure::late()));
+        let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(CallError::late()));
         client.end(carried)
     }
 

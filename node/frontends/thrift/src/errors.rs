@@ -1,12 +1,12 @@
 //! What is said to a client whose messages cannot be served, or whose calls fail here.
 
+use bytes::Buf;
+use tokio_util::sync::CancellationToken;
 use weft_api::{over, reason};
 use weft_cluster::errors::{Thrift, thrift_of};
 use weft_mesh::ThriftAnswer;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift_wire::{self as wire, Envelope, Exception, Head, Header, Http, MessageType, NAME_BYTES_MAX, Transport};
-use bytes::Buf;
-use tokio_util::sync::CancellationToken;
 
 use super::connection::{Served, Then};
 use super::metrics::Ending;

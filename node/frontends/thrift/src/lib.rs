@@ -15,39 +15,39 @@ mod tests;
 
 use std::sync::Arc;
 
-use weft_auth::Access;
-use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
-use weft_mesh::{Calls, Thrift};
-use weft_net::budget::Budget;
-use weft_thrift_wire::Limits;
-use weft_tls::ServerTls;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
+use weft_auth::Authenticator;
+use weft_host::{AcceptMetrics, Acceptor, ConnectionLimits, Listener, Tasks};
+use weft_mesh::{CallProxy, ThriftPool};
+use weft_net::budget::MemoryBudget;
+use weft_thrift_wire::Limits;
+use weft_tls::ServerTls;
 
-pub use api::Api;
+pub use api::ThriftApi;
 pub use config::ThriftConfig;
 
 use metrics::Metrics;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
+pub struct ThriftListener {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     /// This node's name, for exceptions.
     node: String,
-    calls: Calls<Thrift>,
+    calls: CallProxy<ThriftPool>,
     /// `None`: there are only users' services.
-    api: Option<Api>,
-    access: Access,
+    api: Option<ThriftApi>,
+    access: Authenticator,
     config: ThriftConfig,
     metrics: Metrics,
     accept_metrics: AcceptMetrics,
-    budget: Budget,
+    budget: MemoryBudget,
     tasks: Tasks,
     /// `None`: the ports have none.
     tls: Option<Arc<ServerTls>>,
@@ -62,20 +62,20 @@ impl Inner {
     }
 }
 
-impl Door {
+impl ThriftListener {
     /// A door of the node `name` in front of `calls` and `api`. `tls`: what `thrift.tls` names.
     pub fn new(
         name: &str,
-        calls: Calls<Thrift>,
-        (api, access): (Option<Api>, Access),
+        calls: CallProxy<ThriftPool>,
+        (api, access): (Option<ThriftApi>, Authenticator),
         config: ThriftConfig,
         tls: Option<Arc<ServerTls>>,
         tasks: Tasks,
-    ) -> Door {
+    ) -> ThriftListener {
         let metrics = Metrics::default();
-        let budget = Budget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone());
+        let budget = MemoryBudget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone());
         let (node, accept_metrics, open) = (name.to_owned(), AcceptMetrics::default(), watch::Sender::new(()));
-        Door {
+        ThriftListener {
             inner: Arc::new(Inner {
                 node,
                 calls,

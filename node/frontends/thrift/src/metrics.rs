@@ -1,12 +1,12 @@
 //! What the door for Thrift clients counts.
 
-use weft_thrift_wire::{Protocol, Transport};
-use weft_tls::CertificateMetrics;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_thrift_wire::{Protocol, Transport};
+use weft_tls::CertificateMetrics;
 
 /// Why a connection was ended by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]

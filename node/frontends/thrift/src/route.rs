@@ -3,16 +3,16 @@
 use std::num::ParseIntError;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use weft_api::error;
 use weft_auth::TOKEN;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::names::{THRIFT, THRIFT_OWN};
 use weft_cluster::route;
-use weft_mesh::{Call, ThriftRequest};
+use weft_mesh::{CallSpec, ThriftRequest};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 use weft_thrift_wire::{Envelope, Head, Header, MessageType};
-use tokio::time::Instant;
 
 /// The service that is Weft's own API.
 const OWN: &str = "Weft";
@@ -30,7 +30,7 @@ const TIMEOUT_MS: &str = "weft-timeout-ms";
 
 /// A call as its client has made it.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct RoutedCall {
     /// With what begins the names of Thrift services.
     service: String,
     namespace: String,
@@ -49,7 +49,7 @@ pub(super) struct Asked {
     pub(super) request: ThriftRequest,
 }
 
-impl Asked {
+impl RoutedCall {
     /// Reads what a message asks for. `service`: that of the port, for calls that name none.
     ///
     /// The service is, in this order: what is before the colon of a multiplexed call, THeader's `service`, the path of an
@@ -63,7 +63,7 @@ impl Asked {
         service: &str,
         now: Instant,
         timeout: Duration,
-    ) -> Result<Asked, Error> {
+    ) -> Result<RoutedCall, Error> {
         let is_oneway = match head.kind {
             MessageType::Call => false,
             MessageType::Oneway => true,
@@ -93,7 +93,7 @@ impl Asked {
         let mut request = ThriftRequest::new(service, method, head.protocol, is_oneway);
         request.info = header.info.iter().filter(|(name, _)| name != HOPS && name != TOKEN).cloned().collect();
         request.info.push((HOPS.to_owned(), hops.saturating_add(1).to_string()));
-        Ok(Asked {
+        Ok(RoutedCall {
             service: format!("{THRIFT}{service}"),
             namespace: header.get(NAMESPACE).unwrap_or_default().to_owned(),
             method: method.to_owned(),
@@ -140,8 +140,8 @@ impl Asked {
     }
 
     /// The same for those who decide about calls.
-    pub(super) fn call(&self, caller: Caller) -> Call<'_> {
-        Call {
+    pub(super) fn call(&self, caller: Caller) -> CallSpec<'_> {
+        CallSpec {
             caller,
             client: &self.client,
             namespace: &self.namespace,
@@ -164,7 +164,7 @@ mod tests {
 
     fn read(name: &str, envelope: &Envelope, port: &str) -> Result<(String, String), ErrorCode> {
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
-        let asked = Asked::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
+        let asked = RoutedCall::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
         asked.map(|asked| (asked.service, asked.method)).map_err(|error| error.code())
     }
 
@@ -187,7 +187,7 @@ mod tests {
         let info = vec![(CALLER.to_owned(), "shop.Orders".to_owned())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
-        let asked = Asked::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        let asked = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
         assert_eq!(asked.call(Caller::anonymous()).client, "shop.Orders");
     }
 }

@@ -11,26 +11,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_auth::Access;
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use weft_auth::Authenticator;
 use weft_cluster::ids::NodeId;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Connection, Host, Listener};
-use weft_mesh::testing::{MemoryNet, Node, authority, pair, record, view};
-use weft_mesh::{CallsConfig, Thrift};
+use weft_mesh::testing::{MemoryNet, MeshTestNode, authority, pair, record, view};
+use weft_mesh::{CallsConfig, ThriftPool};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{
     Envelope, Error, Exception, Head, Header, Http, Limits, Message, MessageType, Messages, Protocol, Transport,
 };
 use weft_tls::{HTTP1, ServerTls, ServerTlsConfig};
-use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
-use tokio_rustls::TlsConnector;
-use tokio_util::sync::CancellationToken;
 
 use super::metrics::Ending;
-use super::{Door, ThriftConfig};
+use super::{ThriftConfig, ThriftListener};
 
 /// The struct {1: "tea"} in binary.
 const TEA: &[u8] = b"\x0b\x00\x01\x00\x00\x00\x03tea\x00";
@@ -42,10 +42,10 @@ fn speaks(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<Thrift
     Some(ThriftInstance { transport: transport.into(), protocol: protocol.into(), ..Default::default() })
 }
 
-fn door(node: &Node<Thrift>, config: ThriftConfig) -> Door {
+fn door(node: &MeshTestNode<ThriftPool>, config: ThriftConfig) -> ThriftListener {
     let host = Arc::new(Production::new(Arc::new(OsDisk)));
     let tls = ServerTls::open_if_on(host, &config.tls, &[HTTP1]).expect("good files");
-    Door::new("n1", node.calls.clone(), (None, Access::off()), config, tls, node.tasks.clone())
+    ThriftListener::new("n1", node.calls.clone(), (None, Authenticator::off()), config, tls, node.tasks.clone())
 }
 
 /// A port with its clients, the first to come at the end.
@@ -74,12 +74,17 @@ pub(super) struct Client {
 }
 
 impl Client {
-    fn connect(door: &Door, transport: Transport) -> Client {
+    fn connect(door: &ThriftListener, transport: Transport) -> Client {
         Client::connect_to(door, transport, "Echo", CancellationToken::new())
     }
 
     /// To a port of `service`.
-    pub(super) fn connect_to(door: &Door, transport: Transport, service: &str, stop: CancellationToken) -> Client {
+    pub(super) fn connect_to(
+        door: &ThriftListener,
+        transport: Transport,
+        service: &str,
+        stop: CancellationToken,
+    ) -> Client {
         let (near, far) = duplex(64 << 10);
         door.serve(Box::new(Port(vec![far])), service.to_owned(), stop);
         Client::over(near, transport)
@@ -160,14 +165,14 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
     called
 }
 
-fn instances(node: &Node<Thrift>, records: &[InstanceRecord]) {
+fn instances(node: &MeshTestNode<ThriftPool>, records: &[InstanceRecord]) {
     node.view.send_replace(Arc::new(view(node.id(), records, &[])));
 }
 
 /// A node that is the home of instances at these ports.
-async fn home(ports: &[u16]) -> (Arc<MemoryNet>, Node<Thrift>) {
+async fn home(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &Vec::from_iter(ports.iter().map(|port| record((*port).into(), node.id(), *port))));
     (net, node)
 }
@@ -179,7 +184,7 @@ fn string(bytes: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn every_client_reaches_every_instance_through_two_nodes() {
-    let (net, near, far) = pair::<Thrift>(2).await;
+    let (net, near, far) = pair::<ThriftPool>(2).await;
     let door = door(&near, ThriftConfig::default());
     for (at, transport) in TRANSPORTS.into_iter().enumerate() {
         for protocol in [ThriftProtocol::Binary, ThriftProtocol::Compact] {
@@ -219,7 +224,7 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
 #[tokio::test]
 async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it() {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     let called = serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
     let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
@@ -254,7 +259,7 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
 #[tokio::test]
 async fn a_oneway_call_goes_on_when_its_client_has_gone() {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &[record(1, node.id(), 80)]);
     let called = serve(&net, 80, Transport::Framed);
     let door = door(&node, ThriftConfig::default());
@@ -272,7 +277,7 @@ async fn a_oneway_call_goes_on_when_its_client_has_gone() {
 
 #[tokio::test]
 async fn what_is_no_thrift_ends_its_connection_alone() {
-    let node = Node::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
     assert_eq!(node.id(), NodeId(1));
     let door = door(&node, ThriftConfig { read_timeout: Duration::from_millis(500), ..ThriftConfig::default() });
     for (bytes, why) in [
@@ -320,7 +325,7 @@ async fn misbehave(mut io: DuplexStream) {
 #[tokio::test]
 async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &[record(1, node.id(), 80)]);
     let mut taken = net.take(80);
     tokio::spawn(async move {
@@ -352,7 +357,7 @@ async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
 #[tokio::test]
 async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
     let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
@@ -368,7 +373,7 @@ async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() 
 
 #[tokio::test]
 async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_may_speak() {
-    let node = Node::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
     let door = door(&node, ThriftConfig::default());
     for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(Header::default())] {
         let mut client = Client::connect(&door, Transport::Unframed);
@@ -391,7 +396,7 @@ async fn echo(mut io: impl AsyncRead + AsyncWrite + Unpin) -> Message {
 #[tokio::test]
 async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
     let net = MemoryNet::new();
-    let node = Node::<Thrift>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));

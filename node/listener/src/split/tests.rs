@@ -1,7 +1,7 @@
 //! Large frames reach the decoder as several small ones, however their bytes are chunked.
 
 use prometheus_client::metrics::gauge::Gauge;
-use weft_net::budget::Budget;
+use weft_net::budget::MemoryBudget;
 use weft_proto::v1::publish_stream_request::Frame as PublishFrame;
 use weft_proto::v1::subscribe_request::Frame as SubscribeFrame;
 use weft_proto::v1::{Event, ExtendFrame, OffsetRange, PublishStreamRequest, SubscribeRequest};
@@ -15,7 +15,7 @@ fn framed(message: &impl Message) -> Vec<u8> {
 
 /// The bytes that the decoder receives, or the error's message.
 fn output(path: &str, body: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, String> {
-    let budget = Budget::new(64 << 20, Gauge::default());
+    let budget = MemoryBudget::new(64 << 20, Gauge::default());
     let mut split = SplitMessages::new(path, Messages::new(path, 9 << 20, &budget));
     let mut output = Vec::new();
     for chunk in body.chunks(chunk_bytes) {

@@ -17,7 +17,7 @@ async fn head(client: &mut SendRequest<Bytes>, path: &str, authorization: Option
 #[tokio::test]
 async fn callers_are_named_and_nobody_asks_the_api_unknown() {
     let token = Token::write(1, &[7; 32]);
-    let house = House::open_for(ApiConfig::default(), None, Access::of_alice(&token));
+    let house = House::open_for(ApiConfig::default(), None, Authenticator::of_alice(&token));
     let mut client = house.client().await;
     check(&mut client).await.expect("health is for everybody");
     let bearer = format!("Bearer {token}");

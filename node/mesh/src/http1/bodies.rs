@@ -5,25 +5,25 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use weft_host::BoxFuture;
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use weft_host::BoxFuture;
 
-use crate::{Client, Failure, Part, Protocol, Source, Target};
+use crate::{BodyPart, BodySink, BodySource, CallClient, CallError, Protocol};
 
 /// A body that a call takes.
-pub struct Given<B: Body> {
+pub struct HttpBodySource<B: Body> {
     body: B,
-    failure: fn(B::Error) -> Failure,
+    failure: fn(B::Error) -> CallError,
 }
 
-impl<B: Body> Given<B> {
+impl<B: Body> HttpBodySource<B> {
     /// `failure` says what it means when the body breaks.
-    pub fn new(body: B, failure: fn(B::Error) -> Failure) -> Given<B> {
-        Given { body, failure }
+    pub fn new(body: B, failure: fn(B::Error) -> CallError) -> HttpBodySource<B> {
+        HttpBodySource { body, failure }
     }
 
     pub(super) fn body(&mut self) -> &mut B {
@@ -31,19 +31,19 @@ impl<B: Body> Given<B> {
     }
 }
 
-impl<P, B> Source<P> for Given<B>
+impl<P, B> BodySource<P> for HttpBodySource<B>
 where
     P: Protocol<Trailers = HeaderMap>,
     B: Body<Data = Bytes> + Send + Unpin,
 {
-    async fn next(&mut self) -> Result<Part<P>, Failure> {
+    async fn next(&mut self) -> Result<BodyPart<P>, CallError> {
         loop {
-            let Some(frame) = self.body.frame().await else { return Ok(Part::End) };
+            let Some(frame) = self.body.frame().await else { return Ok(BodyPart::End) };
             match frame.map_err(self.failure)?.into_data() {
                 Ok(data) if data.is_empty() => {}
                 // Bodies that are translated on the way do not know which part is their last.
-                Ok(data) => return Ok(Part::Data(data, self.body.is_end_stream())),
-                Err(frame) => return Ok(frame.into_trailers().map_or(Part::End, Part::Trailers)),
+                Ok(data) => return Ok(BodyPart::Data(data, self.body.is_end_stream())),
+                Err(frame) => return Ok(frame.into_trailers().map_or(BodyPart::End, BodyPart::Trailers)),
             }
         }
     }
@@ -58,35 +58,35 @@ enum Piece {
 }
 
 /// What a call has given and nobody has read. The call goes on only while it is read, in the same task: so nobody has to be woken.
-type Place = Arc<Mutex<Option<Piece>>>;
+type PieceSlot = Arc<Mutex<Option<Piece>>>;
 
 /// Makes a call by `work`, which answers to the client that it is given. The body that is returned drives it on as it is read, and
 /// cancels it when it is dropped.
 ///
 /// # Errors
 /// `work` has failed before there was an answer.
-pub async fn answer<W>(work: impl FnOnce(Taker) -> W) -> Result<Response<Answering>, Failure>
+pub async fn answer<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
 where
-    W: Future<Output = Result<(), Failure>> + Send + 'static,
+    W: Future<Output = Result<(), CallError>> + Send + 'static,
 {
-    let place = Place::default();
-    let work = Box::pin(work(Taker { place: place.clone(), answered: false }));
-    let mut answering = Answering { work: Some(work), place, failure: None, has_yielded: false };
+    let place = PieceSlot::default();
+    let work = Box::pin(work(HttpResponseSink { place: place.clone(), answered: false }));
+    let mut answering = PendingResponse { work: Some(work), place, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx)).await {
         Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
-        _ => Err(answering.failure.take().unwrap_or(Failure::Gone)),
+        _ => Err(answering.failure.take().unwrap_or(CallError::Gone)),
     }
 }
 
 /// Passes an answer on, as fast as it is read.
-pub struct Taker {
-    place: Place,
+pub struct HttpResponseSink {
+    place: PieceSlot,
     answered: bool,
 }
 
-impl Taker {
+impl HttpResponseSink {
     /// Waits until what was given before has been read.
-    async fn give(&self, piece: Piece) -> Result<(), Failure> {
+    async fn give(&self, piece: Piece) -> Result<(), CallError> {
         let mut piece = Some(piece);
         poll_fn(|_| {
             let mut place = self.place.lock();
@@ -100,24 +100,24 @@ impl Taker {
     }
 }
 
-impl<P: Protocol<Trailers = HeaderMap>> Target<P> for Taker {
-    async fn put(&mut self, part: Part<P>) -> Result<(), Failure> {
+impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
+    async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
-            Part::Data(data, _) if data.is_empty() => Ok(()),
-            Part::Data(data, _) => self.give(Piece::Frame(Frame::data(data))).await,
-            Part::Trailers(trailers) => self.give(Piece::Frame(Frame::trailers(trailers))).await,
-            Part::End => Ok(()),
+            BodyPart::Data(data, _) if data.is_empty() => Ok(()),
+            BodyPart::Data(data, _) => self.give(Piece::Frame(Frame::data(data))).await,
+            BodyPart::Trailers(trailers) => self.give(Piece::Frame(Frame::trailers(trailers))).await,
+            BodyPart::End => Ok(()),
         }
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         // The call is dropped with its answer.
         pending().await
     }
 }
 
-impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> Client<P> for Taker {
-    async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), Failure> {
+impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> for HttpResponseSink {
+    async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), CallError> {
         self.answered = true;
         self.give(Piece::Head(head)).await
     }
@@ -128,15 +128,15 @@ impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> Client<P> for T
 }
 
 /// A call and what has come of it: the one goes on while the other is waited for.
-pub struct Answering {
-    work: Option<BoxFuture<'static, Result<(), Failure>>>,
-    place: Place,
-    failure: Option<Failure>,
+pub struct PendingResponse {
+    work: Option<BoxFuture<'static, Result<(), CallError>>>,
+    place: PieceSlot,
+    failure: Option<CallError>,
     /// Its reader has had a turn to write what came before the failure.
     has_yielded: bool,
 }
 
-impl Answering {
+impl PendingResponse {
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         if let Some(work) = &mut self.work
             && let Poll::Ready(ended) = work.as_mut().poll(cx)
@@ -151,7 +151,7 @@ impl Answering {
     }
 }
 
-impl Body for Answering {
+impl Body for PendingResponse {
     type Data = Bytes;
     type Error = &'static str;
 

@@ -8,9 +8,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use weft_host::BoxFuture;
-use weft_net::endpoint::Wire;
-use weft_telemetry::Counted;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, TRANSFER_ENCODING};
 use http::{Request, Response};
@@ -19,8 +16,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
+use weft_host::BoxFuture;
+use weft_net::endpoint::OpenConnection;
+use weft_telemetry::GaugeGuard;
 
-use super::pool::Http;
+use super::pool::Http1Pool;
 use super::request_body::Sent;
 use crate::idle::Age;
 
@@ -37,7 +37,11 @@ impl Connection {
     ///
     /// # Errors
     /// hyper's own.
-    pub(super) async fn new(wire: Wire<Counted>, head_bytes_max: usize, age: Age) -> hyper::Result<Connection> {
+    pub(super) async fn new(
+        wire: OpenConnection<GaugeGuard>,
+        head_bytes_max: usize,
+        age: Age,
+    ) -> hyper::Result<Connection> {
         let shaken = http1::Builder::new().max_buf_size(head_bytes_max).handshake(TokioIo::new(wire)).await;
         let (requests, connection) = shaken?;
         Ok(Connection { requests, driver: Some(Box::pin(connection.with_upgrades())), age })
@@ -66,13 +70,13 @@ impl AsRef<Age> for Connection {
 /// A request's connection. Dropped, it is there for the next one if all of the answer has come, and closed otherwise.
 pub(super) struct Lease {
     connection: Option<Connection>,
-    pool: Arc<Http>,
+    pool: Arc<Http1Pool>,
     /// Something may come behind the answer that would be taken for the next one: the connection is closed then.
     is_last: bool,
 }
 
 impl Lease {
-    pub(super) fn new(connection: Connection, pool: Arc<Http>) -> Lease {
+    pub(super) fn new(connection: Connection, pool: Arc<Http1Pool>) -> Lease {
         Lease { connection: Some(connection), pool, is_last: false }
     }
 

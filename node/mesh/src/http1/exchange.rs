@@ -6,18 +6,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_proto::v1::ErrorCode;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::Body;
 use tokio::time::{Instant, timeout};
+use weft_proto::v1::ErrorCode;
 
-use super::bodies::Given;
+use super::bodies::HttpBodySource;
 use super::connection::Answer;
-use super::pool::Http;
-use super::{Request, TIMEOUT, request_body, upgrade};
-use crate::body::{Client, Opening, Part, Source, pass_and_stay};
-use crate::failure::Failure;
+use super::pool::Http1Pool;
+use super::{HttpRequest, TIMEOUT, request_body, upgrade};
+use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::failure::CallError;
 use crate::relay::{beside, relay};
 
 /// How long the head of an answer waits for the beginning of a body whose length it gives.
@@ -27,17 +27,17 @@ const STREAM_HEAD_WAIT: Duration = Duration::from_millis(20);
 
 /// Brings a request to the instance, and its answer to `client`. An instance that fails it is checked at once.
 pub(super) async fn carry(
-    pool: &Arc<Http>,
-    request: &mut Opening<'_, Http, impl Source<Http>>,
-    client: &mut impl Client<Http>,
+    pool: &Arc<Http1Pool>,
+    request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let carried = match upgrade::is_asked(request.head()) {
         // They stay for long, and are as many as their clients' connections. A box of its own takes no room in other calls.
         true => Box::pin(upgrade::carry(pool, request, client, on_head)).await,
         false => ask(pool, request, client, on_head).await,
     };
-    if let Err(Failure::Failed(failed)) = &carried
+    if let Err(CallError::Failed(failed)) = &carried
         && (failed.unreachable || !failed.not_sent)
     {
         pool.failed(&format!("{}: {}", pool.endpoint, failed.error.message));
@@ -46,11 +46,11 @@ pub(super) async fn carry(
 }
 
 async fn ask(
-    pool: &Arc<Http>,
-    request: &mut Opening<'_, Http, impl Source<Http>>,
-    client: &mut impl Client<Http>,
+    pool: &Arc<Http1Pool>,
+    request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let _place = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
     let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
     frame(&mut head, request.is_empty());
@@ -64,13 +64,13 @@ async fn ask(
         let (head, body) = answer.map_err(|error| failure(&error))?.into_parts();
         probe.passed();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
-            return Err(Failure::unknown("the instance has changed to another protocol unasked"));
+            return Err(CallError::unknown("the instance has changed to another protocol unasked"));
         }
         let mut answer = Response::new(());
         (*answer.status_mut(), *answer.headers_mut()) = (head.status, head.headers);
         let end = body.is_end_stream();
         let wait = if body.size_hint().exact().is_some() { HEAD_WAIT } else { STREAM_HEAD_WAIT };
-        let mut body = Driven { first: None, rest: Given::new(Answer { body, lease }, broken) };
+        let mut body = Driven { first: None, rest: HttpBodySource::new(Answer { body, lease }, broken) };
         // Many servers write the head by itself. Once that has gone out, a failure can neither be told nor tried again.
         if !end {
             body.first = timeout(wait, body.next()).await.ok().transpose()?;
@@ -83,28 +83,28 @@ async fn ask(
 /// An answer on its way to the client.
 struct Driven {
     /// What has come before the head went out.
-    first: Option<Part<Http>>,
-    rest: Given<Answer>,
+    first: Option<BodyPart<Http1Pool>>,
+    rest: HttpBodySource<Answer>,
 }
 
-impl Source<Http> for Driven {
-    async fn next(&mut self) -> Result<Part<Http>, Failure> {
+impl BodySource<Http1Pool> for Driven {
+    async fn next(&mut self) -> Result<BodyPart<Http1Pool>, CallError> {
         match self.first.take() {
             Some(part) => Ok(part),
-            None => Source::<Http>::next(&mut self.rest).await,
+            None => BodySource::<Http1Pool>::next(&mut self.rest).await,
         }
     }
 
     fn release(&mut self, _: usize) {}
 
-    async fn read_ahead(&mut self) -> Failure {
+    async fn read_ahead(&mut self) -> CallError {
         // The request may still be going out on the connection, which nobody else drives.
         self.rest.body().lease.drive(pending()).await
     }
 }
 
 /// The head as the instance gets it, with what is `left` of the deadline.
-pub(super) fn to_instance(head: &Request, left: Option<Duration>, pool: &Http) -> http::Request<()> {
+pub(super) fn to_instance(head: &HttpRequest, left: Option<Duration>, pool: &Http1Pool) -> http::Request<()> {
     let mut request = http::Request::new(());
     *request.method_mut() = head.0.method().clone();
     // The connection has been made: only the path is sent.
@@ -146,17 +146,19 @@ pub(super) fn frame(request: &mut http::Request<()>, ended: bool) {
 }
 
 /// What it means that there is no answer.
-pub(super) fn failure(error: &hyper::Error) -> Failure {
+pub(super) fn failure(error: &hyper::Error) -> CallError {
     let reason = reason(error);
     match error.is_canceled() {
-        true => Failure::refused(ErrorCode::Unreachable, format!("the connection to the instance had ended: {reason}")),
-        false => Failure::unknown(format!("the instance has not answered: {reason}")),
+        true => {
+            CallError::refused(ErrorCode::Unreachable, format!("the connection to the instance had ended: {reason}"))
+        }
+        false => CallError::unknown(format!("the instance has not answered: {reason}")),
     }
 }
 
 /// An answer that has begun does not come to its end.
-fn broken(error: hyper::Error) -> Failure {
-    Failure::unknown(format!("the connection to the instance broke before its answer was whole: {}", reason(&error)))
+fn broken(error: hyper::Error) -> CallError {
+    CallError::unknown(format!("the connection to the instance broke before its answer was whole: {}", reason(&error)))
 }
 
 /// What is at the bottom of an error.

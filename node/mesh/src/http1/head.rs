@@ -1,8 +1,8 @@
 //! Heads of HTTP requests as links carry them. Answers have the same as those of gRPC.
 
+use http::{Method, Uri};
 use weft_cluster::caller::Trace;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
-use http::{Method, Uri};
 
 use crate::protocol::{Fields, Head};
 
@@ -11,9 +11,9 @@ const METHOD: &[u8] = b":method";
 
 /// What goes before the body of a request. Its target is a path; `host` is a header.
 #[derive(Debug)]
-pub struct Request(pub http::Request<()>);
+pub struct HttpRequest(pub http::Request<()>);
 
-impl Head for Request {
+impl Head for HttpRequest {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         let method = (METHOD, self.0.method().as_str().as_bytes());
         let headers = self.0.headers().iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
@@ -22,7 +22,7 @@ impl Head for Request {
     }
 
     fn traced(&self, trace: &Trace) -> Option<Self> {
-        self.0.traced(trace).map(Request)
+        self.0.traced(trace).map(HttpRequest)
     }
 
     fn protocol(&self) -> CallProtocol {
@@ -38,6 +38,6 @@ impl Head for Request {
         let mut request = http::Request::new(());
         *request.headers_mut() = Head::read(Fields { headers: fields.headers, ..Fields::default() })?;
         (*request.method_mut(), *request.uri_mut()) = (method, path);
-        Ok(Request(request))
+        Ok(HttpRequest(request))
     }
 }

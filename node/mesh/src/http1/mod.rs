@@ -12,17 +12,17 @@ pub mod testing;
 mod tests;
 mod upgrade;
 
+use http::header::HOST;
+use http::{HeaderMap, HeaderName, Uri};
 use weft_cluster::errors::error;
 use weft_cluster::registry::HttpKey;
 use weft_cluster::route;
 use weft_proto::v1::{Error, ErrorCode};
-use http::header::HOST;
-use http::{HeaderMap, HeaderName, Uri};
 
-pub use head::Request;
-pub use pool::Http;
+pub use head::HttpRequest;
+pub use pool::Http1Pool;
 
-use super::Calls;
+use super::CallProxy;
 
 /// The client's deadline, as "1500ms" or "5s"; an instance is told what is left of it.
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
@@ -32,7 +32,7 @@ const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
 const KEY: HeaderName = HeaderName::from_static("weft-key");
 
 /// The service that a request is for.
-pub struct Found {
+pub struct HttpRoute {
     /// Its namespace.
     pub namespace: String,
     /// Its name, "http:shop".
@@ -41,9 +41,9 @@ pub struct Found {
     pub key: Option<u64>,
 }
 
-impl Calls<Http> {
+impl CallProxy<Http1Pool> {
     /// The service that takes a request, if one does: see `route::http_service`.
-    pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<Found> {
+    pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let namespace = text(NAMESPACE).unwrap_or_default();
         let host = uri.authority().map(|authority| authority.as_str()).or_else(|| text(HOST)).unwrap_or_default();
@@ -52,14 +52,18 @@ impl Calls<Http> {
         let key = headers.get(KEY).map(|key| key.as_bytes());
         let key = key.or_else(|| service.http_keys().find_map(|place| key_at(place, uri, headers)));
         let record = service.record();
-        Some(Found { namespace: record.namespace.clone(), service: record.name.clone(), key: key.map(route::key_hash) })
+        Some(HttpRoute {
+            namespace: record.namespace.clone(),
+            service: record.name.clone(),
+            key: key.map(route::key_hash),
+        })
     }
 
     /// The same where `find` has found none: the service may have been registered a moment ago, through another node.
     ///
     /// # Errors
     /// It is not known whether there is one.
-    pub async fn find_newest(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<Found>, Error> {
+    pub async fn find_newest(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
         let is_newest = self.router.catch_up(None).await?;
         match self.find(uri, headers) {
             None if !is_newest => {

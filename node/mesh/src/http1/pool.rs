@@ -4,44 +4,44 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::ids::InstanceId;
-use weft_net::endpoint::{Endpoint, Speaks, Wire};
-use weft_proto::internal::v1::InstanceRecord;
-use weft_telemetry::Counted;
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
+use weft_cluster::ids::InstanceId;
+use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_telemetry::GaugeGuard;
 
 use super::connection::{Connection, Lease};
 use super::exchange;
-use super::head::Request;
-use crate::body::{Client, Opening, Source};
+use super::head::HttpRequest;
+use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
-use crate::failure::Failure;
+use crate::failure::CallError;
 use crate::idle::{Age, Probe};
-use crate::{Protocol, Shared};
+use crate::{PoolContext, Protocol};
 
 /// HTTP servers close what is idle after 5 s and less, and would meet the next request with a closed door.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// HTTP: the connections to one instance.
-pub struct Http {
+pub struct Http1Pool {
     id: InstanceId,
-    pub(super) endpoint: Endpoint,
-    pub(super) shared: Arc<Shared>,
+    pub(super) endpoint: InstanceEndpoint,
+    pub(super) shared: Arc<PoolContext>,
     pub(super) room: ConcurrencyLimit,
     /// Those without a request, the last one used at the end.
     idle: Mutex<Vec<Connection>>,
 }
 
-impl Protocol for Http {
-    type Request = Request;
+impl Protocol for Http1Pool {
+    type Request = HttpRequest;
     type Response = Response<()>;
     type Trailers = HeaderMap;
 
-    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Http> {
+    fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
         let room = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
-        let endpoint = Endpoint::of(instance);
-        Arc::new(Http { id: InstanceId(instance.id), endpoint, shared, room, idle: Mutex::default() })
+        let endpoint = InstanceEndpoint::of(instance);
+        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, room, idle: Mutex::default() })
     }
 
     fn fits(&self, instance: &InstanceRecord) -> bool {
@@ -50,10 +50,10 @@ impl Protocol for Http {
 
     fn carry(
         self: &Arc<Self>,
-        request: &mut Opening<'_, Http, impl Source<Http>>,
-        client: &mut impl Client<Http>,
+        request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+        client: &mut impl CallClient<Http1Pool>,
         on_head: &mut (impl FnMut() + Send),
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
+    ) -> impl Future<Output = Result<(), CallError>> + Send {
         exchange::carry(self, request, client, on_head)
     }
 
@@ -63,16 +63,16 @@ impl Protocol for Http {
     }
 }
 
-impl Http {
+impl Http1Pool {
     /// A connection without a request: one that is there, or a new one.
     ///
     /// # Errors
     /// `UNREACHABLE` if none can be opened. Not a byte was sent.
-    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         let connection = match self.take_idle() {
             Some(connection) => connection,
             // A box of its own, so that it takes no room in calls that find one.
-            None => Box::pin(self.open()).await.map_err(Failure::unreachable)?,
+            None => Box::pin(self.open()).await.map_err(CallError::unreachable)?,
         };
         Ok(Lease::new(connection, self.clone()))
     }
@@ -100,11 +100,11 @@ impl Http {
     async fn open(&self) -> Result<Connection, String> {
         let (metrics, config) = (&self.shared.metrics, &self.shared.config);
         let within = config.connect_timeout;
-        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, Speaks::Http1)).await;
+        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, AppProtocol::Http1)).await;
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
             Ok(opened) => {
                 metrics.connects.inc();
-                let wire = Wire::new(opened.io, Counted::new(metrics.connections_open.clone()));
+                let wire = OpenConnection::new(opened.io, GaugeGuard::new(metrics.connections_open.clone()));
                 let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
                 Connection::new(wire, head_bytes_max, Age::new(&self.endpoint, config))
                     .await

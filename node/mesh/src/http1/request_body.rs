@@ -8,20 +8,20 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
-use super::pool::Http;
-use crate::body::{Part, Target};
-use crate::failure::Failure;
+use super::pool::Http1Pool;
+use crate::body::{BodyPart, BodySink};
+use crate::failure::CallError;
 
 /// What hyper reads.
 pub(super) enum Sent {
     /// All of it is here.
     Whole(std::vec::IntoIter<Bytes>),
     /// Parts, as they come; true: the last one has been read.
-    Parts(mpsc::Receiver<Part<Http>>, bool),
+    Parts(mpsc::Receiver<BodyPart<Http1Pool>>, bool),
 }
 
 /// Where parts go; none do if the body was whole.
-pub(super) struct Parts(Option<mpsc::Sender<Part<Http>>>);
+pub(super) struct Parts(Option<mpsc::Sender<BodyPart<Http1Pool>>>);
 
 /// A body that is all here: `whole`, which may be nothing. Or one in two halves: parts go into one, and hyper takes them out of the
 /// other.
@@ -35,23 +35,23 @@ pub(super) fn body(whole: Option<Vec<Bytes>>) -> (Parts, Sent) {
     }
 }
 
-impl Target<Http> for Parts {
-    async fn put(&mut self, part: Part<Http>) -> Result<(), Failure> {
-        let is_last = !matches!(part, Part::Data(_, false));
-        let Some(parts) = &self.0 else { return Err(Failure::Gone) };
-        parts.send(part).await.map_err(|_| Failure::Gone)?;
+impl BodySink<Http1Pool> for Parts {
+    async fn put(&mut self, part: BodyPart<Http1Pool>) -> Result<(), CallError> {
+        let is_last = !matches!(part, BodyPart::Data(_, false));
+        let Some(parts) = &self.0 else { return Err(CallError::Gone) };
+        parts.send(part).await.map_err(|_| CallError::Gone)?;
         if is_last {
             self.0 = None;
         }
         Ok(())
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         match &self.0 {
             None => pending().await,
             Some(parts) => {
                 parts.closed().await;
-                Err(Failure::Gone)
+                Err(CallError::Gone)
             }
         }
     }
@@ -68,11 +68,11 @@ impl Body for Sent {
             Sent::Parts(received, ended) => (received, ended),
         };
         let part = ready!(received.poll_recv(cx));
-        *ended = !matches!(part, Some(Part::Data(_, false)));
+        *ended = !matches!(part, Some(BodyPart::Data(_, false)));
         Poll::Ready(match part {
-            Some(Part::Data(data, _)) => Some(Ok(Frame::data(data))),
-            Some(Part::Trailers(trailers)) => Some(Ok(Frame::trailers(trailers))),
-            Some(Part::End) => None,
+            Some(BodyPart::Data(data, _)) => Some(Ok(Frame::data(data))),
+            Some(BodyPart::Trailers(trailers)) => Some(Ok(Frame::trailers(trailers))),
+            Some(BodyPart::End) => None,
             // The instance must not take a part for the whole.
             None => Some(Err("the call is given up")),
         })

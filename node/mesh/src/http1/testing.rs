@@ -19,15 +19,15 @@ use crate::testing::MemoryNet;
 
 /// The connections of an instance, and the requests that came on them.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct ReceivedRequests {
     pub connections: Arc<Mutex<usize>>,
     pub requests: Arc<Mutex<Vec<String>>>,
 }
 
 /// An instance at a port: it gives bodies back, also those of WebSockets. Requests of /vanish end their
 /// connection.
-pub fn serve(net: &MemoryNet, port: u16) -> Seen {
-    let (mut taken, seen) = (net.take(port), Seen::default());
+pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
+    let (mut taken, seen) = (net.take(port), ReceivedRequests::default());
     let told = seen.clone();
     tokio::spawn(async move {
         while let Some(io) = taken.recv().await {
@@ -41,7 +41,7 @@ pub fn serve(net: &MemoryNet, port: u16) -> Seen {
     seen
 }
 
-async fn answer(seen: Seen, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
+async fn answer(seen: ReceivedRequests, mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, &'static str> {
     seen.requests.lock().push(format!("{} {}", request.method(), request.uri()));
     let status = if request.uri().path() == "/teapot" { StatusCode::IM_A_TEAPOT } else { StatusCode::OK };
     if request.uri().path() == "/vanish" {

@@ -6,37 +6,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use weft_cluster::caller::Caller;
-use weft_cluster::ids::InstanceId;
-use weft_proto::internal::v1::{CallHead, InstanceRecord};
-use weft_proto::v1::ErrorCode;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, StatusCode};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::InstanceId;
+use weft_proto::internal::v1::{CallHead, InstanceRecord};
+use weft_proto::v1::ErrorCode;
 
 use super::exchange::frame;
 use super::testing::serve;
-use super::{Http, Request};
+use super::{Http1Pool, HttpRequest};
 use crate::frames::{request_of, whole_call};
-use crate::testing::{MemoryNet, Node, SERVICE, authority, pair, record, view};
-use crate::{Call, CallsConfig, Failure, Whole};
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, pair, record, view};
+use crate::{BufferedResponse, CallError, CallSpec, CallsConfig};
 
 const GOLDEN: &str = "08ac0212092f636172743f783d311a00220e0a073a6d6574686f64120350555422140a04686f7374120c73686f702e6578616d706c65310100000000000000d00502";
 
-fn request(method: Method, path: &'static str) -> Request {
+fn request(method: Method, path: &'static str) -> HttpRequest {
     let request = http::Request::builder().method(method).uri(path).header("host", "shop.example");
-    Request(request.body(()).expect("a head"))
+    HttpRequest(request.body(()).expect("a head"))
 }
 
-async fn ask(node: &Node<Http>, method: Method, path: &'static str, body: &str) -> Result<Whole<Http>, Failure> {
-    let Request(mut head) = request(method, path);
+async fn ask(
+    node: &MeshTestNode<Http1Pool>,
+    method: Method,
+    path: &'static str,
+    body: &str,
+) -> Result<BufferedResponse<Http1Pool>, CallError> {
+    let HttpRequest(mut head) = request(method, path);
     if !body.is_empty() {
         head.headers_mut().insert(CONTENT_LENGTH, body.len().into());
     }
-    let head = Request(head);
-    let call = Call {
+    let head = HttpRequest(head);
+    let call = CallSpec {
         caller: Caller::anonymous(),
         client: "",
         namespace: "",
@@ -54,7 +59,7 @@ async fn ask(node: &Node<Http>, method: Method, path: &'static str, body: &str) 
 #[tokio::test]
 async fn requests_go_to_instances_here_and_at_other_nodes() {
     for is_home in [true, false] {
-        let (net, near, far) = pair::<Http>(2).await;
+        let (net, near, far) = pair::<Http1Pool>(2).await;
         let seen = serve(&net, 80);
         let node = if is_home { &far } else { &near };
         for body in ["".to_owned(), "x".to_owned(), "x".repeat(300_000)] {
@@ -79,7 +84,7 @@ fn the_instance_is_told_how_a_body_ends_and_not_what_its_client_says() {
         (Method::POST, None, true, (Some("0"), None, None)),
         (Method::POST, Some("5"), false, (Some("5"), None, None)),
     ] {
-        let Request(mut head) = request(method, "/");
+        let HttpRequest(mut head) = request(method, "/");
         if let Some(length) = length {
             head.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static(length));
         }
@@ -92,10 +97,10 @@ fn the_instance_is_told_how_a_body_ends_and_not_what_its_client_says() {
 
 #[tokio::test]
 async fn only_what_may_run_twice_is_sent_again() {
-    let (net, near, _far) = pair::<Http>(2).await;
+    let (net, near, _far) = pair::<Http1Pool>(2).await;
     let seen = serve(&net, 80);
-    let code = |ended: Result<Whole<Http>, Failure>| match ended {
-        Err(Failure::Failed(failed)) => failed.error.code(),
+    let code = |ended: Result<BufferedResponse<Http1Pool>, CallError>| match ended {
+        Err(CallError::Failed(failed)) => failed.error.code(),
         _ => panic!("there is no answer"),
     };
     assert_eq!(code(ask(&near, Method::POST, "/vanish", "x").await), ErrorCode::OutcomeUnknown);
@@ -111,7 +116,7 @@ async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() 
         (false, Method::PUT, Ok("ok")),
         (true, Method::POST, Err(ErrorCode::OutcomeUnknown)),
     ] {
-        let (net, near, far) = pair::<Http>(2).await;
+        let (net, near, far) = pair::<Http1Pool>(2).await;
         let mut taken = net.take(80);
         tokio::spawn(async move {
             for body in ["", "ok"] {
@@ -126,7 +131,7 @@ async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() 
         });
         let found = match ask(if is_home { &far } else { &near }, method.clone(), "/", "x").await {
             Ok(whole) => Ok(whole.data),
-            Err(Failure::Failed(failed)) => Err(failed.error.code()),
+            Err(CallError::Failed(failed)) => Err(failed.error.code()),
             Err(_) => panic!("the client is there"),
         };
         assert_eq!(found, wanted.map(Bytes::from), "{method}, at home: {is_home}");
@@ -135,7 +140,7 @@ async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() 
 
 #[tokio::test]
 async fn a_connection_that_has_ended_takes_no_request() {
-    let (net, _near, far) = pair::<Http>(2).await;
+    let (net, _near, far) = pair::<Http1Pool>(2).await;
     let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
     let counted = connections.clone();
     tokio::spawn(async move {
@@ -165,7 +170,7 @@ async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
         (Method::HEAD, "", "200 OK\r\ncontent-length: 2\r\n\r\n", 2),
         (Method::GET, "", "304 Not Modified\r\ncontent-length: 2\r\n\r\n", 2),
     ] {
-        let (net, _near, far) = pair::<Http>(2).await;
+        let (net, _near, far) = pair::<Http1Pool>(2).await;
         let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
         let counted = connections.clone();
         tokio::spawn(async move {
@@ -191,10 +196,10 @@ async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
 }
 
 /// A node that is the home of an instance whose name leads to port 80.
-async fn home() -> (Arc<MemoryNet>, Node<Http>) {
+async fn home() -> (Arc<MemoryNet>, MeshTestNode<Http1Pool>) {
     let net = MemoryNet::new();
     net.name("shop.example:1", &[80]);
-    let node = Node::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     let instance = InstanceRecord { address: "shop.example:1".into(), ..record(1, node.id(), 80) };
     node.view.send_replace(Arc::new(view(node.id(), &[instance], &[])));
     (net, node)
@@ -232,7 +237,7 @@ fn heads_stay_as_they_are() {
     let bytes = whole_call(InstanceId(300), &Caller::anonymous(), &head, None, 1, [].iter()).concat();
     assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);
     let mut read = CallHead::decode(&*bytes).expect("readable");
-    let Request(read) = request_of(&mut read).expect("good");
+    let HttpRequest(read) = request_of(&mut read).expect("good");
     assert_eq!((read.method(), read.uri(), read.headers()), (head.0.method(), head.0.uri(), head.0.headers()));
-    assert!(request_of::<Request>(&mut CallHead { path: "/".into(), ..Default::default() }).is_err(), "no method");
+    assert!(request_of::<HttpRequest>(&mut CallHead { path: "/".into(), ..Default::default() }).is_err(), "no method");
 }

@@ -17,30 +17,30 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::io::ReaderStream;
 
-use super::bodies::Given;
+use super::bodies::HttpBodySource;
 use super::connection::Answer;
 use super::exchange::{failure, frame, reason, to_instance};
-use super::pool::Http;
-use super::{Request, request_body};
-use crate::body::{Client, Opening, Part, Source, Target, pass_and_stay};
-use crate::failure::Failure;
+use super::pool::Http1Pool;
+use super::{HttpRequest, request_body};
+use crate::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::failure::CallError;
 use crate::relay::relay;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 << 10;
 
 /// Whether a request asks for that.
-pub(super) fn is_asked(head: &Request) -> bool {
+pub(super) fn is_asked(head: &HttpRequest) -> bool {
     head.0.headers().contains_key(UPGRADE)
 }
 
 /// Brings such a request to the instance, and what it says to `client`.
 pub(super) async fn carry(
-    pool: &Arc<Http>,
-    request: &mut Opening<'_, Http, impl Source<Http>>,
-    client: &mut impl Client<Http>,
+    pool: &Arc<Http1Pool>,
+    request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
     frame(&mut head, true);
     let (agreed, opened) = oneshot::channel();
@@ -53,7 +53,7 @@ pub(super) async fn carry(
         let body: UnsyncBoxBody<Bytes, String> = match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 let io = lease.drive(hyper::upgrade::on(&mut response)).await;
-                let io = io.map_err(|error| Failure::unknown(reason(&error)))?;
+                let io = io.map_err(|error| CallError::unknown(reason(&error)))?;
                 let (read, write) = tokio::io::split(TokioIo::new(io));
                 // The other end of it is in this call.
                 let _ = agreed.send(write);
@@ -64,7 +64,7 @@ pub(super) async fn carry(
             // It does not want to: this is an answer as all others.
             _ => Answer { body: response.into_body(), lease }.map_err(|error| reason(&error)).boxed_unsync(),
         };
-        Ok((answer, Given::new(body, Failure::unknown), false))
+        Ok((answer, HttpBodySource::new(body, CallError::unknown), false))
     };
     let up = async {
         let mut out = match opened.await {
@@ -79,19 +79,19 @@ pub(super) async fn carry(
 /// What goes to the instance.
 struct Out(WriteHalf<TokioIo<Upgraded>>);
 
-impl Target<Http> for Out {
-    async fn put(&mut self, part: Part<Http>) -> Result<(), Failure> {
+impl BodySink<Http1Pool> for Out {
+    async fn put(&mut self, part: BodyPart<Http1Pool>) -> Result<(), CallError> {
         let written = match part {
-            Part::Data(data, _) => match self.0.write_all(&data).await {
+            BodyPart::Data(data, _) => match self.0.write_all(&data).await {
                 Ok(()) => self.0.flush().await,
                 broken => broken,
             },
-            Part::Trailers(_) | Part::End => self.0.shutdown().await,
+            BodyPart::Trailers(_) | BodyPart::End => self.0.shutdown().await,
         };
-        written.map_err(|_| Failure::Gone)
+        written.map_err(|_| CallError::Gone)
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         // Its answer says when it has gone.
         std::future::pending().await
     }

@@ -3,15 +3,15 @@
 use std::future::{Future, pending, poll_fn};
 use std::task::{Context, Poll, ready};
 
-use weft_net::budget::Budget;
-use weft_net::http2::{Broken, SendBody};
 use bytes::Bytes;
 use h2::RecvStream;
+use weft_net::budget::MemoryBudget;
+use weft_net::http2::{BodySendError, SendBody};
 
-use super::pool::Http2;
+use super::pool::Http2Pool;
 use super::read_ahead::Ahead;
-use crate::body::{Part, Source, Target};
-use crate::failure::Failure;
+use crate::body::{BodyPart, BodySink, BodySource};
+use crate::failure::CallError;
 
 /// The body of an HTTP/2 message that comes in.
 pub struct H2Source {
@@ -21,13 +21,13 @@ pub struct H2Source {
     /// Data has ended, trailers have not.
     trailers: bool,
     /// What came after the data that was read ahead.
-    broken: Option<Failure>,
-    failure: fn(h2::Error) -> Failure,
+    broken: Option<CallError>,
+    failure: fn(h2::Error) -> CallError,
 }
 
 impl H2Source {
     /// `failure` says what it means when the stream breaks; `unread` is what all calls may hold of what nobody takes.
-    pub fn new(stream: RecvStream, unread: &Budget, failure: fn(h2::Error) -> Failure) -> Self {
+    pub fn new(stream: RecvStream, unread: &MemoryBudget, failure: fn(h2::Error) -> CallError) -> Self {
         H2Source { stream, ahead: Ahead::new(unread), trailers: false, broken: None, failure }
     }
 
@@ -36,7 +36,7 @@ impl H2Source {
         self.ahead.is_empty() && self.stream.is_end_stream()
     }
 
-    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<Failure> {
+    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<CallError> {
         while !self.trailers && self.broken.is_none() {
             match ready!(self.stream.poll_data(context)) {
                 Some(Ok(data)) => {
@@ -53,12 +53,12 @@ impl H2Source {
     }
 }
 
-impl Source<Http2> for H2Source {
-    fn next(&mut self) -> impl Future<Output = Result<Part<Http2>, Failure>> + Send {
+impl BodySource<Http2Pool> for H2Source {
+    fn next(&mut self) -> impl Future<Output = Result<BodyPart<Http2Pool>, CallError>> + Send {
         poll_fn(|context| {
             if let Some(data) = self.ahead.pop() {
                 let end = !self.trailers && self.broken.is_none() && self.is_ended();
-                return Poll::Ready(Ok(Part::Data(data, end)));
+                return Poll::Ready(Ok(BodyPart::Data(data, end)));
             }
             if let Some(failure) = self.broken.take() {
                 return Poll::Ready(Err(failure));
@@ -69,7 +69,7 @@ impl Source<Http2> for H2Source {
                     Poll::Ready(Some(Ok(data))) => {
                         let end = self.stream.is_end_stream();
                         if !data.is_empty() || end {
-                            return Poll::Ready(Ok(Part::Data(data, end)));
+                            return Poll::Ready(Ok(BodyPart::Data(data, end)));
                         }
                     }
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err((self.failure)(error))),
@@ -77,8 +77,8 @@ impl Source<Http2> for H2Source {
                 }
             }
             self.stream.poll_trailers(context).map(|trailers| match trailers {
-                Ok(Some(trailers)) => Ok(Part::Trailers(trailers)),
-                Ok(None) => Ok(Part::End),
+                Ok(Some(trailers)) => Ok(BodyPart::Trailers(trailers)),
+                Ok(None) => Ok(BodyPart::End),
                 Err(error) => Err((self.failure)(error)),
             })
         })
@@ -89,29 +89,29 @@ impl Source<Http2> for H2Source {
         let _ = self.stream.flow_control().release_capacity(bytes);
     }
 
-    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         poll_fn(|context| self.poll_ahead(context))
     }
 }
 
-impl From<Broken> for Failure {
+impl From<BodySendError> for CallError {
     /// Whatever the reason, nobody takes more.
-    fn from(_: Broken) -> Failure {
-        Failure::Gone
+    fn from(_: BodySendError) -> CallError {
+        CallError::Gone
     }
 }
 
 /// An HTTP/2 message that goes out.
-impl Target<Http2> for SendBody {
-    async fn put(&mut self, part: Part<Http2>) -> Result<(), Failure> {
+impl BodySink<Http2Pool> for SendBody {
+    async fn put(&mut self, part: BodyPart<Http2Pool>) -> Result<(), CallError> {
         match part {
-            Part::Data(data, end) => Ok(self.data(data, end).await?),
-            Part::Trailers(trailers) => Ok(self.trailers(trailers)?),
-            Part::End => Ok(self.data(Bytes::new(), true).await?),
+            BodyPart::Data(data, end) => Ok(self.data(data, end).await?),
+            BodyPart::Trailers(trailers) => Ok(self.trailers(trailers)?),
+            BodyPart::End => Ok(self.data(Bytes::new(), true).await?),
         }
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         if self.is_ended() {
             return pending().await;
         }

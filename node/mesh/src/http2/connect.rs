@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_host::{Connection, Io};
-use weft_net::endpoint::{Endpoint, Speaks};
-use weft_net::http2::{IoStats, Traffic, WriteBuffer};
 use bytes::Bytes;
 use h2::client::SendRequest;
+use weft_host::{Connection, Io};
+use weft_net::endpoint::{AppProtocol, InstanceEndpoint};
+use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 
 use crate::config::HEADER_BYTES_MOST;
-use crate::{CallsConfig, Shared};
+use crate::{CallsConfig, PoolContext};
 
 /// The largest HTTP/2 frame taken from an instance.
 const FRAME_BYTES_MAX: u32 = 128 << 10;
@@ -32,7 +32,7 @@ pub(super) struct Opened {
     pub sender: SendRequest<Bytes>,
     /// Where it leads.
     pub remote: SocketAddr,
-    pub connection: h2::client::Connection<Traffic, Bytes>,
+    pub connection: h2::client::Connection<MeteredIo, Bytes>,
     /// Counts the bytes written: they tell whether a call can have been sent.
     pub stats: Arc<IoStats>,
     /// Bytes that the instance may send on each stream.
@@ -45,21 +45,21 @@ pub(super) struct Opened {
 ///
 /// # Errors
 /// One sentence: what did not work.
-pub(super) async fn open(endpoint: &Endpoint, shared: &Shared) -> Result<Opened, String> {
+pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
     let timeout = shared.config.connect_timeout;
     let late = |_| Err(format!("no HTTP/2 connection within {timeout:?}"));
     tokio::time::timeout(timeout, open_now(endpoint, shared)).await.unwrap_or_else(late)
 }
 
-async fn open_now(endpoint: &Endpoint, shared: &Shared) -> Result<Opened, String> {
-    let Connection { io, remote } = shared.dialer.open(endpoint, Speaks::Http2).await?;
+async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
+    let Connection { io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
     greet(io, remote, &shared.config).await.map_err(|reason| format!("it does not speak HTTP/2: {reason}"))
 }
 
 /// The handshake, and a ping that must be answered: only what speaks HTTP/2 does. Its answer comes after the
 /// instance's settings, so its limit on streams is known from then on.
 async fn greet(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
-    let io = Traffic::new(io).of_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
+    let io = MeteredIo::new(io).of_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
     let (stats, outbox) = (io.stats(), io.outbox());
     let stream_window = u32::try_from(config.stream_window.as_u64()).unwrap_or(WINDOW_BYTES_MOST);
     let mut builder = h2::client::Builder::new();

@@ -9,10 +9,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use weft_cluster::keepalive::{Effect, Input, Keepalive};
-use weft_host::{Stage, YieldOnce};
-use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
-use weft_telemetry::Counted;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
@@ -20,6 +16,10 @@ use h2::client::SendRequest;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
+use weft_cluster::keepalive::{Effect, Input, Keepalive};
+use weft_host::{Stage, YieldOnce};
+use weft_net::http2::{IoStats, SendBody, SendWindow, WriteBuffer};
+use weft_telemetry::GaugeGuard;
 
 /// With fewer calls a connection does at once what it is woken for.
 const GATHERED_CALLS_MIN: usize = 4;
@@ -46,7 +46,7 @@ pub(super) struct Connection {
 
 struct Stalled {
     since: Instant,
-    _counted: Counted,
+    _counted: GaugeGuard,
 }
 
 /// Calls given up of which the instance has not been told. The connection's task keeps them, too: it ends last.
@@ -124,7 +124,7 @@ impl Connection {
         if self.is_stalled() != stalled.is_some() {
             *stalled = match *stalled {
                 Some(_) => None,
-                None => Some(Stalled { since: Instant::now(), _counted: Counted::new(self.stalled_metric.clone()) }),
+                None => Some(Stalled { since: Instant::now(), _counted: GaugeGuard::new(self.stalled_metric.clone()) }),
             };
         }
     }

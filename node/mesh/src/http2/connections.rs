@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::connection::Connection;
-use crate::{CallsConfig, Metrics};
+use crate::{CallsConfig, MeshMetrics};
 
 /// For less than this a connection is stalled because its instance is busy.
 const STALLED_MIN: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ impl Connections {
     }
 
     /// Whether there may be one more. With too many stalled ones, the one that has been so longest makes room.
-    pub(super) fn may_grow(&mut self, config: &CallsConfig, metrics: &Metrics) -> bool {
+    pub(super) fn may_grow(&mut self, config: &CallsConfig, metrics: &MeshMetrics) -> bool {
         if self.0.len() < config.connections_max {
             return true;
         }
@@ -54,7 +54,7 @@ impl Connections {
 
     /// Ends the requests that have waited longest for the instance to read them, and their connection with them. False if none
     /// has waited for long.
-    pub(super) fn shed_longest(&mut self, now: Instant, metrics: &Metrics) -> bool {
+    pub(super) fn shed_longest(&mut self, now: Instant, metrics: &MeshMetrics) -> bool {
         let longest = (0..self.0.len()).max_by_key(|at| self.0[*at].stalled_for(now));
         let Some(at) = longest.filter(|at| self.0[*at].stalled_for(now) >= SHED_MIN) else { return false };
         self.0.remove(at).iter().for_each(|connection| connection.shed());

@@ -3,36 +3,36 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use weft_net::http2::SendBody;
-use weft_proto::v1::ErrorCode;
 use http::Response;
 use tokio::time::Instant;
+use weft_net::http2::SendBody;
+use weft_proto::v1::ErrorCode;
 
 use super::body::H2Source;
-use super::pool::{Http2, Lease};
+use super::pool::{Http2Pool, Lease};
 use super::response::Answer;
 use super::{failure, request};
-use crate::body::{Client, Opening, Source, pass_and_stay};
-use crate::failure::Failure;
+use crate::body::{BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::failure::CallError;
 use crate::relay::{beside, relay};
 
 /// Brings a request to the instance, over whichever connection has a place.
 pub(super) async fn carry(
-    pool: &Arc<Http2>,
-    request: &mut Opening<'_, Http2, impl Source<Http2>>,
-    client: &mut impl Client<Http2>,
+    pool: &Arc<Http2Pool>,
+    request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+    client: &mut impl CallClient<Http2Pool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let mut lease = beside(client, pin!(pool.lease())).await??;
     let ended = over(&mut lease, request, client, on_head).await;
     match ended {
-        Err(Failure::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
+        Err(CallError::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
             lease.close();
-            Err(Failure::refused(ErrorCode::Unreachable, failed.error.message))
+            Err(CallError::refused(ErrorCode::Unreachable, failed.error.message))
         }
-        Err(Failure::Failed(failed)) if failed.is_stale() => {
+        Err(CallError::Failed(failed)) if failed.is_stale() => {
             lease.close();
-            Err(Failure::Failed(failed))
+            Err(CallError::Failed(failed))
         }
         ended => ended,
     }
@@ -41,10 +41,10 @@ pub(super) async fn carry(
 /// Sends the call over a connection and passes its answer on.
 async fn over(
     lease: &mut Lease,
-    request: &mut Opening<'_, Http2, impl Source<Http2>>,
-    client: &mut impl Client<Http2>,
+    request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+    client: &mut impl CallClient<Http2Pool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
     lease.check_headers(&head)?;
     let ended = request.is_empty();
@@ -62,16 +62,19 @@ async fn over(
         Ok((head, answer, end))
     };
     let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client, on_head).await;
-    if matches!(relayed, Ok(()) | Err(Failure::Reset(_))) {
+    if matches!(relayed, Ok(()) | Err(CallError::Reset(_))) {
         lease.is_over();
     }
     relayed
 }
 
 /// The connection has not taken the call: not a byte was sent.
-fn not_taken(error: h2::Error) -> Failure {
+fn not_taken(error: h2::Error) -> CallError {
     if error.is_io() || error.is_go_away() {
-        return Failure::refused(ErrorCode::Unreachable, format!("the connection to the instance has ended: {error}"));
+        return CallError::refused(
+            ErrorCode::Unreachable,
+            format!("the connection to the instance has ended: {error}"),
+        );
     }
-    Failure::refused(ErrorCode::Internal, format!("the call cannot be sent on: {error}"))
+    CallError::refused(ErrorCode::Internal, format!("the call cannot be sent on: {error}"))
 }

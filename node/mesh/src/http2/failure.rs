@@ -1,35 +1,35 @@
 //! What it means that an HTTP/2 stream broke.
 
-use weft_proto::v1::ErrorCode;
 use h2::Reason;
+use weft_proto::v1::ErrorCode;
 
-use crate::failure::Failure;
+use crate::failure::CallError;
 
 /// What it means that a client's stream broke: whatever the reason, the client is gone.
-pub(crate) fn of_client(_: h2::Error) -> Failure {
-    Failure::Gone
+pub(crate) fn of_client(_: h2::Error) -> CallError {
+    CallError::Gone
 }
 
 /// What it means that a stream to an instance broke after the call was handed to HTTP/2.
-pub(crate) fn of_instance(error: h2::Error) -> Failure {
+pub(crate) fn of_instance(error: h2::Error) -> CallError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         // RFC 9113 §6.8 and §8.7: streams above the last one named by GOAWAY, and refused ones, were not processed.
-        return Failure::refused(ErrorCode::Unreachable, format!("the instance did not take the call: {error}"));
+        return CallError::refused(ErrorCode::Unreachable, format!("the instance did not take the call: {error}"));
     }
     of_answer(error)
 }
 
 /// What it means that a stream to an instance broke behind the head of its answer: it has run, whatever is said of it.
-pub(crate) fn of_answer(error: h2::Error) -> Failure {
+pub(crate) fn of_answer(error: h2::Error) -> CallError {
     if error.is_remote() && error.is_reset() {
-        return Failure::Reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR).into());
+        return CallError::Reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR).into());
     }
     if error.is_reset() && !error.is_library() {
         // By `SendWindow::shed`.
-        return Failure::unknown(
+        return CallError::unknown(
             "the instance does not read the request, and so many do that to it that the room is needed for other calls: \
              calls.stalled_connections_max",
         );
     }
-    Failure::unknown(format!("the connection to the instance broke before its answer was whole: {error}"))
+    CallError::unknown(format!("the connection to the instance broke before its answer was whole: {error}"))
 }

@@ -1,12 +1,12 @@
 //! Heads and trailers of HTTP as links carry them.
 
+use http::uri::Scheme;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use tonic::Code;
 use weft_cluster::caller::Trace;
 use weft_cluster::route;
 use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::TRACEPARENT;
-use http::uri::Scheme;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use tonic::Code;
 
 use crate::outcome::OK;
 use crate::protocol::{Fields, Head};
@@ -127,7 +127,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::failure::Failure;
+    use crate::failure::CallError;
     use crate::frames::{
         HEADERS_MAX, answer, continued, data, end, failure, frame, open, request_of, response, response_of, trailers,
         trailers_of, whole_answer, whole_call,
@@ -225,7 +225,7 @@ mod tests {
         let body = [Bytes::from_static(b"he"), Bytes::from_static(b"llo")];
         let mut head = Response::new(());
         *head.headers_mut() = headers;
-        let Failure::Failed(failed) = Failure::homeless("gone") else { panic!("it is Weft's own") };
+        let CallError::Failed(failed) = CallError::homeless("gone") else { panic!("it is Weft's own") };
         let frames = [
             whole_call(InstanceId(300), &node, &call, Some(Duration::from_millis(2)), 9, body.iter()),
             whole_call(InstanceId(1), &nobody, &bare, None, 1, [].iter()),

@@ -13,16 +13,16 @@ mod request;
 mod response;
 pub(super) mod unary;
 
-use weft_net::http2::hops;
 use h2::RecvStream;
+use weft_net::http2::hops;
 
 use super::config::HOPS_MOST;
-use super::{Calls, Http2};
+use super::{CallProxy, Http2Pool};
 use body::H2Source;
 
 const _: () = assert!(HOPS_MOST <= hops::HOPS_MAX);
 
-impl Calls<Http2> {
+impl CallProxy<Http2Pool> {
     /// The body of a client's request.
     pub fn source(&self, body: RecvStream) -> H2Source {
         H2Source::new(body, &self.router.shared.unread, failure::of_client)

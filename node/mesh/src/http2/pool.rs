@@ -5,38 +5,38 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use weft_cluster::errors::over;
-use weft_cluster::ids::InstanceId;
-use weft_cluster::keepalive::Keepalive;
-use weft_net::budget::Budget;
-use weft_net::endpoint::Endpoint;
-use weft_net::http2::headers::sent_bytes;
-use weft_net::http2::{SendBody, SendWindow};
-use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::ErrorCode;
-use weft_telemetry::Counted;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{HeaderMap, Request, Response};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
+use weft_cluster::errors::over;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::keepalive::Keepalive;
+use weft_net::budget::MemoryBudget;
+use weft_net::endpoint::InstanceEndpoint;
+use weft_net::http2::headers::sent_bytes;
+use weft_net::http2::{SendBody, SendWindow};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::GaugeGuard;
 
 use super::connection::{self, Connection};
 use super::connections::Connections;
 use super::{connect, exchange};
-use crate::body::{Client, Opening, Source};
-use crate::failure::Failure;
-use crate::{Protocol, Shared};
+use crate::body::{BodySource, CallClient, ReplayableRequest};
+use crate::failure::CallError;
+use crate::{PoolContext, Protocol};
 
 /// A call that waits for room looks for it so often, whatever it is told.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// gRPC over HTTP/2: the connections to one instance.
-pub struct Http2 {
+pub struct Http2Pool {
     id: InstanceId,
-    endpoint: Endpoint,
-    shared: Arc<Shared>,
+    endpoint: InstanceEndpoint,
+    shared: Arc<PoolContext>,
     state: Mutex<State>,
     /// A call has ended, or a connection has come or gone.
     freed: Notify,
@@ -53,7 +53,7 @@ struct State {
 
 /// A call's place on a connection.
 pub(super) struct Lease {
-    pool: Arc<Http2>,
+    pool: Arc<Http2Pool>,
     connection: Arc<Connection>,
     written: u64,
     /// The stream of a call that is not over.
@@ -67,15 +67,15 @@ enum Look {
     Full,
 }
 
-impl Protocol for Http2 {
+impl Protocol for Http2Pool {
     type Request = Request<()>;
     type Response = Response<()>;
     type Trailers = HeaderMap;
 
-    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Http2> {
-        Arc::new(Http2 {
+    fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http2Pool> {
+        Arc::new(Http2Pool {
             id: InstanceId(instance.id),
-            endpoint: Endpoint::of(instance),
+            endpoint: InstanceEndpoint::of(instance),
             shared,
             state: Mutex::new(State { connections: Connections::default(), opening: None, looked_up: Instant::now() }),
             freed: Notify::new(),
@@ -89,10 +89,10 @@ impl Protocol for Http2 {
 
     fn carry(
         self: &Arc<Self>,
-        request: &mut Opening<'_, Http2, impl Source<Http2>>,
-        client: &mut impl Client<Http2>,
+        request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+        client: &mut impl CallClient<Http2Pool>,
         on_head: &mut (impl FnMut() + Send),
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
+    ) -> impl Future<Output = Result<(), CallError>> + Send {
         exchange::carry(self, request, client, on_head)
     }
 
@@ -105,13 +105,13 @@ impl Protocol for Http2 {
     }
 }
 
-impl Http2 {
+impl Http2Pool {
     /// A place on the connection with the fewest calls; opens one if there is none, or if all are busy.
     ///
     /// # Errors
     /// `UNREACHABLE` if none can be opened, `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`.
     /// Not a byte was sent.
-    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         // Most calls do not wait, and need no clock.
         if let Look::Use(connection) = self.look() {
             return Ok(Lease::new(self, connection));
@@ -122,17 +122,17 @@ impl Http2 {
     }
 
     /// Waits for a place.
-    async fn room(self: &Arc<Self>) -> Result<Lease, Failure> {
+    async fn room(self: &Arc<Self>) -> Result<Lease, CallError> {
         loop {
             // Made before the look, so that no connection is freed unheard in between.
             let freed = self.freed.notified();
             match self.look() {
                 Look::Use(connection) => return Ok(Lease::new(self, connection)),
                 Look::Opening(mut opening) => match opening.wait_for(Option::is_some).await.as_deref() {
-                    Ok(Some(Err(reason))) => return Err(Failure::unreachable(reason.clone())),
+                    Ok(Some(Err(reason))) => return Err(CallError::unreachable(reason.clone())),
                     Ok(_) => {}
                     // Its task was cancelled.
-                    Err(_) => return Err(Failure::refused(ErrorCode::NotReady, "the node is stopping")),
+                    Err(_) => return Err(CallError::refused(ErrorCode::NotReady, "the node is stopping")),
                 },
                 // An instance that does not read frees nothing: it is looked at again in any case.
                 Look::Full => drop(tokio::time::timeout(LOOK_EVERY, freed).await),
@@ -163,9 +163,9 @@ impl Http2 {
         }
     }
 
-    fn wait(&self) -> Result<Waiting<'_>, Failure> {
+    fn wait(&self) -> Result<Waiting<'_>, CallError> {
         let most = self.shared.config.waiting_max;
-        let waiting = Waiting { pool: self, _queued: Counted::new(&self.shared.metrics.queued) };
+        let waiting = Waiting { pool: self, _queued: GaugeGuard::new(&self.shared.metrics.queued) };
         if self.waiting.fetch_add(1, Ordering::Relaxed) < most {
             return Ok(waiting);
         }
@@ -173,7 +173,7 @@ impl Http2 {
         Err(self.overloaded("calls.waiting_max", most, message))
     }
 
-    fn no_room(&self) -> Failure {
+    fn no_room(&self) -> CallError {
         let config = &self.shared.config;
         let (open, timeout, endpoint) = (self.state().connections.len(), config.room_timeout, &self.endpoint);
         if open < config.connections_max && self.shared.places.available_permits() == 0 {
@@ -191,7 +191,7 @@ impl Http2 {
         self.overloaded("calls.connections_max", config.connections_max, message)
     }
 
-    fn overloaded(&self, limit: &str, max: usize, message: String) -> Failure {
+    fn overloaded(&self, limit: &str, max: usize, message: String) -> CallError {
         self.shared.metrics.overloaded.inc();
         over(ErrorCode::Overloaded, limit, max as u64, message).into()
     }
@@ -230,7 +230,7 @@ impl Http2 {
         let connection =
             Connection::new(opened.sender, opened.stats, opened.remote, metrics.connections_stalled.clone());
         metrics.connects.inc();
-        let _open = Counted::new(&metrics.connections_open);
+        let _open = GaugeGuard::new(&metrics.connections_open);
         {
             let mut state = self.state();
             state.opening = None;
@@ -306,11 +306,11 @@ impl Http2 {
 
 /// Marks a connection as closed when its task ends, without keeping it open.
 struct Closing {
-    pool: Weak<Http2>,
+    pool: Weak<Http2Pool>,
     connection: Weak<Connection>,
 }
 
-fn connection_closing(pool: &Weak<Http2>, connection: &Arc<Connection>) -> Closing {
+fn connection_closing(pool: &Weak<Http2Pool>, connection: &Arc<Connection>) -> Closing {
     Closing { pool: pool.clone(), connection: Arc::downgrade(connection) }
 }
 
@@ -327,8 +327,8 @@ impl Closing {
 
 /// Counted among those that wait.
 struct Waiting<'a> {
-    pool: &'a Http2,
-    _queued: Counted<&'a Gauge>,
+    pool: &'a Http2Pool,
+    _queued: GaugeGuard<&'a Gauge>,
 }
 
 impl Drop for Waiting<'_> {
@@ -339,14 +339,14 @@ impl Drop for Waiting<'_> {
 
 impl Lease {
     /// A place that was taken with the look at the connections.
-    fn new(pool: &Arc<Http2>, connection: Arc<Connection>) -> Lease {
+    fn new(pool: &Arc<Http2Pool>, connection: Arc<Connection>) -> Lease {
         let written = connection.stats.written_bytes();
         Lease { pool: pool.clone(), connection, written, stream: None }
     }
 
     /// Refuses a request whose metadata is more than the instance takes: it might end the connection for that, with the
     /// calls of all others.
-    pub(super) fn check_headers(&self, request: &Request<()>) -> Result<(), Failure> {
+    pub(super) fn check_headers(&self, request: &Request<()>) -> Result<(), CallError> {
         const LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
         let (bytes, max) = (sent_bytes(request), self.connection.stats.header_bytes_max());
         if bytes <= max as usize {
@@ -373,7 +373,7 @@ impl Lease {
     }
 
     /// What calls may hold of what nobody reads.
-    pub(super) fn unread(&self) -> &Budget {
+    pub(super) fn unread(&self) -> &MemoryBudget {
         &self.pool.shared.unread
     }
 
@@ -393,7 +393,7 @@ impl Lease {
     }
 
     /// Where it leads.
-    pub(super) fn endpoint(&self) -> &Endpoint {
+    pub(super) fn endpoint(&self) -> &InstanceEndpoint {
         &self.pool.endpoint
     }
 

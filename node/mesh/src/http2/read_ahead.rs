@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use weft_net::budget::{Budget, Grant};
 use bytes::{Bytes, BytesMut};
+use weft_net::budget::{MemoryBudget, MemoryGrant};
 
-use crate::failure::Failure;
+use crate::failure::CallError;
 
 /// Each call may hold so many bytes, whatever the others hold: those that are read never wait for the budget.
 const FREE_BYTES: usize = 64 << 10;
@@ -21,11 +21,11 @@ pub(super) struct Ahead {
     /// What came last, if it was small: more may be added.
     small: BytesMut,
     bytes: usize,
-    grant: Grant,
+    grant: MemoryGrant,
 }
 
 impl Ahead {
-    pub(super) fn new(budget: &Budget) -> Ahead {
+    pub(super) fn new(budget: &MemoryBudget) -> Ahead {
         Ahead { parts: VecDeque::new(), small: BytesMut::new(), bytes: 0, grant: budget.grant() }
     }
 
@@ -51,12 +51,12 @@ impl Ahead {
     }
 
     /// Why a call ends that would hold more.
-    pub(super) fn refusal(&self) -> Failure {
+    pub(super) fn refusal(&self) -> CallError {
         const LIMIT: &str = "calls.unread_bytes_max";
         let max = self.grant.budget().bytes_max().unsigned_abs();
         let message =
             format!("nobody reads what the call has brought, and all of {LIMIT} ({max}) is held by such calls");
-        Failure::over(LIMIT, max, message)
+        CallError::over(LIMIT, max, message)
     }
 
     /// The part that came first.
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn small_parts_are_joined_and_all_bytes_come_in_order() {
-        let budget = Budget::new(1 << 20, Gauge::default());
+        let budget = MemoryBudget::new(1 << 20, Gauge::default());
         let mut ahead = Ahead::new(&budget);
         let sizes = [1, 10, 9_000, 7_000, 2_000, 8_192, 3, 100_000, 5, 5];
         let data: Vec<u8> = (0..sizes.iter().sum::<usize>()).map(|at| at as u8).collect();
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_little_a_call_holds_needs_no_budget() {
-        let budget = Budget::new(100 << 10, Gauge::default());
+        let budget = MemoryBudget::new(100 << 10, Gauge::default());
         let (mut greedy, mut modest) = (Ahead::new(&budget), Ahead::new(&budget));
         let part = Bytes::from(vec![0; 32 << 10]);
         let pushed = (0..10).take_while(|_| greedy.push(part.clone())).count();

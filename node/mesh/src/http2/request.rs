@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use weft_net::endpoint::Endpoint;
-use weft_net::http2::timeout;
 use http::uri::Scheme;
 use http::{Method, Request, Uri};
+use weft_net::endpoint::InstanceEndpoint;
+use weft_net::http2::timeout;
 
 /// The head as an instance gets it: that of the client, with what is `left` of its deadline.
-pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: &Endpoint) -> Request<()> {
+pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: &InstanceEndpoint) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.headers_mut() = head.headers().clone();
@@ -20,7 +20,7 @@ pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: 
 }
 
 /// The client's URI, with the scheme that the instance is really called by, and its address if the client named none.
-fn uri_for(uri: &Uri, endpoint: &Endpoint) -> Uri {
+fn uri_for(uri: &Uri, endpoint: &InstanceEndpoint) -> Uri {
     let scheme = if endpoint.tls { Scheme::HTTPS } else { Scheme::HTTP };
     if uri.scheme() == Some(&scheme) {
         return uri.clone();

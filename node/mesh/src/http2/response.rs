@@ -6,19 +6,19 @@
 //!
 //! Source: the gRPC over HTTP/2 specification, "Responses", "Custom-Metadata" and "Errors".
 
-use weft_api::status;
-use weft_net::http2::headers::list_bytes;
 use h2::Reason;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use weft_api::status;
+use weft_net::http2::headers::list_bytes;
 
 use prometheus_client::metrics::counter::Counter;
 use tonic::{Code, Status};
 
 use super::body::H2Source;
-use super::pool::Http2;
-use crate::body::{Part, Source};
-use crate::failure::Failure;
+use super::pool::Http2Pool;
+use crate::body::{BodyPart, BodySource};
+use crate::failure::CallError;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// What the names of binary metadata end in.
@@ -54,7 +54,7 @@ impl Answer {
         end: bool,
         header_bytes_max: u64,
         broken: Counter,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Answer, CallError> {
         let headers = head.headers();
         measure("metadata", headers, header_bytes_max)?;
         check(headers)?;
@@ -67,38 +67,38 @@ impl Answer {
     }
 
     /// The next part, checked.
-    async fn checked(&mut self) -> Result<Part<Http2>, Failure> {
+    async fn checked(&mut self) -> Result<BodyPart<Http2Pool>, CallError> {
         if self.short {
             return Err(no_status());
         }
         match self.body.next().await? {
-            Part::Data(data, true) if self.wants_status => {
+            BodyPart::Data(data, true) if self.wants_status => {
                 self.short = true;
-                Ok(Part::Data(data, false))
+                Ok(BodyPart::Data(data, false))
             }
-            Part::Trailers(trailers) => {
+            BodyPart::Trailers(trailers) => {
                 measure("trailers", &trailers, self.header_bytes_max)?;
                 check(&trailers)?;
                 match self.wants_status && !trailers.contains_key(STATUS) {
                     true => Err(no_status()),
-                    false => Ok(Part::Trailers(trailers)),
+                    false => Ok(BodyPart::Trailers(trailers)),
                 }
             }
-            Part::End if self.wants_status => Err(no_status()),
+            BodyPart::End if self.wants_status => Err(no_status()),
             part => Ok(part),
         }
     }
 }
 
-impl Source<Http2> for Answer {
-    async fn next(&mut self) -> Result<Part<Http2>, Failure> {
+impl BodySource<Http2Pool> for Answer {
+    async fn next(&mut self) -> Result<BodyPart<Http2Pool>, CallError> {
         match self.checked().await {
             Err(failure) if self.begun && self.wants_status => {
                 self.broken.inc();
-                Ok(Part::Trailers(trailers(failure)))
+                Ok(BodyPart::Trailers(trailers(failure)))
             }
             part => {
-                self.begun |= matches!(part, Ok(Part::Data(..)));
+                self.begun |= matches!(part, Ok(BodyPart::Data(..)));
                 part
             }
         }
@@ -108,20 +108,20 @@ impl Source<Http2> for Answer {
         self.body.release(bytes);
     }
 
-    fn read_ahead(&mut self) -> impl Future<Output = Failure> + Send {
+    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         self.body.read_ahead()
     }
 }
 
 /// How an answer ends that broke.
-fn trailers(failure: Failure) -> HeaderMap {
+fn trailers(failure: CallError) -> HeaderMap {
     let status = match failure {
-        Failure::Failed(failed) => status(failed.error),
-        Failure::Reset(code) => {
+        CallError::Failed(failed) => status(failed.error),
+        CallError::Reset(code) => {
             let reason = Reason::from(code);
             Status::new(code_of(reason), format!("the instance reset the call before its answer was whole: {reason}"))
         }
-        Failure::Gone => Status::new(Code::Internal, "the instance's answer is not whole"),
+        CallError::Gone => Status::new(Code::Internal, "the instance's answer is not whole"),
     };
     let mut trailers = HeaderMap::new();
     // Refused only if the message is no header value, and it is percent-encoded.
@@ -140,23 +140,23 @@ fn code_of(reason: Reason) -> Code {
     }
 }
 
-fn no_status() -> Failure {
-    Failure::unknown("the instance ended its answer without a grpc-status")
+fn no_status() -> CallError {
+    CallError::unknown("the instance ended its answer without a grpc-status")
 }
 
 /// Refuses what is larger than `calls.header_bytes_max`.
-fn measure(what: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), Failure> {
+fn measure(what: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallError> {
     let bytes = list_bytes(headers);
     if bytes as u64 <= bytes_max {
         return Ok(());
     }
     let message =
         format!("the instance answered with {what} of {bytes} bytes, more than calls.header_bytes_max ({bytes_max})");
-    Err(Failure::over("calls.header_bytes_max", bytes_max, message))
+    Err(CallError::over("calls.header_bytes_max", bytes_max, message))
 }
 
 /// Checks what gRPC says of an answer's head and trailers.
-fn check(headers: &HeaderMap) -> Result<(), Failure> {
+fn check(headers: &HeaderMap) -> Result<(), CallError> {
     let mut statuses = 0;
     for (name, value) in headers {
         let is_status = name == STATUS;
@@ -167,7 +167,7 @@ fn check(headers: &HeaderMap) -> Result<(), Failure> {
             false if name.as_str().ends_with(BINARY) && !is_base64(value.as_bytes()) => "it is base64",
             _ => continue,
         };
-        return Err(Failure::unknown(format!("the instance answered with {name} {}: {rule}", shown(value))));
+        return Err(CallError::unknown(format!("the instance answered with {name} {}: {rule}", shown(value))));
     }
     Ok(())
 }
@@ -221,7 +221,7 @@ mod tests {
         assert!(check(&two).is_err());
     }
 
-    fn checked(name: &'static str, value: &[u8]) -> Result<(), Failure> {
+    fn checked(name: &'static str, value: &[u8]) -> Result<(), CallError> {
         let value = HeaderValue::from_bytes(value).expect("a header's value");
         check(&HeaderMap::from_iter([(HeaderName::from_static(name), value)]))
     }

@@ -1,47 +1,47 @@
 //! Unary gRPC calls that the node itself makes: one message there, one back.
 
-use weft_net::http2::hops;
-use weft_proto::v1::ErrorCode;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::Request;
 use http::header::{CONTENT_TYPE, TE};
 use prost::Message;
 use tokio::time::timeout_at;
 use tonic::{Code, Status};
+use weft_net::http2::hops;
+use weft_proto::v1::ErrorCode;
 
 use crate::protocol::Head;
-use crate::{Call, Calls, Failure, Http2, Whole};
+use crate::{BufferedResponse, CallError, CallProxy, CallSpec, Http2Pool};
 
 /// Bytes of a message's head: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 
 /// Why a unary call has no message for an answer.
-pub enum Unanswered {
+pub enum UnaryError {
     /// What happened on the way.
-    Failed(Failure),
+    Failed(CallError),
     /// What the instance says: its status, or INTERNAL where its answer is no whole message.
     Refused(Status),
 }
 
-impl Calls<Http2> {
+impl CallProxy<Http2Pool> {
     /// Sends a message to a gRPC path of an instance, and returns the encoded message that it answers with.
     ///
     /// # Errors
     /// It has not answered, or not with a message; late after the call's deadline.
-    pub async fn unary(&self, call: &Call<'_>, path: &str, message: &impl Message) -> Result<Bytes, Unanswered> {
+    pub async fn unary(&self, call: &CallSpec<'_>, path: &str, message: &impl Message) -> Result<Bytes, UnaryError> {
         let head = Request::post(path)
             .header(CONTENT_TYPE, "application/grpc")
             .header(TE, "trailers")
             .header(hops::NAME, hops::write(call.hops + 1))
             .body(())
             .map(|head| head.traced(&call.caller.trace).unwrap_or(head))
-            .map_err(|_| Unanswered::Failed(Failure::refused(ErrorCode::Internal, format!("{path:?} is no path"))))?;
+            .map_err(|_| UnaryError::Failed(CallError::refused(ErrorCode::Internal, format!("{path:?} is no path"))))?;
         let exchange = Box::pin(self.exchange(call, &head, framed(message)));
         let whole = match call.deadline {
-            Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(Failure::late())),
+            Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late())),
             None => exchange.await,
         };
-        answer(&whole.map_err(Unanswered::Failed)?).map_err(Unanswered::Refused)
+        answer(&whole.map_err(UnaryError::Failed)?).map_err(UnaryError::Refused)
     }
 }
 
@@ -54,7 +54,7 @@ fn framed(message: &impl Message) -> Bytes {
     body.freeze()
 }
 
-fn answer(whole: &Whole<Http2>) -> Result<Bytes, Status> {
+fn answer(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
     for headers in std::iter::once(whole.head.headers()).chain(&whole.trailers) {
         if let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) {
             return Err(status);

@@ -10,6 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+use bytesize::ByteSize;
+use prost::Message;
+use tokio::sync::watch;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::registry::{State, names};
 use weft_cluster::view::ClusterView;
@@ -22,16 +26,12 @@ use weft_proto::internal::v1::{
     CallHead, CallOpen, InstanceRecord, NodeRecord, RegistryState, ServiceRecord, call_open,
 };
 use weft_telemetry::Telemetry;
-use weft_telemetry::decisions::{Decisions, DecisionsConfig};
+use weft_telemetry::decisions::{DecisionLog, DecisionsConfig};
 use weft_tls::Authority;
-use bytes::Bytes;
-use bytesize::ByteSize;
-use prost::Message;
-use tokio::sync::watch;
 
 pub use net::{MemoryNet, SILENT, address};
 
-use super::{Calls, CallsConfig, Http2, Parts as CallParts, Protocol, Router};
+use super::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallParts, Protocol};
 
 /// The service that all instances have.
 pub const SERVICE: &str = "t.Echo";
@@ -41,7 +41,7 @@ pub const PIPE_BYTES: usize = 64 << 10;
 pub const THRIFT_BYTES_MAX: usize = 17 << 20;
 
 /// The door for peers, as far as calls need it.
-struct PeerDoor<P: Protocol>(Calls<P>);
+struct PeerDoor<P: Protocol>(CallProxy<P>);
 
 impl<P: Protocol> Inbound for PeerDoor<P> {
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<Parts, String>> {
@@ -64,8 +64,8 @@ impl<P: Protocol> Inbound for PeerDoor<P> {
 }
 
 /// A node that carries calls.
-pub struct Node<P: Protocol = Http2> {
-    pub calls: Calls<P>,
+pub struct MeshTestNode<P: Protocol = Http2Pool> {
+    pub calls: CallProxy<P>,
     pub tasks: Tasks,
     pub view: watch::Sender<Arc<ClusterView>>,
     pub failed: Arc<Mutex<Vec<(InstanceId, String)>>>,
@@ -74,8 +74,8 @@ pub struct Node<P: Protocol = Http2> {
     links: Links,
 }
 
-impl<P: Protocol> Node<P> {
-    pub async fn start(ca: &Authority, net: Arc<MemoryNet>, id: u64, config: CallsConfig) -> Node<P> {
+impl<P: Protocol> MeshTestNode<P> {
+    pub async fn start(ca: &Authority, net: Arc<MemoryNet>, id: u64, config: CallsConfig) -> MeshTestNode<P> {
         let host: Arc<dyn Host> = net;
         let tasks = Tasks::new(host.clone());
         let links = links(ca, id, &tasks).await;
@@ -85,10 +85,10 @@ impl<P: Protocol> Node<P> {
         let committed = newest.clone();
         // Full soon: a test counts the bytes that calls leave behind.
         let decisions = DecisionsConfig { bytes_max: ByteSize::kib(8) };
-        let calls = Calls::start(Router::new(CallParts {
+        let calls = CallProxy::start(CallRouter::new(CallParts {
             dialer: Dialer::new(host.clone(), &config.tls_ca).expect("no file is named"),
             tasks: tasks.clone(),
-            decisions: Decisions::new(host.clone(), &decisions),
+            decisions: DecisionLog::new(host.clone(), &decisions),
             host,
             links: links.clone(),
             view: view.subscribe(),
@@ -97,10 +97,10 @@ impl<P: Protocol> Node<P> {
             thrift_bytes_max: THRIFT_BYTES_MAX as u64,
             telemetry: Telemetry::default(),
             failed: Arc::new(move |id, reason: &str| told.lock().push((id, reason.to_owned()))),
-            audit: weft_auth::Audit::default(),
+            audit: weft_auth::AuditLog::default(),
         }));
         links.serve(Arc::new(PeerDoor(calls.clone())));
-        Node { calls, tasks, view, failed, newest, links }
+        MeshTestNode { calls, tasks, view, failed, newest, links }
     }
 
     pub fn id(&self) -> NodeId {
@@ -122,10 +122,10 @@ impl<P: Protocol> Node<P> {
 }
 
 /// Two nodes with a link; the instance is at home on the second.
-pub async fn pair<P: Protocol>(home: u64) -> (Arc<MemoryNet>, Node<P>, Node<P>) {
+pub async fn pair<P: Protocol>(home: u64) -> (Arc<MemoryNet>, MeshTestNode<P>, MeshTestNode<P>) {
     let (ca, net) = (authority(), MemoryNet::new());
-    let near = Node::start(&ca, net.clone(), 1, CallsConfig::default()).await;
-    let far = Node::start(&ca, net.clone(), 2, CallsConfig::default()).await;
+    let near = MeshTestNode::start(&ca, net.clone(), 1, CallsConfig::default()).await;
+    let far = MeshTestNode::start(&ca, net.clone(), 2, CallsConfig::default()).await;
     near.links().dial(far.links().me().peer_address).await.expect("it answers");
     near.view.send_replace(Arc::new(view(near.id(), &[record(1, far.id(), 80)], &[])));
     far.view.send_replace(Arc::new(view(far.id(), &[record(1, NodeId(home), 80)], &[])));

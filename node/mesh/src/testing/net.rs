@@ -6,10 +6,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_host::testing::{MemoryDisk, TestHost};
-use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
 use tokio::io::{DuplexStream, copy_bidirectional};
 use tokio::sync::{mpsc, watch};
+use weft_host::testing::{MemoryDisk, TestHost};
+use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work, Workers};
 
 use super::PIPE_BYTES;
 

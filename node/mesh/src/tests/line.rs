@@ -5,24 +5,24 @@ use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
 
-use weft_host::Io;
-use weft_net::endpoint::{Endpoint, Speaks};
-use weft_proto::internal::v1::{CallHeader, InstanceRecord};
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufStream};
 use tokio::time::Instant;
+use weft_host::Io;
+use weft_net::endpoint::{AppProtocol, InstanceEndpoint};
+use weft_proto::internal::v1::{CallHeader, InstanceRecord};
 
-use crate::body::{Client, Opening, Part, Source};
+use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
 use crate::buffered::Body;
 use crate::protocol::{Fields, Head, Protocol};
 use crate::relay::{beside, relay};
 use crate::testing::MemoryNet;
-use crate::{Failure, Shared};
+use crate::{CallError, PoolContext};
 
 /// Connections to one instance, with one call on each.
 pub(super) struct Line {
-    endpoint: Endpoint,
-    shared: Arc<Shared>,
+    endpoint: InstanceEndpoint,
+    shared: Arc<PoolContext>,
     idle: Mutex<Vec<BufStream<Box<dyn Io>>>>,
 }
 
@@ -45,8 +45,8 @@ impl Protocol for Line {
     type Response = Word;
     type Trailers = Word;
 
-    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Line { endpoint: Endpoint::of(instance), shared, idle: Mutex::default() })
+    fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Self> {
+        Arc::new(Line { endpoint: InstanceEndpoint::of(instance), shared, idle: Mutex::default() })
     }
 
     fn fits(&self, instance: &InstanceRecord) -> bool {
@@ -55,34 +55,34 @@ impl Protocol for Line {
 
     async fn carry(
         self: &Arc<Self>,
-        request: &mut Opening<'_, Self, impl Source<Self>>,
-        client: &mut impl Client<Self>,
+        request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
+        client: &mut impl CallClient<Self>,
         on_head: &mut (impl FnMut() + Send),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallError> {
         request.left(Instant::now())?;
         let idle = self.idle.lock().pop();
         let mut io = match idle {
             Some(io) => io,
             None => {
-                let opening = self.shared.dialer.open(&self.endpoint, Speaks::Http1);
-                BufStream::new(beside(client, pin!(opening)).await?.map_err(Failure::unreachable)?.io)
+                let opening = self.shared.dialer.open(&self.endpoint, AppProtocol::Http1);
+                BufStream::new(beside(client, pin!(opening)).await?.map_err(CallError::unreachable)?.io)
             }
         };
         let mut line = format!("{} ", request.head().0).into_bytes();
         let gathered = async {
-            while let Part::Data(data, end) = request.next().await? {
+            while let BodyPart::Data(data, end) = request.next().await? {
                 line.extend_from_slice(&data);
                 request.release(data.len());
                 if end {
                     break;
                 }
             }
-            Ok::<(), Failure>(())
+            Ok::<(), CallError>(())
         };
         beside(client, pin!(gathered)).await??;
         line.push(b'\n');
         let begin = async {
-            let broke = |error: std::io::Error| Failure::unknown(format!("the connection broke: {error}"));
+            let broke = |error: std::io::Error| CallError::unknown(format!("the connection broke: {error}"));
             io.write_all(&line).await.map_err(broke)?;
             io.flush().await.map_err(broke)?;
             let mut answer = String::new();
@@ -92,8 +92,8 @@ impl Protocol for Line {
                     self.idle.lock().push(io);
                     Ok((Word::default(), Body(Some(Bytes::copy_from_slice(body.as_bytes()))), false))
                 }
-                Some(("cut", code)) => Err(Failure::Reset(code.parse().expect("a number"))),
-                _ => Err(Failure::unknown("the instance ended the connection")),
+                Some(("cut", code)) => Err(CallError::Reset(code.parse().expect("a number"))),
+                _ => Err(CallError::unknown("the instance ended the connection")),
             }
         };
         relay(pin!(request.read_ahead()), pin!(begin), client, on_head).await

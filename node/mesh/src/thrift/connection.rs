@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use weft_host::Io;
-use weft_net::budget::{Budget, Grant};
-use weft_proto::v1::ErrorCode;
-use weft_telemetry::Counted;
-use weft_thrift_wire::{Error, Message, Messages};
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
+use weft_host::Io;
+use weft_net::budget::{MemoryBudget, MemoryGrant};
+use weft_proto::v1::ErrorCode;
+use weft_telemetry::GaugeGuard;
+use weft_thrift_wire::{Error, Message, Messages};
 
-use crate::failure::Failure;
+use crate::failure::CallError;
 use crate::idle::Age;
 
 /// The limit of messages, as the configuration has it.
@@ -31,13 +31,13 @@ pub(super) struct Connection {
     seqid: i32,
     pub(super) age: Age,
     free_from: Instant,
-    _open: Counted,
+    _open: GaugeGuard,
 }
 
 impl Connection {
     pub(super) fn new(io: Box<dyn Io>, messages: Messages, age: Age, open: Gauge) -> Connection {
         let (buffer, free_from) = (BytesMut::new(), Instant::now());
-        Connection { io, buffer, messages, seqid: 0, age, free_from, _open: Counted::new(open) }
+        Connection { io, buffer, messages, seqid: 0, age, free_from, _open: GaugeGuard::new(open) }
     }
 
     /// The number of the next call on it.
@@ -67,7 +67,7 @@ impl Connection {
     ///
     /// # Errors
     /// Honest about whether a byte of it went out.
-    pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), Failure> {
+    pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), CallError> {
         let mut sent = 0;
         while sent < message.len() {
             match self.io.write(&message[sent..]).await {
@@ -75,20 +75,20 @@ impl Connection {
                 ended if sent == 0 => {
                     let why = ended.map_or_else(|error| error.to_string(), |_| "closed".into());
                     let message = format!("the connection to the instance had ended: {why}");
-                    return Err(Failure::refused(ErrorCode::Unreachable, message));
+                    return Err(CallError::refused(ErrorCode::Unreachable, message));
                 }
-                _ => return Err(Failure::unknown("the connection to the instance broke while the call was sent")),
+                _ => return Err(CallError::unknown("the connection to the instance broke while the call was sent")),
             }
         }
         let flushed = self.io.flush().await;
-        flushed.map_err(|error| Failure::unknown(format!("the connection broke while the call was sent: {error}")))
+        flushed.map_err(|error| CallError::unknown(format!("the connection broke while the call was sent: {error}")))
     }
 
     /// The answer. What it holds beside the first 64 KiB is taken from `unread` until the grant drops.
     ///
     /// # Errors
     /// The call may have run, and no good answer has come.
-    pub(super) async fn receive(&mut self, unread: &Budget) -> Result<(Message, Grant), Failure> {
+    pub(super) async fn receive(&mut self, unread: &MemoryBudget) -> Result<(Message, MemoryGrant), CallError> {
         let mut grant = unread.grant();
         loop {
             match self.messages.next(&mut self.buffer) {
@@ -103,12 +103,12 @@ impl Connection {
             match self.io.read_buf(&mut self.buffer).await {
                 Ok(0) => {
                     let last = self.messages.closed(&mut self.buffer);
-                    let early = |_| Failure::unknown("the instance ended the connection before its answer was whole");
+                    let early = |_| CallError::unknown("the instance ended the connection before its answer was whole");
                     return last.map(|message| (message, grant)).map_err(early);
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return Err(Failure::unknown(format!("the connection to the instance broke: {error}")));
+                    return Err(CallError::unknown(format!("the connection to the instance broke: {error}")));
                 }
             }
         }
@@ -122,32 +122,32 @@ impl AsRef<Age> for Connection {
 }
 
 /// Why a call ends whose answer is none that can be passed on.
-pub(super) fn unreadable(error: Error) -> Failure {
+pub(super) fn unreadable(error: Error) -> CallError {
     match error {
         Error::TooLarge { max, what, .. } if what != "an HTTP head" => {
             let message = format!("the call has run, but its answer is too large: {error} ({BYTES_MAX})");
-            Failure::over(BYTES_MAX, max as u64, message)
+            CallError::over(BYTES_MAX, max as u64, message)
         }
-        _ => Failure::unknown(format!("the instance's answer cannot be read: {error}")),
+        _ => CallError::unknown(format!("the instance's answer cannot be read: {error}")),
     }
 }
 
 /// Why a call ends whose message would hold more than there is.
-pub(super) fn no_room(unread: &Budget) -> Failure {
+pub(super) fn no_room(unread: &MemoryBudget) -> CallError {
     const LIMIT: &str = "calls.unread_bytes_max";
     let max = unread.bytes_max().unsigned_abs();
-    Failure::over(LIMIT, max, format!("all of {LIMIT} ({max}) is held by other calls"))
+    CallError::over(LIMIT, max, format!("all of {LIMIT} ({max}) is held by other calls"))
 }
 
 /// Bytes that are gathered until a message is whole.
 pub(super) struct Gathered {
     parts: Vec<Bytes>,
     bytes: usize,
-    grant: Grant,
+    grant: MemoryGrant,
 }
 
 impl Gathered {
-    pub(super) fn new(unread: &Budget) -> Gathered {
+    pub(super) fn new(unread: &MemoryBudget) -> Gathered {
         Gathered { parts: Vec::new(), bytes: 0, grant: unread.grant() }
     }
 

@@ -3,28 +3,28 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::time::Instant;
 use weft_cluster::errors::{error, over};
-use weft_net::budget::Grant;
+use weft_net::budget::MemoryGrant;
 use weft_net::endpoint::thrift;
 use weft_proto::v1::ErrorCode;
 use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, Transport, translate};
-use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::connection::{BYTES_MAX, Gathered, unreadable};
-use super::head::{Answer, Request};
-use super::pool::{Lease, Thrift};
-use crate::body::{Client, Opening, Part, Source};
-use crate::failure::Failure;
+use super::head::{ThriftAnswer, ThriftRequest};
+use super::pool::{Lease, ThriftPool};
+use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
+use crate::failure::CallError;
 use crate::relay::{beside, relay};
 
 /// Brings a call to the instance, and its answer to `client`.
 pub(super) async fn carry(
-    pool: &Arc<Thrift>,
-    request: &mut Opening<'_, Thrift, impl Source<Thrift>>,
-    client: &mut impl Client<Thrift>,
+    pool: &Arc<ThriftPool>,
+    request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
+    client: &mut impl CallClient<ThriftPool>,
     on_head: &mut impl FnMut(),
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     // First of all: arguments that are not taken from their source can go elsewhere, however large they are.
     let mut lease = beside(client, pin!(pool.lease())).await??;
     request.left(Instant::now())?;
@@ -47,11 +47,11 @@ pub(super) async fn carry(
             Transport::Http => pool.hear_out(lease),
             _ => lease.keep_after_oneway(),
         }
-        Ok((Answer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
+        Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
     };
     let up = request.read_ahead();
     let relayed = relay(pin!(up), pin!(begin), client, on_head).await;
-    if let Err(Failure::Failed(failed)) = &relayed
+    if let Err(CallError::Failed(failed)) = &relayed
         && !failed.not_sent
         // A limit of this node's says nothing against the instance.
         && failed.error.limit.is_empty()
@@ -62,12 +62,15 @@ pub(super) async fn carry(
 }
 
 /// Takes in all of the arguments.
-async fn gather(pool: &Thrift, request: &mut Opening<'_, Thrift, impl Source<Thrift>>) -> Result<Bytes, Failure> {
+async fn gather(
+    pool: &ThriftPool,
+    request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
+) -> Result<Bytes, CallError> {
     let mut arguments = Gathered::new(pool.unread());
     loop {
         let (data, end) = match request.next().await? {
-            Part::Data(data, end) => (data, end),
-            Part::Trailers(_) | Part::End => (Bytes::new(), true),
+            BodyPart::Data(data, end) => (data, end),
+            BodyPart::Trailers(_) | BodyPart::End => (Bytes::new(), true),
         };
         let bytes = data.len();
         if bytes > 0 && !arguments.push(data) {
@@ -84,7 +87,7 @@ async fn gather(pool: &Thrift, request: &mut Opening<'_, Thrift, impl Source<Thr
 ///
 /// # Errors
 /// The instance does not speak what the client does, and it cannot be translated.
-fn message(pool: &Thrift, request: &Request, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, Failure> {
+fn message(pool: &ThriftPool, request: &ThriftRequest, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, CallError> {
     let (from, to) = (request.protocol, thrift::protocol(&pool.speaks));
     let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
         let message = format!("the arguments are not good for {}, which speaks {}: {reason}", pool.endpoint, to.name());
@@ -102,11 +105,16 @@ fn message(pool: &Thrift, request: &Request, arguments: &Bytes, seqid: i32) -> R
 }
 
 /// Takes the answer from the connection, checks that it is one to this call, and writes it as the client reads it.
-async fn receive(pool: &Thrift, mut lease: Lease, request: &Request, seqid: i32) -> Result<(Answer, Struct), Failure> {
+async fn receive(
+    pool: &ThriftPool,
+    mut lease: Lease,
+    request: &ThriftRequest,
+    seqid: i32,
+) -> Result<(ThriftAnswer, Struct), CallError> {
     let (Message { payload, envelope }, grant) = lease.connection.receive(pool.unread()).await?;
     let (info, keeps) = match envelope {
         Envelope::Http(http) if http.status != 200 => {
-            return Err(Failure::unknown(format!("the instance answered with the HTTP status {}", http.status)));
+            return Err(CallError::unknown(format!("the instance answered with the HTTP status {}", http.status)));
         }
         Envelope::Http(http) => (Vec::new(), http.keep_alive),
         Envelope::Header(header) => (header.info, true),
@@ -118,11 +126,11 @@ async fn receive(pool: &Thrift, mut lease: Lease, request: &Request, seqid: i32)
     if keeps {
         lease.keep();
     }
-    Ok((Answer { kind: head.kind, info }, Struct(Some((result, grant)))))
+    Ok((ThriftAnswer { kind: head.kind, info }, Struct(Some((result, grant)))))
 }
 
 /// Whether it is an answer to this call. Some servers cannot say to what they answer with an exception.
-fn check(head: &Head<'_>, request: &Request, seqid: i32) -> Result<(), Failure> {
+fn check(head: &Head<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), CallError> {
     let name = head.name.rsplit(':').next().unwrap_or_default();
     let is_nameless = head.kind == MessageType::Exception && name.is_empty();
     let wrong = match head.kind {
@@ -132,15 +140,15 @@ fn check(head: &Head<'_>, request: &Request, seqid: i32) -> Result<(), Failure> 
         _ if head.seqid != seqid => "to another call",
         _ => return Ok(()),
     };
-    Err(Failure::unknown(format!("the instance has answered {wrong}: {:?} with seqid {}", head.name, head.seqid)))
+    Err(CallError::unknown(format!("the instance has answered {wrong}: {:?} with seqid {}", head.name, head.seqid)))
 }
 
 /// A result that is all here, with its room.
-struct Struct(Option<(Bytes, Grant)>);
+struct Struct(Option<(Bytes, MemoryGrant)>);
 
-impl Source<Thrift> for Struct {
-    async fn next(&mut self) -> Result<Part<Thrift>, Failure> {
-        Ok(self.0.as_ref().map_or(Part::End, |(result, _)| Part::Data(result.clone(), true)))
+impl BodySource<ThriftPool> for Struct {
+    async fn next(&mut self) -> Result<BodyPart<ThriftPool>, CallError> {
+        Ok(self.0.as_ref().map_or(BodyPart::End, |(result, _)| BodyPart::Data(result.clone(), true)))
     }
 
     fn release(&mut self, _bytes: usize) {

@@ -17,7 +17,7 @@ const ONEWAY: &str = "oneway";
 
 /// What goes before the arguments of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct ThriftRequest {
     /// "Service/method".
     path: String,
     /// What the arguments are written in, and the answer is to be.
@@ -28,14 +28,14 @@ pub struct Request {
     pub info: Vec<(String, String)>,
 }
 
-impl Request {
+impl ThriftRequest {
     /// A call of a method of a service, by their names in the IDL.
-    pub fn new(service: &str, method: &str, protocol: Protocol, is_oneway: bool) -> Request {
-        Request { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new() }
+    pub fn new(service: &str, method: &str, protocol: Protocol, is_oneway: bool) -> ThriftRequest {
+        ThriftRequest { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new() }
     }
 
     /// The same as part of a trace, if there is one.
-    pub fn within(self, trace: &Trace) -> Request {
+    pub fn within(self, trace: &Trace) -> ThriftRequest {
         self.traced(trace).unwrap_or(self)
     }
 
@@ -54,7 +54,7 @@ impl Request {
     }
 }
 
-impl Head for Request {
+impl Head for ThriftRequest {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         let kind = if self.is_oneway { ONEWAY } else { CALL };
         let own = [(PROTOCOL, self.protocol.name()), (TYPE, kind)];
@@ -82,20 +82,20 @@ impl Head for Request {
             Some(ONEWAY) => true,
             _ => return Err("it is neither a call nor oneway".into()),
         };
-        Ok(Request { path: fields.path, protocol, is_oneway, info: headers.collect() })
+        Ok(ThriftRequest { path: fields.path, protocol, is_oneway, info: headers.collect() })
     }
 }
 
 /// What goes before the result of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ThriftAnswer {
     /// A reply, or an exception of Thrift's own. Oneway: there is no answer.
     pub kind: MessageType,
     /// What came with it in THeader.
     pub info: Vec<(String, String)>,
 }
 
-impl Head for Answer {
+impl Head for ThriftAnswer {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         Fields { path: "", authority: "", status: self.kind as u32, headers: pairs(&self.info) }
     }
@@ -103,7 +103,7 @@ impl Head for Answer {
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         let kind = u8::try_from(fields.status).map_err(|_| "no type of a Thrift message".to_owned());
         let kind = MessageType::of(kind?).map_err(|error| error.to_string())?;
-        Ok(Answer { kind, info: texts(fields.headers)? })
+        Ok(ThriftAnswer { kind, info: texts(fields.headers)? })
     }
 }
 

@@ -6,5 +6,5 @@ mod exchange;
 mod head;
 mod pool;
 
-pub use head::{Answer, Request};
-pub use pool::Thrift;
+pub use head::{ThriftAnswer, ThriftRequest};
+pub use pool::ThriftPool;

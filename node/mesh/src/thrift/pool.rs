@@ -4,23 +4,23 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 use weft_cluster::ids::InstanceId;
-use weft_net::budget::Budget;
-use weft_net::endpoint::{Endpoint, Speaks, thrift};
+use weft_net::budget::MemoryBudget;
+use weft_net::endpoint::{AppProtocol, InstanceEndpoint, thrift};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
 use weft_thrift_wire::{Limits, Messages, Transport};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::exchange;
-use super::head::{Answer, NoTrailers, Request};
-use crate::body::{Client, Opening, Source};
+use super::head::{NoTrailers, ThriftAnswer, ThriftRequest};
+use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
-use crate::failure::Failure;
+use crate::failure::CallError;
 use crate::idle::{Age, Probe};
-use crate::{Protocol, Shared};
+use crate::{PoolContext, Protocol};
 
 /// HTTP servers close what is idle after 5 s and less, and would meet the next call with a closed door.
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,11 +29,11 @@ const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const ONEWAY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Thrift: the connections to one instance.
-pub struct Thrift {
+pub struct ThriftPool {
     id: InstanceId,
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoint: InstanceEndpoint,
     pub(super) speaks: ThriftInstance,
-    shared: Arc<Shared>,
+    shared: Arc<PoolContext>,
     /// Those without a call, the last one used at the end.
     idle: Mutex<Vec<Connection>>,
     room: ConcurrencyLimit,
@@ -42,19 +42,19 @@ pub struct Thrift {
 /// A call's connection. Dropped, it is closed: an answer may still come on it.
 pub(super) struct Lease {
     pub(super) connection: Connection,
-    pool: Arc<Thrift>,
+    pool: Arc<ThriftPool>,
     _place: OwnedSemaphorePermit,
 }
 
-impl Protocol for Thrift {
-    type Request = Request;
-    type Response = Answer;
+impl Protocol for ThriftPool {
+    type Request = ThriftRequest;
+    type Response = ThriftAnswer;
     type Trailers = NoTrailers;
 
-    fn new(instance: &InstanceRecord, shared: Arc<Shared>) -> Arc<Thrift> {
-        Arc::new(Thrift {
+    fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<ThriftPool> {
+        Arc::new(ThriftPool {
             id: InstanceId(instance.id),
-            endpoint: Endpoint::of(instance),
+            endpoint: InstanceEndpoint::of(instance),
             speaks: instance.thrift.clone().unwrap_or_default(),
             room: ConcurrencyLimit::new("calls.thrift_connections_max", shared.config.thrift_connections_max),
             shared,
@@ -68,10 +68,10 @@ impl Protocol for Thrift {
 
     fn carry(
         self: &Arc<Self>,
-        request: &mut Opening<'_, Thrift, impl Source<Thrift>>,
-        client: &mut impl Client<Thrift>,
+        request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
+        client: &mut impl CallClient<ThriftPool>,
         on_head: &mut (impl FnMut() + Send),
-    ) -> impl Future<Output = Result<(), Failure>> + Send {
+    ) -> impl Future<Output = Result<(), CallError>> + Send {
         exchange::carry(self, request, client, on_head)
     }
 
@@ -83,13 +83,13 @@ impl Protocol for Thrift {
     }
 }
 
-impl Thrift {
+impl ThriftPool {
     /// A connection without a call: one that is there, or a new one.
     ///
     /// # Errors
     /// `UNREACHABLE` if none can be opened, `OVERLOADED` if too many calls wait, or this one has for `calls.room_timeout`.
     /// Not a byte was sent.
-    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         let place = self.room.enter(&self.shared, &self.endpoint).await?;
         let connection = match self.take_idle() {
             Some(connection) => connection,
@@ -114,9 +114,9 @@ impl Thrift {
         }
     }
 
-    async fn open(&self) -> Result<Connection, Failure> {
+    async fn open(&self) -> Result<Connection, CallError> {
         let (shared, within) = (&self.shared, self.shared.config.connect_timeout);
-        let opened = timeout(within, shared.dialer.open(&self.endpoint, Speaks::Other)).await;
+        let opened = timeout(within, shared.dialer.open(&self.endpoint, AppProtocol::Other)).await;
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}")));
         match opened {
             Ok(opened) => {
@@ -129,7 +129,7 @@ impl Thrift {
                 shared.metrics.connect_failures.inc();
                 let reason = format!("{}: {reason}", self.endpoint);
                 self.failed(&reason);
-                Err(Failure::unreachable(reason))
+                Err(CallError::unreachable(reason))
             }
         }
     }
@@ -152,7 +152,7 @@ impl Thrift {
     }
 
     /// What calls may hold of what is not whole, or not read.
-    pub(super) fn unread(&self) -> &Budget {
+    pub(super) fn unread(&self) -> &MemoryBudget {
         &self.shared.unread
     }
 

@@ -11,18 +11,18 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use weft_cluster::registry::names;
-use weft_host::{Connection, Host, Io};
-use weft_proto::internal::v1::InstanceRecord;
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
+use weft_cluster::registry::names;
+use weft_host::{Connection, Host, Io};
+use weft_proto::internal::v1::InstanceRecord;
 
-pub use connection::{Spawner, Wire};
+pub use connection::{OpenConnection, TaskSpawner};
 
 /// Where an instance is, and how it is spoken to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct InstanceEndpoint {
     /// host:port.
     pub address: String,
     /// Whether it is spoken to over TLS.
@@ -35,7 +35,7 @@ pub struct Endpoint {
 
 /// What is to be spoken over a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
+pub enum AppProtocol {
     /// HTTP/2.
     Http2,
     /// HTTP/1.1.
@@ -51,10 +51,10 @@ pub struct Dialer {
     roots: Arc<RootCertStore>,
 }
 
-impl Endpoint {
+impl InstanceEndpoint {
     /// That of an instance.
-    pub fn of(instance: &InstanceRecord) -> Endpoint {
-        Endpoint {
+    pub fn of(instance: &InstanceRecord) -> InstanceEndpoint {
+        InstanceEndpoint {
             address: instance.address.clone(),
             tls: instance.tls,
             tls_ca_pem: instance.tls_ca_pem.clone(),
@@ -82,7 +82,7 @@ impl Endpoint {
     }
 }
 
-impl fmt::Display for Endpoint {
+impl fmt::Display for InstanceEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "instance {}{}", self.address, if self.tls { " (TLS)" } else { "" })
     }
@@ -110,14 +110,14 @@ impl Dialer {
     ///
     /// # Errors
     /// One sentence: what did not work.
-    pub async fn open(&self, endpoint: &Endpoint, speaks: Speaks) -> Result<Connection, String> {
+    pub async fn open(&self, endpoint: &InstanceEndpoint, speaks: AppProtocol) -> Result<Connection, String> {
         let Connection { io, remote } = self.host.connect_to(&endpoint.address).await?;
         let io = if endpoint.tls { self.secure(io, endpoint, speaks).await? } else { io };
         Ok(Connection { io, remote })
     }
 
     /// The addresses that an instance's name has now; none if it is an address itself, or cannot be looked up.
-    pub async fn look_up(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
+    pub async fn look_up(&self, endpoint: &InstanceEndpoint) -> Vec<SocketAddr> {
         match endpoint.is_named() {
             false => Vec::new(),
             true => self.host.resolve(&endpoint.address).await.unwrap_or_default(),
@@ -125,11 +125,16 @@ impl Dialer {
     }
 
     /// TLS over a connection.
-    pub async fn secure(&self, io: Box<dyn Io>, endpoint: &Endpoint, speaks: Speaks) -> Result<Box<dyn Io>, String> {
+    pub async fn secure(
+        &self,
+        io: Box<dyn Io>,
+        endpoint: &InstanceEndpoint,
+        speaks: AppProtocol,
+    ) -> Result<Box<dyn Io>, String> {
         let alpn: &[&[u8]] = match speaks {
-            Speaks::Http2 => &[weft_tls::HTTP2],
-            Speaks::Http1 => &[weft_tls::HTTP1],
-            Speaks::Other => &[],
+            AppProtocol::Http2 => &[weft_tls::HTTP2],
+            AppProtocol::Http1 => &[weft_tls::HTTP1],
+            AppProtocol::Other => &[],
         };
         let config = weft_tls::client(&self.host, self.believed(endpoint)?, alpn)?;
         let connecting = TlsConnector::from(Arc::new(config)).connect(endpoint.server_name()?, io);
@@ -137,7 +142,7 @@ impl Dialer {
     }
 
     /// Who may have signed an instance's certificate: its own CA, or those of `calls.tls_ca`.
-    fn believed(&self, endpoint: &Endpoint) -> Result<Arc<RootCertStore>, String> {
+    fn believed(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
         match endpoint.tls_ca_pem.is_empty() {
             true if self.roots.is_empty() => Err(
                 "nobody is trusted to sign its certificate: register it with tls_ca_pem, or set calls.tls_ca at its home node"

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use tokio_rustls::TlsAcceptor;
 use weft_host::Host;
 use weft_tls::{Authority, Clients, HTTP1, HTTP2, credentials};
-use tokio_rustls::TlsAcceptor;
 
 /// Takes TLS as an instance called `name` whose certificate `ca` has signed; speaks what it is asked for.
 pub fn acceptor(ca: &Authority, host: Arc<dyn Host>, name: &str) -> TlsAcceptor {

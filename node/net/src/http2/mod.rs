@@ -9,8 +9,8 @@ pub mod timeout;
 mod traffic;
 mod write_buffer;
 
-pub use send_body::{Broken, SendBody};
+pub use send_body::{BodySendError, SendBody};
 pub use send_window::SendWindow;
 pub use timeout::grpc_timeout;
-pub use traffic::{IoStats, Traffic};
+pub use traffic::{IoStats, MeteredIo};
 pub use write_buffer::{GATHERED_BYTES_MAX, WriteBuffer};

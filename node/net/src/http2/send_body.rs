@@ -18,16 +18,16 @@ const PART_BYTES_MAX: usize = 16 << 10;
 
 /// Why no more can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum BodySendError {
     /// The other end has reset the stream, or the connection is over.
     Gone,
     /// The other end made no room for longer than the timeout, or than others would wait.
     Stalled,
 }
 
-impl From<h2::Error> for Broken {
-    fn from(_: h2::Error) -> Broken {
-        Broken::Gone
+impl From<h2::Error> for BodySendError {
+    fn from(_: h2::Error) -> BodySendError {
+        BodySendError::Gone
     }
 }
 
@@ -67,7 +67,7 @@ impl SendBody {
     ///
     /// # Errors
     /// `Gone` or `Stalled`; how much went out is not known then.
-    pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), Broken> {
+    pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), BodySendError> {
         while !data.is_empty() {
             let room = match self.window.clone() {
                 Some(window) => self.shared_room(&window, data.len()).await?,
@@ -86,7 +86,7 @@ impl SendBody {
     ///
     /// # Errors
     /// `Gone`.
-    pub fn trailers(&mut self, trailers: HeaderMap) -> Result<(), Broken> {
+    pub fn trailers(&mut self, trailers: HeaderMap) -> Result<(), BodySendError> {
         if std::mem::replace(&mut self.ended, true) {
             return Ok(());
         }
@@ -101,8 +101,8 @@ impl SendBody {
     }
 
     /// Ready when the other end has reset the stream or left.
-    pub fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<Broken> {
-        self.stream.poll_reset(cx).map(|_| Broken::Gone)
+    pub fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<BodySendError> {
+        self.stream.poll_reset(cx).map(|_| BodySendError::Gone)
     }
 
     /// Whether the other end has reset the stream or left.
@@ -110,14 +110,14 @@ impl SendBody {
         poll_fn(|cx| self.poll_gone(cx)).now_or_never().is_some()
     }
 
-    fn send(&mut self, data: Bytes, end: bool) -> Result<(), Broken> {
+    fn send(&mut self, data: Bytes, end: bool) -> Result<(), BodySendError> {
         self.stream.send_data(data, end)?;
         self.ended = end;
         Ok(())
     }
 
     /// Room for some of so many bytes that the other streams of the connection can spare.
-    async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, Broken> {
+    async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
         // h2 has no room for a stream before its head is written. Small requests do not wait for that: they leave in one write with it.
         if window.take_small(self.sent, bytes) {
             self.sent += bytes as u64;
@@ -147,11 +147,11 @@ impl SendBody {
             }
         }
         self.reset(Reason::CANCEL);
-        Err(Broken::Stalled)
+        Err(BodySendError::Stalled)
     }
 
     /// Room for some of so many bytes.
-    async fn room(&mut self, bytes: usize) -> Result<usize, Broken> {
+    async fn room(&mut self, bytes: usize) -> Result<usize, BodySendError> {
         let (stream, timeout) = (&mut self.stream, self.timeout);
         stream.reserve_capacity(bytes);
         if stream.capacity() > 0 {
@@ -162,12 +162,12 @@ impl SendBody {
                 match std::task::ready!(stream.poll_capacity(cx)) {
                     Some(Ok(0)) => {}
                     Some(Ok(room)) => return Poll::Ready(Ok(room)),
-                    Some(Err(_)) | None => return Poll::Ready(Err(Broken::Gone)),
+                    Some(Err(_)) | None => return Poll::Ready(Err(BodySendError::Gone)),
                 }
             }
         });
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, made).await.unwrap_or(Err(Broken::Stalled)),
+            Some(timeout) => tokio::time::timeout(timeout, made).await.unwrap_or(Err(BodySendError::Stalled)),
             None => made.await,
         }
     }

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use weft_cluster::registry::names;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use weft_cluster::registry::names;
 
 /// The header's name.
 pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");

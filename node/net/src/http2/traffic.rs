@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-use weft_host::Io;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use weft_host::Io;
 
 use super::frames::{self, Frames, HEAD_BYTES, STREAM_MAX};
 use super::write_buffer::WriteBuffer;
@@ -127,7 +127,7 @@ impl IoStats {
 }
 
 /// The bytes of a connection, counted, those that were looked at first.
-pub struct Traffic {
+pub struct MeteredIo {
     out: WriteBuffer,
     /// What is read before anything of the connection.
     first: Bytes,
@@ -146,37 +146,37 @@ pub struct Traffic {
     _dropped: Option<DropGuard>,
 }
 
-impl Traffic {
+impl MeteredIo {
     /// Counts what passes over `io`.
-    pub fn new(io: Box<dyn Io>) -> Traffic {
+    pub fn new(io: Box<dyn Io>) -> MeteredIo {
         let (block_bytes_max, block_rule) = (usize::MAX, "");
         let stats: Arc<IoStats> = Arc::default();
         let out = WriteBuffer::new(io, stats.clone());
         let (head, head_bytes) = ([0; HEAD_BYTES], 0);
         let (first, frames, serves) = (Bytes::new(), None, false);
-        Traffic { out, first, frames, serves, head, head_bytes, block_bytes_max, block_rule, stats, _dropped: None }
+        MeteredIo { out, first, frames, serves, head, head_bytes, block_bytes_max, block_rule, stats, _dropped: None }
     }
 
     /// `first` was read already, and is to be read again.
-    pub fn after(self, first: &[u8]) -> Traffic {
-        Traffic { first: Bytes::copy_from_slice(first), ..self }
+    pub fn after(self, first: &[u8]) -> MeteredIo {
+        MeteredIo { first: Bytes::copy_from_slice(first), ..self }
     }
 
     /// `dropped` is cancelled when nobody has this any more, whoever that was.
-    pub fn until(self, dropped: &CancellationToken) -> Traffic {
-        Traffic { _dropped: Some(dropped.clone().drop_guard()), ..self }
+    pub fn until(self, dropped: &CancellationToken) -> MeteredIo {
+        MeteredIo { _dropped: Some(dropped.clone().drop_guard()), ..self }
     }
 
     /// The other end is a client that speaks HTTP/2 after the bytes read first.
-    pub fn of_http2_client(self) -> Traffic {
-        Traffic { frames: Some(Default::default()), serves: true, ..self }
+    pub fn of_http2_client(self) -> MeteredIo {
+        MeteredIo { frames: Some(Default::default()), serves: true, ..self }
     }
 
     /// The other end is a server that speaks HTTP/2. Header blocks of more than `bytes_max` bytes, as they are sent, break
     /// the connection with the error `rule`.
-    pub fn of_http2_server(self, bytes_max: usize, rule: &'static str) -> Traffic {
+    pub fn of_http2_server(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
         let frames = Some((Frames::default(), Frames::of_client()));
-        Traffic { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
+        MeteredIo { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
     }
 
     /// What goes out.
@@ -190,7 +190,7 @@ impl Traffic {
     }
 }
 
-impl Traffic {
+impl MeteredIo {
     /// The frames, and the last stream that is looked at, once a client was told that there is one.
     fn leaving(&mut self) -> Option<(&mut Frames, u32)> {
         let (come, went) = self.frames.as_mut()?;
@@ -226,7 +226,7 @@ impl Traffic {
     }
 }
 
-impl AsyncRead for Traffic {
+impl AsyncRead for MeteredIo {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let wire = &mut *self;
         ready!(wire.poll_head(cx))?;
@@ -264,7 +264,7 @@ impl AsyncRead for Traffic {
     }
 }
 
-impl AsyncWrite for Traffic {
+impl AsyncWrite for MeteredIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
     }
@@ -316,7 +316,7 @@ mod tests {
     async fn only_streams_that_a_client_opens_can_be_too_late() {
         for (serves, kind) in [(true, 0xff), (false, 8)] {
             let (mut near, far) = duplex(100);
-            let wire = Traffic::new(Box::new(far));
+            let wire = MeteredIo::new(Box::new(far));
             let mut wire = if serves { wire.of_http2_client() } else { wire.of_http2_server(100, "") };
             if !serves {
                 wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("there is room");

@@ -11,7 +11,7 @@ fn vote() -> Vote {
 }
 
 fn joint() -> Membership {
-    let places = (1..=4).map(|id| (id, Place { node: NodeId(id * 100) })).collect::<BTreeMap<_, _>>();
+    let places = (1..=4).map(|id| (id, ReplicaAddress { node: NodeId(id * 100) })).collect::<BTreeMap<_, _>>();
     Membership::new(vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4])], places).unwrap()
 }
 

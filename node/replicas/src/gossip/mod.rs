@@ -37,13 +37,13 @@ const LEAVE_LINGER: Duration = Duration::from_millis(50);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All members that gossip knows, this node too. States are SWIM's: Alive, Down or Left.
-pub type Members = Arc<BTreeMap<NodeId, Member>>;
+pub type GossipMembers = Arc<BTreeMap<NodeId, Member>>;
 
 /// The gossip of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Gossip {
     inputs: mpsc::Sender<Input>,
-    members: watch::Receiver<Members>,
+    members: watch::Receiver<GossipMembers>,
     metrics: Metrics,
 }
 
@@ -71,7 +71,7 @@ impl Gossip {
     ) -> Gossip {
         let rng = Random(SeededRng::new(host.random_id()));
         let metrics = Metrics::default();
-        let (published, members) = watch::channel(Members::default());
+        let (published, members) = watch::channel(GossipMembers::default());
         let (inputs, queue) = mpsc::channel(QUEUE_MAX);
         let swim = Swim::new(links.clone(), &config, rng, metrics.clone(), published);
         tasks.spawn_vital("gossip", swim.run(config.clone(), queue, full));
@@ -104,7 +104,7 @@ impl Gossip {
     }
 
     /// The members, published on change.
-    pub fn members(&self) -> watch::Receiver<Members> {
+    pub fn members(&self) -> watch::Receiver<GossipMembers> {
         self.members.clone()
     }
 

@@ -12,7 +12,7 @@ use weft_host::Host;
 use weft_link::{LinkError, Links};
 
 use super::swim::Input;
-use super::{GossipConfig, Members};
+use super::{GossipConfig, GossipMembers};
 
 /// How long a name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(super) async fn run(
     seeds: Vec<String>,
     config: GossipConfig,
     inputs: mpsc::Sender<Input>,
-    members: watch::Receiver<Members>,
+    members: watch::Receiver<GossipMembers>,
 ) {
     let (mut unresolved, mut silent) = (Failing::new(), Failing::new());
     loop {

@@ -20,7 +20,7 @@ use weft_link::{Links, Me};
 use super::card_encoding::{FENCED_SINCE_PROTOCOL, Release1Card, decode_card, decode_cards, is_readable_by_release_1};
 use super::cards::{Age, Card, Cards};
 use super::random::Random;
-use super::{GossipConfig, Members, Metrics};
+use super::{GossipConfig, GossipMembers, Metrics};
 
 /// A SWIM packet follows.
 const KIND_SWIM: u8 = 0;
@@ -92,7 +92,7 @@ pub(super) struct Swim {
     me: Me,
     links: Links,
     metrics: Metrics,
-    members: watch::Sender<Members>,
+    members: watch::Sender<GossipMembers>,
     foca: Foca<Identity, PostcardCodec, Random, Shelf>,
     runtime: AccumulatingRuntime<Identity>,
     shelf: Shelf,
@@ -114,7 +114,7 @@ impl Swim {
         config: &GossipConfig,
         rng: Random,
         metrics: Metrics,
-        members: watch::Sender<Members>,
+        members: watch::Sender<GossipMembers>,
     ) -> Self {
         let me = links.me().clone();
         let identity = Identity {

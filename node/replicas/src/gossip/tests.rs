@@ -76,7 +76,7 @@ impl Node {
         self.links.me().peer_address
     }
 
-    async fn sees(&self, what: &str, good: impl FnMut(&Members) -> bool) {
+    async fn sees(&self, what: &str, good: impl FnMut(&GossipMembers) -> bool) {
         let mut members = self.gossip.members();
         let seen = tokio::time::timeout(TIMEOUT, members.wait_for(good)).await.map(drop);
         seen.unwrap_or_else(|_| panic!("{what}: {:#?}", members.borrow()));
@@ -87,7 +87,7 @@ fn any() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-fn states(members: &Members) -> Vec<MemberState> {
+fn states(members: &GossipMembers) -> Vec<MemberState> {
     members.values().map(|member| member.state).collect()
 }
 
@@ -126,7 +126,8 @@ async fn nodes_find_each_other_lose_one_and_get_it_back() {
     tokio::time::timeout(TIMEOUT, freed).await.expect("its port is free in the end");
     let three = Node::start(&ca, 3, 2, at, seeds).await;
     for node in [&one, &two, &three] {
-        let good = |members: &Members| states(members) == [Alive; 3] && members[&NodeId(3)].generation == Generation(2);
+        let good =
+            |members: &GossipMembers| states(members) == [Alive; 3] && members[&NodeId(3)].generation == Generation(2);
         node.sees("it is back", good).await;
     }
 }
@@ -154,7 +155,7 @@ async fn a_full_disk_is_known_to_all() {
         one.sees("both are there", |members| members.len() == 2).await;
         two.full.send_replace(full);
         for node in [&one, &two] {
-            let told = |members: &Members| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
+            let told = |members: &GossipMembers| members.get(&NodeId(2)).is_some_and(|member| member.disk_full == full);
             node.sees("the disk of the second", told).await;
             assert!(!node.gossip.members().borrow()[&NodeId(1)].disk_full);
         }

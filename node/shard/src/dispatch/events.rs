@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use tokio::time::Instant;
 use weft_batch::{Batch, Envelope};
 use weft_cluster::delivery::Outline;
 use weft_cluster::filter::Filter;
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
-use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::super::replica::ShardReplica;
 use super::room_of;

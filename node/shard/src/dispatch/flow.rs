@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use weft_cluster::delivery::{ConsumerId, Delivery, Dispatcher, Effect, ProposedRange};
 use weft_cluster::flow::{Meter, Timed};
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
 use weft_proto::internal::v1::FlowCounts;
-use tokio::time::Instant;
 
 use super::super::replica::ShardReplica;
 use super::events::Known;

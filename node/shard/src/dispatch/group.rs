@@ -5,6 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::{BoxFuture, OptionFuture};
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
 use weft_cluster::delivery::{
     self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, RefusedBecause,
     RefusedRange,
@@ -16,12 +21,7 @@ use weft_cluster::rejections;
 use weft_cluster::shard::{Failed, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
-use weft_telemetry::Counted;
-use bytes::Bytes;
-use futures::future::{BoxFuture, OptionFuture};
-use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::Instant;
+use weft_telemetry::GaugeGuard;
 
 use super::super::replica::{Reader, ShardReplica};
 use super::events::Events;
@@ -59,7 +59,7 @@ pub(super) async fn run(
         }
         task.park();
         task.flow.look(&replica, topic, &task.core);
-        stalled.resize_with(task.core.stalled(), || Counted::new(replica.shared.metrics.stalled.clone()));
+        stalled.resize_with(task.core.stalled(), || GaugeGuard::new(replica.shared.metrics.stalled.clone()));
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();

@@ -13,6 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::{mpsc, oneshot};
 use weft_cluster::caller::Caller;
 use weft_cluster::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
 use weft_cluster::errors::{error, over};
@@ -22,12 +28,6 @@ use weft_proto::internal::v1::{
     DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, Settle, deliver_request, deliver_response,
 };
 use weft_proto::v1::{self, AckAnswer, AckRefusal, DeliveryFrame, EpochFrame, Error, ErrorCode, Settlement};
-use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use tokio::sync::mpsc::{Receiver, Sender};
-use tokio::sync::{mpsc, oneshot};
 
 use self::flow::Flow;
 use super::replica::ShardReplica;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use weft_cluster::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
 use weft_cluster::ids::{Epoch, GroupId, TopicId};
 use weft_cluster::rejections;
 use weft_proto::internal::v1::{AckCommand, FailedEvent, ParkedEvent, Range, WorkResult};
 use weft_proto::v1::{AckRefusal, Error, ErrorCode};
-use tokio::sync::oneshot;
 
 use super::super::queue::{Ack, Work};
 use super::super::replica::ShardReplica;

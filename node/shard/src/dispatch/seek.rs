@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
 use weft_cluster::ids::{Epoch, GroupId, Millis, PartitionId};
 use weft_cluster::rejections;
 use weft_proto::internal::v1::Settle;
 use weft_proto::v1::Error;
-use tokio::sync::oneshot;
 
 use super::super::replica::ShardReplica;
 use super::{Message, join_group, lost};

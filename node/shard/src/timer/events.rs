@@ -5,11 +5,11 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use weft_batch::{Batch, BatchError, EVENT_BYTES_MAX, Envelope, Limits, Packer};
 use weft_cluster::ids::{Offset, PartitionId};
 use weft_cluster::shard::Due;
 use weft_proto::internal::v1::Fire;
-use bytes::Bytes;
 
 use super::super::replica::ShardReplica;
 use super::{EVENTS_PER_TURN, TURN_BYTES_MAX};

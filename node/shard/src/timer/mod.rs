@@ -9,12 +9,12 @@ mod plans;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use weft_cluster::registry;
 use weft_cluster::rejections;
 use weft_cluster::shard::{Due, Ticket};
 use weft_proto::internal::v1::TimedCommands;
 use weft_proto::v1::Error;
-use tokio::sync::oneshot;
 
 use events::Ahead;
 use plans::Plans;

@@ -19,9 +19,9 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use weft_control::instances::Instances;
+use weft_control::instances::InstanceManager;
 use weft_host::instants::interval;
-use weft_registry::Registry;
+use weft_registry::RegistryHandle;
 
 use super::Metrics;
 use crate::config::KubernetesConfig;
@@ -37,7 +37,12 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const CHANGES_MAX: usize = 32;
 
 /// Follows the Services while this node leads the registry, for as long as the node runs.
-pub(crate) async fn follow(instances: Instances, registry: Registry, config: KubernetesConfig, metrics: Metrics) {
+pub(crate) async fn follow(
+    instances: InstanceManager,
+    registry: RegistryHandle,
+    config: KubernetesConfig,
+    metrics: Metrics,
+) {
     registry.ready().await;
     let mut told = String::new();
     loop {
@@ -147,8 +152,8 @@ where
 }
 
 struct Follower<'a> {
-    instances: &'a Instances,
-    registry: &'a Registry,
+    instances: &'a InstanceManager,
+    registry: &'a RegistryHandle,
     metrics: &'a Metrics,
     /// What was logged already, by Service or instance.
     faults: BTreeMap<String, String>,

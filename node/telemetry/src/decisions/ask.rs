@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use weft_cluster::decisions::{Question, merged};
 use weft_cluster::ids::NodeId;
 use weft_cluster::view::ClusterView;
@@ -10,9 +11,8 @@ use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
 use weft_proto::v1::{Error, ListDecisionsRequest, ListDecisionsResponse};
-use futures::future::join_all;
 
-use super::Decisions;
+use super::DecisionLog;
 
 /// How long another node may take to say what it has decided.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// As of `Question::read`.
 pub async fn explain(
-    decisions: &Decisions,
+    decisions: &DecisionLog,
     links: &Links,
     view: &ClusterView,
     request: &ListDecisionsRequest,

@@ -8,35 +8,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
 use weft_cluster::decisions::{History, of_members, of_view};
 use weft_cluster::ids::{NodeId, RaftGroup};
 use weft_cluster::view::{ClusterView, Member};
 use weft_host::Host;
 use weft_link::{OnVerdict, Peer, Verdict};
 use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
-use tokio::sync::watch;
 
 pub use ask::explain;
 pub use config::DecisionsConfig;
 
 /// What this node has decided lately. Cheap to clone; noting takes a lock for a moment, so calls note only a few of them.
 #[derive(Clone)]
-pub struct Decisions {
+pub struct DecisionLog {
     host: Arc<dyn Host>,
     history: Arc<Mutex<History>>,
     noted: Counter,
     bytes: Gauge,
 }
 
-impl Decisions {
+impl DecisionLog {
     /// Nothing is noted yet.
-    pub fn new(host: Arc<dyn Host>, config: &DecisionsConfig) -> Decisions {
+    pub fn new(host: Arc<dyn Host>, config: &DecisionsConfig) -> DecisionLog {
         let bytes_max = usize::try_from(config.bytes_max.as_u64()).unwrap_or(usize::MAX);
         let history = Arc::new(Mutex::new(History::new(bytes_max)));
-        Decisions { host, history, noted: Counter::default(), bytes: Gauge::default() }
+        DecisionLog { host, history, noted: Counter::default(), bytes: Gauge::default() }
     }
 
     /// Registers the metrics.

@@ -52,7 +52,7 @@ async fn a_group_that_comes_to_keep_an_order_keeps_it_for_what_is_out_too() {
 }
 
 /// So many deliveries, each with its shard.
-async fn given(deliveries: &mut Deliveries, count: usize) -> Vec<(usize, v1::Delivery)> {
+async fn given(deliveries: &mut DeliveryStreams, count: usize) -> Vec<(usize, v1::Delivery)> {
     let mut given = Vec::new();
     while given.len() < count {
         match timeout(AT_ONCE, deliveries.next()).await.expect("given out at once").expect("legs run") {

@@ -63,7 +63,7 @@ impl Host for Clocked {
 /// A node with a topic of one partition.
 struct World {
     clock: Arc<Clocked>,
-    node: Node,
+    node: TestNode,
     partition: PartitionId,
 }
 

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use weft_auth::Audit;
+use weft_auth::AuditLog;
 use weft_cluster::caller::Caller;
 use weft_cluster::hashing::partition_of;
 use weft_cluster::ids::TopicId;
@@ -11,10 +11,10 @@ use weft_host::testing::MemoryDisk;
 use weft_proto::v1::{Ack, Event, PublishRequest, StartAt, SubscribeOpen};
 
 use super::*;
-use crate::forward::testing::{Node, node};
+use crate::forward::testing::{TestNode, node};
 use crate::sessions::config::Compression;
-use crate::sessions::polled::{Observer, Opener, event};
-use crate::sessions::{EventsConfig, Inboxes, RESPONSES_WAITING_MAX};
+use crate::sessions::polled::{PolledObserver, SubscriptionOpener, event};
+use crate::sessions::{EventsConfig, RESPONSES_WAITING_MAX, ReplyInboxes};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const EVENTS: u64 = 64;
@@ -23,15 +23,15 @@ const EVENT_BYTES: usize = 60_000;
 const BATCH_BYTES: usize = EVENT_BYTES + 500;
 const AHEAD_BYTES: usize = 1 << 20;
 
-fn opener(node: &Node, config: EventsConfig) -> Opener {
+fn opener(node: &TestNode, config: EventsConfig) -> SubscriptionOpener {
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
-    let (stop, audit) = (CancellationToken::new(), Audit::default());
-    let sessions = Sessions::new(forward, registry, config, host, Inboxes::default(), stop, audit);
-    Opener { sessions, tasks: node.tasks.clone() }
+    let (stop, audit) = (CancellationToken::new(), AuditLog::default());
+    let sessions = SessionManager::new(forward, registry, config, host, ReplyInboxes::default(), stop, audit);
+    SubscriptionOpener { sessions, tasks: node.tasks.clone() }
 }
 
 /// Publishes an event alone.
-async fn publish(opener: &Opener, event: Event) {
+async fn publish(opener: &SubscriptionOpener, event: Event) {
     let (topic, ack) = ("t".into(), Ack::Committed.into());
     let request = PublishRequest { topic, ack, events: vec![event], ..PublishRequest::default() };
     opener.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
@@ -41,9 +41,9 @@ fn large() -> Event {
     Event { data: vec![7; EVENT_BYTES].into(), ..Event::default() }
 }
 
-async fn observe(opener: &Opener, open: SubscribeOpen) -> Observer {
+async fn observe(opener: &SubscriptionOpener, open: SubscribeOpen) -> PolledObserver {
     let open = SubscribeOpen { topic: "t".into(), ..open };
-    Observer::open(opener, Caller::anonymous(), open).await.expect("it is opened")
+    PolledObserver::open(opener, Caller::anonymous(), open).await.expect("it is opened")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,9 +15,9 @@ use weft_proto::v1::{
     AckFrame, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
 };
 
-use super::frames::Frames;
-use super::tokens::{self, Place, place};
-use super::{ANSWER_BYTES_MAX, Opener};
+use super::frames::SessionFrames;
+use super::tokens::{self, DeliveryPosition, place};
+use super::{ANSWER_BYTES_MAX, SubscriptionOpener};
 
 /// How long an answer that has room waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
@@ -25,10 +25,10 @@ const GATHER_TIME: Duration = Duration::from_millis(5);
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A consumer of a group.
-pub struct Consumer {
+pub struct PolledConsumer {
     /// The id of its topic.
     pub topic: u32,
-    frames: Frames,
+    frames: SessionFrames,
     /// Delivered, and not fetched yet: with when they came.
     waiting: VecDeque<(Instant, Delivery)>,
     /// Events that may still come unasked.
@@ -38,28 +38,28 @@ pub struct Consumer {
     ahead: u64,
     ack_deadline: Duration,
     /// Fetched by the client and not settled, with their deadlines.
-    fetched: BTreeMap<Place, Instant>,
+    fetched: BTreeMap<DeliveryPosition, Instant>,
     /// Ack frames sent.
     acks: u64,
 }
 
-impl Consumer {
+impl PolledConsumer {
     /// Joins a group. `open`: without credit, which each poll gives.
     ///
     /// # Errors
     /// Those of a subscription.
     pub async fn join(
-        opener: &Opener,
+        opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
         events_max: usize,
-    ) -> Result<Consumer, Error> {
+    ) -> Result<PolledConsumer, Error> {
         let credit = events_max as u64;
-        let (frames, opened) = Frames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
+        let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
         let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
         let topic = opened.topic.map_or(0, |topic| topic.id);
         let (waiting, fetched) = (VecDeque::new(), BTreeMap::new());
-        Ok(Consumer { topic, frames, waiting, credit, ahead: credit, ack_deadline, fetched, acks: 0 })
+        Ok(PolledConsumer { topic, frames, waiting, credit, ahead: credit, ack_deadline, fetched, acks: 0 })
     }
 
     /// Takes what comes while the client is busy. What it does not fetch within half the ack deadline goes back: others get it,
@@ -201,7 +201,7 @@ impl Consumer {
     ///
     /// # Errors
     /// The first refusal; all that is not refused is acked.
-    pub async fn ack(&mut self, places: Vec<Place>, result: Bytes) -> Result<(), Error> {
+    pub async fn ack(&mut self, places: Vec<DeliveryPosition>, result: Bytes) -> Result<(), Error> {
         for place in &places {
             self.fetched.remove(place);
         }
@@ -228,12 +228,12 @@ impl Consumer {
     /// `FAILED_PRECONDITION`: some of it the client has no more. The rest is done.
     pub async fn tell(
         &mut self,
-        places: Vec<Place>,
+        places: Vec<DeliveryPosition>,
         request: impl Fn(Vec<OffsetRange>) -> Request,
     ) -> Result<(), Error> {
         let now = Instant::now();
-        let has = |place: &Place| self.fetched.get(place).is_some_and(|until| *until > now);
-        let (held, gone): (Vec<Place>, Vec<Place>) = places.into_iter().partition(has);
+        let has = |place: &DeliveryPosition| self.fetched.get(place).is_some_and(|until| *until > now);
+        let (held, gone): (Vec<DeliveryPosition>, Vec<DeliveryPosition>) = places.into_iter().partition(has);
         if !held.is_empty() {
             let request = request(tokens::ranges(held.clone()));
             let extended = matches!(request, Request::Extend(_)).then(|| now + self.ack_deadline);

@@ -10,38 +10,38 @@ use weft_proto::v1::{
     subscribe_response,
 };
 
-use super::Opener;
+use super::SubscriptionOpener;
 use crate::sessions::RESPONSES_WAITING_MAX;
 
 /// Requests on their way to the session: each call sends one or two, and waits.
 const REQUESTS_MAX: usize = 4;
 
 /// What a client says to its session.
-pub type Requests = mpsc::Sender<Result<SubscribeRequest, Error>>;
+pub type SessionRequests = mpsc::Sender<Result<SubscribeRequest, Error>>;
 /// What it hears from there.
-pub type Responses = mpsc::Receiver<Result<SubscribeResponse, Error>>;
+pub type SessionResponses = mpsc::Receiver<Result<SubscribeResponse, Error>>;
 
 /// The client's end of a session. Dropped, a consumer leaves in order: what it sent before still counts.
-pub struct Frames {
+pub struct SessionFrames {
     /// `None` once it leaves.
-    requests: Option<Requests>,
-    responses: Responses,
+    requests: Option<SessionRequests>,
+    responses: SessionResponses,
     /// Why the session has ended, if nobody was told yet.
     ended: Option<Error>,
     /// Of a consumer: where it leaves its group.
     tasks: Option<Tasks>,
 }
 
-impl Frames {
+impl SessionFrames {
     /// Opens a session.
     ///
     /// # Errors
     /// Why there is none.
     pub async fn open(
-        opener: &Opener,
+        opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
-    ) -> Result<(Frames, SubscribeOpened), Error> {
+    ) -> Result<(SessionFrames, SubscribeOpened), Error> {
         let (requests, requests_out) = mpsc::channel(REQUESTS_MAX);
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
         let sessions = opener.sessions.clone();
@@ -51,7 +51,7 @@ impl Frames {
             }
         });
         let tasks = (!open.group.is_empty()).then(|| opener.tasks.clone());
-        let mut frames = Frames { requests: Some(requests), responses: responses_out, ended: None, tasks };
+        let mut frames = SessionFrames { requests: Some(requests), responses: responses_out, ended: None, tasks };
         frames.send(subscribe_request::Frame::Open(open)).await;
         match frames.next().await? {
             subscribe_response::Frame::Opened(opened) => Ok((frames, opened)),
@@ -61,7 +61,7 @@ impl Frames {
 
     /// Both ends, for a client with a connection of its own. A consumer leaves in order when the first is dropped; the second is then
     /// to be read to its end.
-    pub fn apart(mut self) -> (Requests, Responses) {
+    pub fn apart(mut self) -> (SessionRequests, SessionResponses) {
         self.tasks = None;
         let requests = self.requests.take().expect("it is there until it is dropped");
         (requests, std::mem::replace(&mut self.responses, mpsc::channel(1).1))
@@ -114,7 +114,7 @@ impl Frames {
     }
 }
 
-impl Drop for Frames {
+impl Drop for SessionFrames {
     fn drop(&mut self) {
         self.requests = None;
         // An observer has ended when nobody reads what it gets.

@@ -13,35 +13,35 @@ use weft_api::error;
 use weft_host::Tasks;
 use weft_proto::v1::{Error, ErrorCode, Event};
 
-pub use consumer::Consumer;
-pub use frames::{Frames, Requests, Responses};
-pub use observer::{Observer, Seen};
-pub use shared::{Settle, SharedConsumers};
-pub use tokens::{Place, place, ranges, read as read_tokens, write as write_token};
+pub use consumer::PolledConsumer;
+pub use frames::{SessionFrames, SessionRequests, SessionResponses};
+pub use observer::{ObservedEvent, PolledObserver};
+pub use shared::{SettleAction, SharedConsumers};
+pub use tokens::{DeliveryPosition, place, ranges, read as read_tokens, write as write_token};
 
-use super::Sessions;
+use super::SessionManager;
 
 /// Bytes of events in one answer; one event may exceed it. Thrift's libraries refuse frames of more than 16 MiB.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// The name of a topic, a schedule or a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Named {
+pub struct QualifiedName {
     pub namespace: String,
     pub name: String,
 }
 
 /// A group of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Group {
-    pub topic: Named,
+pub struct GroupName {
+    pub topic: QualifiedName,
     pub name: String,
 }
 
 /// Where such subscriptions run. Cheap to clone.
 #[derive(Clone)]
-pub struct Opener {
-    pub sessions: Sessions,
+pub struct SubscriptionOpener {
+    pub sessions: SessionManager,
     pub tasks: Tasks,
 }
 

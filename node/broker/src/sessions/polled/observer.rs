@@ -12,22 +12,22 @@ use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{Error, ErrorCode, PackedFrame, SubscribeOpen};
 
-use super::Opener;
-use super::frames::Frames;
+use super::SubscriptionOpener;
+use super::frames::SessionFrames;
 
 /// An observer of a topic.
-pub struct Observer {
-    frames: Frames,
+pub struct PolledObserver {
+    frames: SessionFrames,
     filter: String,
     /// Where the client is, by partition.
     offsets: BTreeMap<u32, u64>,
-    waiting: VecDeque<Seen>,
+    waiting: VecDeque<ObservedEvent>,
     /// It was to read until the end, and is there.
     over: bool,
 }
 
 /// An event that waits for the client.
-pub struct Seen {
+pub struct ObservedEvent {
     pub partition: u32,
     pub offset: u64,
     pub epoch: u64,
@@ -39,17 +39,21 @@ pub struct Seen {
     pub record: Bytes,
 }
 
-impl Observer {
+impl PolledObserver {
     /// Begins to observe.
     ///
     /// # Errors
     /// Those of a subscription.
-    pub async fn open(opener: &Opener, caller: Caller, open: SubscribeOpen) -> Result<Observer, Error> {
+    pub async fn open(
+        opener: &SubscriptionOpener,
+        caller: Caller,
+        open: SubscribeOpen,
+    ) -> Result<PolledObserver, Error> {
         let filter = open.filter.clone();
         // What waits for the client stays as it is stored: so it takes less, and all observers share it.
         let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
-        let (frames, opened) = Frames::open(opener, caller, open).await?;
-        Ok(Observer { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
+        let (frames, opened) = SessionFrames::open(opener, caller, open).await?;
+        Ok(PolledObserver { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
     }
 
     /// Whether a client that wants to go on there can do so with this one.
@@ -59,7 +63,7 @@ impl Observer {
 
     /// Bytes of events that wait for the client.
     pub fn bytes(&self) -> usize {
-        self.waiting.iter().map(|seen| seen.record.len() + size_of::<Seen>()).sum()
+        self.waiting.iter().map(|seen| seen.record.len() + size_of::<ObservedEvent>()).sum()
     }
 
     /// The next events, at most `events_max`, and none behind `bytes_max` bytes, once there is one; none at `until`, and when the
@@ -73,7 +77,7 @@ impl Observer {
         bytes_max: usize,
         until: Instant,
         stop: &CancellationToken,
-    ) -> Result<Vec<Seen>, Error> {
+    ) -> Result<Vec<ObservedEvent>, Error> {
         while self.waiting.is_empty() && !self.over {
             let frame = tokio::select! {
                 biased;
@@ -131,7 +135,7 @@ impl Observer {
         let before = self.waiting.len();
         for (place, record) in batch.records().map_err(wrong)?.filter(|(place, _)| wanted(*place)) {
             let offset = first + u64::from(place);
-            self.waiting.push_back(Seen { partition, offset, epoch, stored_ms, next: offset + 1, record });
+            self.waiting.push_back(ObservedEvent { partition, offset, epoch, stored_ms, next: offset + 1, record });
         }
         // What the filter passes over behind the last is passed with it.
         if let Some(last) = self.waiting.iter_mut().skip(before).next_back() {

@@ -17,9 +17,9 @@ use weft_cluster::caller::{Caller, Proof};
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, SubscribeOpen};
 
-use super::consumer::Consumer;
-use super::tokens::Place;
-use super::{Group, Opener};
+use super::consumer::PolledConsumer;
+use super::tokens::DeliveryPosition;
+use super::{GroupName, SubscriptionOpener};
 
 /// Requests on their way to a consumer.
 const ASKS_WAITING_MAX: usize = 64;
@@ -33,10 +33,10 @@ pub struct SharedConsumers {
 }
 
 struct Inner {
-    opener: Opener,
+    opener: SubscriptionOpener,
     /// The node leaves.
     stop: CancellationToken,
-    groups: Mutex<BTreeMap<Group, mpsc::Sender<Ask>>>,
+    groups: Mutex<BTreeMap<GroupName, mpsc::Sender<Ask>>>,
 }
 
 /// What a client asks of a consumer.
@@ -45,8 +45,8 @@ enum Ask {
     /// `topic`: the id that the tokens name.
     Settle {
         topic: u32,
-        places: Vec<Place>,
-        how: Settle,
+        places: Vec<DeliveryPosition>,
+        how: SettleAction,
         reply: oneshot::Sender<Result<(), Error>>,
     },
 }
@@ -55,19 +55,19 @@ enum Ask {
 struct Poll {
     events_max: usize,
     until: Instant,
-    reply: oneshot::Sender<Result<Polled, Error>>,
+    reply: oneshot::Sender<Result<PolledEvents, Error>>,
 }
 
 /// Events that a client has asked for.
 #[derive(Debug)]
-pub struct Polled {
+pub struct PolledEvents {
     /// The id of their topic.
     pub topic: u32,
     pub events: Vec<Delivery>,
 }
 
 /// What becomes of deliveries.
-pub enum Settle {
+pub enum SettleAction {
     /// They are handled, with this result.
     Ack(Bytes),
     /// They are nacked, parked or extended, as the frame of their ranges says.
@@ -76,12 +76,12 @@ pub enum Settle {
 
 impl SharedConsumers {
     /// None yet. `stop`: the node leaves.
-    pub fn new(opener: Opener, stop: CancellationToken) -> SharedConsumers {
+    pub fn new(opener: SubscriptionOpener, stop: CancellationToken) -> SharedConsumers {
         SharedConsumers { inner: Arc::new(Inner { opener, stop, groups: Mutex::default() }) }
     }
 
     /// Where subscriptions run that nobody shares.
-    pub fn opener(&self) -> &Opener {
+    pub fn opener(&self) -> &SubscriptionOpener {
         &self.inner.opener
     }
 
@@ -96,7 +96,7 @@ impl SharedConsumers {
         open: SubscribeOpen,
         events_max: usize,
         until: Instant,
-    ) -> Result<Polled, Error> {
+    ) -> Result<PolledEvents, Error> {
         let sessions = &self.inner.opener.sessions;
         let (namespace, topic) = (open.namespace.clone(), open.topic.clone());
         let on = On::Topic(&namespace, &topic);
@@ -121,9 +121,9 @@ impl SharedConsumers {
     pub async fn settle(
         &self,
         caller: &Caller,
-        group: &Group,
-        (topic, places): (u32, Vec<Place>),
-        how: Settle,
+        group: &GroupName,
+        (topic, places): (u32, Vec<DeliveryPosition>),
+        how: SettleAction,
     ) -> Result<(), Error> {
         let on = On::Topic(&group.topic.namespace, &group.topic.name);
         self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
@@ -143,8 +143,8 @@ impl SharedConsumers {
 
     /// The consumer of a group; it joins if there is none.
     fn consumer(&self, caller: &Caller, open: SubscribeOpen, events_max: usize) -> Result<mpsc::Sender<Ask>, Error> {
-        let topic = super::Named { namespace: open.namespace.clone(), name: open.topic.clone() };
-        let group = Group { topic, name: open.group.clone() };
+        let topic = super::QualifiedName { namespace: open.namespace.clone(), name: open.topic.clone() };
+        let group = GroupName { topic, name: open.group.clone() };
         let mut groups = self.inner.groups.lock();
         if let Some(asks) = groups.get(&group).filter(|asks| !asks.is_closed()) {
             return Ok(asks.clone());
@@ -159,7 +159,7 @@ impl SharedConsumers {
         let (asks, asked) = mpsc::channel(ASKS_WAITING_MAX);
         let (opener, stop, caller) = (self.inner.opener.clone(), self.inner.stop.clone(), caller.clone());
         self.inner.opener.tasks.spawn("shared consumer", async move {
-            let ended = match Consumer::join(&opener, caller, open, events_max).await {
+            let ended = match PolledConsumer::join(&opener, caller, open, events_max).await {
                 Ok(consumer) => Shared { consumer, asked, polls: VecDeque::new(), stop }.run().await,
                 Err(error) => Some((error, asked, VecDeque::new())),
             };
@@ -193,7 +193,7 @@ fn refuse(error: &Error, mut asked: mpsc::Receiver<Ask>, mut polls: VecDeque<Pol
 
 /// A consumer and the clients that wait for its events.
 struct Shared {
-    consumer: Consumer,
+    consumer: PolledConsumer,
     asked: mpsc::Receiver<Ask>,
     polls: VecDeque<Poll>,
     stop: CancellationToken,
@@ -249,18 +249,20 @@ impl Shared {
     async fn answer(&mut self) {
         let Some(Poll { events_max, reply, .. }) = self.polls.pop_front() else { return };
         let events = self.consumer.fetch(events_max).await;
-        if let Err(Ok(Polled { events, .. })) = reply.send(Ok(Polled { topic: self.consumer.topic, events })) {
+        if let Err(Ok(PolledEvents { events, .. })) =
+            reply.send(Ok(PolledEvents { topic: self.consumer.topic, events }))
+        {
             self.consumer.give_back(&events).await;
         }
     }
 
-    async fn settle(&mut self, topic: u32, places: Vec<Place>, how: Settle) -> Result<(), Error> {
+    async fn settle(&mut self, topic: u32, places: Vec<DeliveryPosition>, how: SettleAction) -> Result<(), Error> {
         if topic != self.consumer.topic {
             return Err(error(ErrorCode::FailedPrecondition, "the token is of a topic that was deleted"));
         }
         match how {
-            Settle::Ack(result) => self.consumer.ack(places, result).await,
-            Settle::Tell(frame) => self.consumer.tell(places, frame).await,
+            SettleAction::Ack(result) => self.consumer.ack(places, result).await,
+            SettleAction::Tell(frame) => self.consumer.tell(places, frame).await,
         }
     }
 }

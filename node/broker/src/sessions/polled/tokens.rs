@@ -9,19 +9,19 @@ use weft_cluster::delivery::{join_dispatch, split_dispatch};
 use weft_cluster::registry::names::shown;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange};
 
-use super::{Group, Named};
+use super::{GroupName, QualifiedName};
 
 /// A delivery of a topic: partition, epoch with the dispatch, offset.
-pub type Place = (u32, u64, u64);
+pub type DeliveryPosition = (u32, u64, u64);
 
 /// Where a delivery was.
-pub fn place(delivery: &Delivery) -> Place {
+pub fn place(delivery: &Delivery) -> DeliveryPosition {
     (delivery.partition, join_dispatch(delivery.epoch, delivery.dispatch), delivery.offset)
 }
 
 /// `topic`: its id.
-pub fn write(group: &Group, topic: u32, delivery: &Delivery) -> String {
-    let Group { topic: Named { namespace, name: of }, name } = group;
+pub fn write(group: &GroupName, topic: u32, delivery: &Delivery) -> String {
+    let GroupName { topic: QualifiedName { namespace, name: of }, name } = group;
     let (partition, epoch, offset) = place(delivery);
     format!("{namespace}/{of}/{name}/{topic}.{partition}.{epoch}.{offset}")
 }
@@ -30,12 +30,12 @@ pub fn write(group: &Group, topic: u32, delivery: &Delivery) -> String {
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` or `TOO_LARGE`.
-pub fn read(tokens: &[String]) -> Result<BTreeMap<(Group, u32), Vec<Place>>, Error> {
+pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<DeliveryPosition>>, Error> {
     if tokens.len() > ACK_RANGES_MAX {
         let message = format!("the call names {} events; name at most {ACK_RANGES_MAX}", tokens.len());
         return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
     }
-    let mut groups = BTreeMap::<_, Vec<Place>>::new();
+    let mut groups = BTreeMap::<_, Vec<DeliveryPosition>>::new();
     for token in tokens {
         let wrong = || {
             let message = format!("{} is no token: use that of the delivery, as it is", shown(token));
@@ -47,16 +47,16 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(Group, u32), Vec<Place>>, Err
     Ok(groups)
 }
 
-fn one(token: &str) -> Option<((Group, u32), Place)> {
+fn one(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
     let [namespace, topic, name, place] = token.split('/').collect::<Vec<_>>()[..] else { return None };
     let [id, partition, epoch, offset] = place.split('.').collect::<Vec<_>>()[..] else { return None };
-    let topic = Named { namespace: namespace.to_owned(), name: topic.to_owned() };
-    let group = Group { topic, name: name.to_owned() };
+    let topic = QualifiedName { namespace: namespace.to_owned(), name: topic.to_owned() };
+    let group = GroupName { topic, name: name.to_owned() };
     Some(((group, id.parse().ok()?), (partition.parse().ok()?, epoch.parse().ok()?, offset.parse().ok()?)))
 }
 
 /// The same places as ranges.
-pub fn ranges(mut places: Vec<Place>) -> Vec<OffsetRange> {
+pub fn ranges(mut places: Vec<DeliveryPosition>) -> Vec<OffsetRange> {
     places.sort_unstable();
     let mut ranges = Vec::<OffsetRange>::new();
     for (partition, epoch, offset) in places {
@@ -83,9 +83,9 @@ mod tests {
     }
 
     fn dispatched(partition: u32, epoch: u64, offset: u64, dispatch: u32) -> String {
-        let topic = Named { namespace: "default".into(), name: "orders".into() };
+        let topic = QualifiedName { namespace: "default".into(), name: "orders".into() };
         let delivery = Delivery { partition, epoch, offset, dispatch, ..Delivery::default() };
-        write(&Group { topic, name: "g".into() }, 3, &delivery)
+        write(&GroupName { topic, name: "g".into() }, 3, &delivery)
     }
 
     #[test]

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use weft_cluster::registry::Webhook;
-use weft_host::{BoxFuture, Connection, Host};
-use weft_net::endpoint::{Dialer, Endpoint, Speaks, Wire};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
+use weft_cluster::registry::Webhook;
+use weft_host::{BoxFuture, Connection, Host};
+use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint, OpenConnection};
 
 use crate::handlers::HandlersConfig;
 
@@ -36,7 +36,7 @@ impl Connector {
         Connector { host, tls_ca, local, secure: Arc::default() }
     }
 
-    async fn open(&self, url: &str) -> Result<TokioIo<Wire>, String> {
+    async fn open(&self, url: &str) -> Result<TokioIo<OpenConnection>, String> {
         let Webhook { tls, address } = Webhook::read(url)?;
         let Connection { io, remote } = self.host.connect_to(&address).await?;
         // A name may lead anywhere, and elsewhere each time: what counts is where the connection has come to.
@@ -44,11 +44,11 @@ impl Connector {
             return Err(format!("{remote} is local to this machine, and handlers.webhook_local is false"));
         }
         if !tls {
-            return Ok(TokioIo::new(Wire::new(io, ())));
+            return Ok(TokioIo::new(OpenConnection::new(io, ())));
         }
-        let endpoint = Endpoint { address, tls, tls_ca_pem: String::new(), tls_name: String::new() };
-        let io = self.dialer().await?.secure(io, &endpoint, Speaks::Http1).await?;
-        Ok(TokioIo::new(Wire::new(io, ())))
+        let endpoint = InstanceEndpoint { address, tls, tls_ca_pem: String::new(), tls_name: String::new() };
+        let io = self.dialer().await?.secure(io, &endpoint, AppProtocol::Http1).await?;
+        Ok(TokioIo::new(OpenConnection::new(io, ())))
     }
 
     async fn dialer(&self) -> Result<&Dialer, String> {
@@ -81,9 +81,9 @@ fn is_local(remote: SocketAddr) -> bool {
 }
 
 impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Wire>;
+    type Response = TokioIo<OpenConnection>;
     type Error = String;
-    type Future = BoxFuture<'static, Result<TokioIo<Wire>, String>>;
+    type Future = BoxFuture<'static, Result<TokioIo<OpenConnection>, String>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
         Poll::Ready(Ok(()))

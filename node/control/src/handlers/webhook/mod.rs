@@ -12,14 +12,6 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster::caller::{Caller, Trace};
-use weft_cluster::registry::{self, Webhook};
-use weft_host::{Host, Tasks};
-use weft_net::endpoint::Spawner;
-use weft_proto::internal::v1::BindHandler;
-use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::v1::HandleResponse;
-use weft_registry::Registry;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -27,10 +19,18 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioTimer;
 use tokio::time::{Instant, timeout_at};
+use weft_cluster::caller::{Caller, Trace};
+use weft_cluster::registry::{self, Webhook};
+use weft_host::{Host, Tasks};
+use weft_net::endpoint::TaskSpawner;
+use weft_proto::internal::v1::BindHandler;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::HandleResponse;
+use weft_registry::RegistryHandle;
 
-use super::call::{Invocation, Unheard};
+use super::call::{Invocation, InvokeError};
 use super::token::Token;
-use super::{Ask, HandlersConfig};
+use super::{HandlersConfig, WebhookValidator};
 use connection::Connector;
 pub use connection::roots;
 
@@ -45,30 +45,30 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way to webhooks. Cheap to clone.
 #[derive(Clone)]
-pub struct Webhooks {
+pub struct WebhookClient {
     client: Client<Connector, Full<Bytes>>,
     origin: Arc<str>,
-    registry: Registry,
+    registry: RegistryHandle,
     /// This node, which ends bindings to webhooks that are gone.
     caller: Caller,
 }
 
-impl Webhooks {
+impl WebhookClient {
     /// Those that this node calls.
     pub fn new(
         host: Arc<dyn Host>,
-        registry: Registry,
+        registry: RegistryHandle,
         caller: Caller,
         config: &HandlersConfig,
         tasks: &Tasks,
-    ) -> Webhooks {
-        let client = Client::builder(Spawner(tasks.clone(), "connection to a webhook"))
+    ) -> WebhookClient {
+        let client = Client::builder(TaskSpawner(tasks.clone(), "connection to a webhook"))
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(config.calls_max as usize)
             .build(Connector::new(host, config));
-        Webhooks { client, origin: config.webhook_origin.as_str().into(), registry, caller }
+        WebhookClient { client, origin: config.webhook_origin.as_str().into(), registry, caller }
     }
 
     /// Asks a webhook whether it takes events from here: nobody is to be flooded who does not want it.
@@ -94,7 +94,7 @@ impl Webhooks {
     }
 
     /// The same for whoever pushes.
-    pub fn asking(&self) -> Ask {
+    pub fn asking(&self) -> WebhookValidator {
         let webhooks = self.clone();
         Arc::new(move |url| {
             let webhooks = webhooks.clone();
@@ -106,9 +106,9 @@ impl Webhooks {
     ///
     /// # Errors
     /// It has not answered, or with a status that says that it has failed.
-    pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, Unheard> {
+    pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, InvokeError> {
         let Invocation { handler, request, deadline, .. } = invocation;
-        let wrong = |reason: String| Unheard { sent: true, reason };
+        let wrong = |reason: String| InvokeError { sent: true, reason };
         let Webhook { address, .. } = Webhook::read(&handler.service).map_err(wrong)?;
         let post = request::post(&handler, &request, trace).map_err(wrong)?;
         let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
@@ -128,7 +128,7 @@ impl Webhooks {
             tracing::debug!(address, group, error = error.message, "a webhook is gone, and its binding stays for now");
         }
         // The event stays with its group, and counts no failure.
-        Err(Unheard { sent: false, reason: format!("{address} is gone (410): its group is pushed no more") })
+        Err(InvokeError { sent: false, reason: format!("{address} is gone (410): its group is pushed no more") })
     }
 
     async fn exchange(
@@ -136,14 +136,14 @@ impl Webhooks {
         address: &str,
         request: Request<Full<Bytes>>,
         deadline: Instant,
-    ) -> Result<Response<Incoming>, Unheard> {
+    ) -> Result<Response<Incoming>, InvokeError> {
         match timeout_at(deadline, self.client.request(request)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(failure)) => {
                 let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);
-                Err(Unheard { sent: !failure.is_connect(), reason: format!("{address}: {why}") })
+                Err(InvokeError { sent: !failure.is_connect(), reason: format!("{address}: {why}") })
             }
-            Err(_) => Err(Unheard { sent: true, reason: format!("{address} has not answered in time") }),
+            Err(_) => Err(InvokeError { sent: true, reason: format!("{address} has not answered in time") }),
         }
     }
 }

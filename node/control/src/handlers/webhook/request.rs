@@ -1,15 +1,15 @@
 //! What webhooks are sent.
 
-use weft_cluster::caller::Trace;
-use weft_formats::cloudevents::{self, Delivered, JSON};
-use weft_proto::internal::v1::{HandlerRecord, PushRequest};
-use weft_proto::v1::Event;
-use weft_telemetry::TRACEPARENT;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 use prost::Message;
+use weft_cluster::caller::Trace;
+use weft_formats::cloudevents::{self, Delivered, JSON};
+use weft_proto::internal::v1::{HandlerRecord, PushRequest};
+use weft_proto::v1::Event;
+use weft_telemetry::TRACEPARENT;
 
 use crate::handlers::token::Token;
 

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
+use http::response::Parts;
+use http::{Response, StatusCode};
 use weft_batch::shown_url;
 use weft_cluster::registry::limits::BACKOFF_MS_MAX;
 use weft_cluster::registry::names::shown;
 use weft_formats::cloudevents;
 use weft_proto::v1::{Event, HandleResponse, Verdict};
-use bytes::Bytes;
-use http::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
-use http::response::Parts;
-use http::{Response, StatusCode};
 
-use crate::handlers::call::Unheard;
+use crate::handlers::call::InvokeError;
 
 /// With the status 202: the event will be handled, and whoever does that says so by its token. A 202 alone is an ack, as any 2xx.
 const VERDICT: HeaderName = HeaderName::from_static("weft-verdict");
@@ -27,7 +27,7 @@ pub(super) fn agrees<B>(answer: &Response<B>, origin: &str) -> bool {
 ///
 /// # Errors
 /// A status that is neither good nor names a time: the event is tried again, and counts a failure.
-pub(super) fn read(address: &str, head: &Parts, body: Bytes) -> Result<HandleResponse, Unheard> {
+pub(super) fn read(address: &str, head: &Parts, body: Bytes) -> Result<HandleResponse, InvokeError> {
     if head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted") {
         return Ok(HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() });
     }
@@ -42,7 +42,7 @@ pub(super) fn read(address: &str, head: &Parts, body: Bytes) -> Result<HandleRes
             let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).min(BACKOFF_MS_MAX);
             Ok(HandleResponse { verdict: Verdict::Retry.into(), delay_ms, reason, result: None })
         }
-        None => Err(Unheard { sent: true, reason }),
+        None => Err(InvokeError { sent: true, reason }),
     }
 }
 

@@ -4,11 +4,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use weft_broker::forward::testing::{Node, node};
-use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
-use weft_host::testing::MemoryDisk;
-use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
-use weft_proto::v1::{Event, Verdict};
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
@@ -20,6 +15,11 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
+use weft_broker::forward::testing::{TestNode, node};
+use weft_cluster::ids::{Epoch, GroupId, PartitionId, TopicId};
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
+use weft_proto::v1::{Event, Verdict};
 
 use super::*;
 
@@ -29,8 +29,8 @@ const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
 type Heard = Arc<Mutex<Vec<(Method, String, HeaderMap, Bytes)>>>;
 
 struct World {
-    node: Node,
-    webhooks: Webhooks,
+    node: TestNode,
+    webhooks: WebhookClient,
     topic: TopicId,
     address: SocketAddr,
     heard: Heard,
@@ -59,7 +59,7 @@ impl World {
             }
         });
         let (host, registry) = (node.host.clone(), node.registry.clone());
-        let webhooks = Webhooks::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
+        let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
         World { node, webhooks, topic, address, heard }
     }
 
@@ -68,11 +68,11 @@ impl World {
         HandlerRecord { service, method: "Handle".into(), structured }
     }
 
-    async fn push(&self, handler: HandlerRecord) -> Result<HandleResponse, Unheard> {
+    async fn push(&self, handler: HandlerRecord) -> Result<HandleResponse, InvokeError> {
         self.push_data(handler, "tea").await
     }
 
-    async fn push_data(&self, handler: HandlerRecord, data: &'static str) -> Result<HandleResponse, Unheard> {
+    async fn push_data(&self, handler: HandlerRecord, data: &'static str) -> Result<HandleResponse, InvokeError> {
         let event =
             Event { id: "7".into(), data: data.into(), datacontenttype: "text/plain".into(), ..Event::default() };
         let partition = PartitionId { topic: self.topic, index: 0 };
@@ -167,7 +167,8 @@ async fn webhooks_on_this_machine_are_a_matter_of_configuration() {
     let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
     let World { node, .. } = &world;
     let config = HandlersConfig { webhook_local: false, ..HandlersConfig::default() };
-    let webhooks = Webhooks::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
+    let webhooks =
+        WebhookClient::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
     let refused = webhooks.consent(&world.handler(false).service).await.expect_err("it is local");
     assert!(refused.contains("handlers.webhook_local"), "{refused}");
     assert!(world.heard.lock().is_empty(), "it is told nothing");

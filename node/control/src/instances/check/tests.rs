@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio_rustls::server::TlsStream;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
 use weft_host::Host;
 use weft_host::production::Production;
 use weft_host::testing::{MemoryDisk, TestHost};
 use weft_net::endpoint::testing::acceptor;
 use weft_proto::v1::HealthCheck;
 use weft_tls::Authority;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
-use tokio_rustls::server::TlsStream;
-use tonic::transport::Server;
-use tonic_health::ServingStatus;
 
 use super::*;
 
@@ -165,7 +165,7 @@ async fn checked_over_tls<F: Future<Output = ()>>(
     let record = InstanceRecord { tls: true, tls_ca_pem, ..record(kind) };
     let (here, there) = tokio::io::duplex(64 << 10);
     let dialer = Dialer::new(host, std::path::Path::new("")).expect("no file is named");
-    let endpoint = Endpoint::of(&record);
+    let endpoint = InstanceEndpoint::of(&record);
     let connecting = dialer.secure(Box::new(here), &endpoint, speaks(&record));
     let serving = async {
         if let Ok(io) = acceptor.accept(there).await {

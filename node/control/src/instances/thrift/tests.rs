@@ -62,9 +62,9 @@ async fn what_an_instance_speaks_is_found_out_and_checked() {
             assert_eq!((found.transport(), found.protocol()), (wanted_transport, wanted_protocol));
             assert_eq!(found.multiplexed, multiplexed);
             record.thrift = Some(found);
-            let endpoint = Endpoint::of(&record);
+            let endpoint = InstanceEndpoint::of(&record);
             for (method, good) in [("ping", true), ("pong", false)] {
-                let io = dialer.open(&endpoint, Speaks::Other).await.expect("it takes connections").io;
+                let io = dialer.open(&endpoint, AppProtocol::Other).await.expect("it takes connections").io;
                 let checked = check(io, &record, "thrift:Cart", method).await;
                 assert_eq!(checked.is_ok(), good, "{method}: {checked:?}");
             }

@@ -1,11 +1,11 @@
 //! What a gRPC service is registered with, so that its instances need no reflection.
 
-use weft_api::error;
-use weft_cluster::registry::{Service, names};
-use weft_proto::v1::{Error, ErrorCode};
 use bytes::Bytes;
 use prost::Message;
 use prost_types::FileDescriptorSet;
+use weft_api::error;
+use weft_cluster::registry::{Service, names};
+use weft_proto::v1::{Error, ErrorCode};
 
 /// A `google.protobuf.FileDescriptorSet` as it is kept: without comments. `known`: the service that it is for.
 ///

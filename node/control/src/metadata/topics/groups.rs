@@ -20,9 +20,9 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::super::handlers::method;
-use super::{CHANGE_TIMEOUT, Stats, Topics, unexpected, unknown_topic};
+use super::{CHANGE_TIMEOUT, Stats, TopicAdmin, unexpected, unknown_topic};
 
-impl Topics {
+impl TopicAdmin {
     /// The groups of a topic, or of all topics of a namespace, by topic and name.
     ///
     /// # Errors

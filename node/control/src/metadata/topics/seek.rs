@@ -8,12 +8,12 @@ use weft_proto::internal::v1::Settle;
 use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
 
 use super::groups::{check, find};
-use super::{CHANGE_TIMEOUT, Topics};
+use super::{CHANGE_TIMEOUT, TopicAdmin};
 
 /// The feature level at which all owners know of this.
 const SEEK_LEVEL: u32 = 2;
 
-impl Topics {
+impl TopicAdmin {
     /// Has a group go on at the start, the end, an offset or a time, on one partition or on all. Returns where.
     ///
     /// # Errors

@@ -5,27 +5,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_api::from_status;
-use weft_broker::forward::testing::{Node, guarded_node};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
-use weft_cluster::access::Token;
-use weft_cluster::caller::{Caller, Proof};
-use weft_control::metadata::Catalogue;
-use weft_control::metadata::testing::connect;
-use weft_host::testing::MemoryDisk;
-use weft_proto::v1::access_client::AccessClient;
-use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, SubscribeOpen, SubscribeRequest, subscribe_request};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use weft_api::from_status;
+use weft_broker::forward::testing::{TestNode, guarded_node};
+use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
+use weft_cluster::access::Token;
+use weft_cluster::caller::{Caller, Proof};
+use weft_control::metadata::MetadataStore;
+use weft_control::metadata::testing::connect;
+use weft_host::testing::MemoryDisk;
+use weft_proto::v1::access_client::AccessClient;
+use weft_proto::v1::{Ack, Error, ErrorCode, Event, Permission, SubscribeOpen, SubscribeRequest, subscribe_request};
 
 use super::*;
 
 struct House {
-    node: Node,
-    sessions: Sessions,
-    room: room::Access,
+    node: TestNode,
+    sessions: SessionManager,
+    room: room::AccessAdmin,
     admin: Caller,
 }
 
@@ -35,17 +35,17 @@ async fn open() -> House {
     node.topic(1).await;
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
     let (config, stop) = (EventsConfig::default(), CancellationToken::new());
-    let sessions = Sessions::new(
+    let sessions = SessionManager::new(
         forward,
         registry.clone(),
         config,
         host.clone(),
-        Inboxes::default(),
+        ReplyInboxes::default(),
         stop,
-        weft_auth::Audit::default(),
+        weft_auth::AuditLog::default(),
     );
-    let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
-    House { node, sessions, room: room::Access::new(catalogue, host), admin: Caller::node("n1") }
+    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+    House { node, sessions, room: room::AccessAdmin::new(catalogue, host), admin: Caller::node("n1") }
 }
 
 impl House {
@@ -105,7 +105,7 @@ async fn a_subscription_ends_when_its_role_is_taken_away() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_that_no_door_has_named_may_nothing() {
     let house = open().await;
-    let mut client = AccessClient::new(connect(Access::new(house.room.clone()).service()).await);
+    let mut client = AccessClient::new(connect(AccessService::new(house.room.clone()).service()).await);
     let refused = client.list_roles(v1::ListRolesRequest {}).await.expect_err("nobody asks");
     assert_eq!(from_status(&refused).code(), ErrorCode::Unauthenticated);
     let role = v1::Role { name: "r".into(), allows: vec![Permission::Call.into()], ..v1::Role::default() };

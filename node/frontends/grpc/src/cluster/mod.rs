@@ -1,5 +1,8 @@
 //! The door `weft.v1.Cluster`: who is in the cluster, and where things are.
 
+use futures::stream::{BoxStream, StreamExt};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::ShardId;
 use weft_cluster::operate;
@@ -7,33 +10,30 @@ use weft_control::metadata::cluster as room;
 use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::VERSION;
-use futures::stream::{BoxStream, StreamExt};
-use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Cluster {
-    cluster: room::Cluster,
+pub struct ClusterService {
+    cluster: room::ClusterAdmin,
     stop: CancellationToken,
 }
 
-impl Cluster {
+impl ClusterService {
     /// The service. Watches end when `stop` is cancelled.
-    pub fn new(cluster: room::Cluster, stop: CancellationToken) -> Cluster {
-        Cluster { cluster, stop }
+    pub fn new(cluster: room::ClusterAdmin, stop: CancellationToken) -> ClusterService {
+        ClusterService { cluster, stop }
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> ClusterServer<Cluster> {
+    pub fn service(&self) -> ClusterServer<ClusterService> {
         ClusterServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl cluster_server::Cluster for Cluster {
+impl cluster_server::Cluster for ClusterService {
     async fn list_members(&self, _: Request<v1::ListMembersRequest>) -> Answer<v1::ListMembersResponse> {
         let view = self.cluster.view().map_err(status)?;
         Ok(Response::new(v1::ListMembersResponse { members: operate::members(&view) }))

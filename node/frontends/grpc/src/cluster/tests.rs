@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Epoch, NodeId, PartitionId};
 use weft_cluster::operate::Leader;
 use weft_cluster::view::MemberState;
 use weft_control::metadata::testing::{FakeRegistry, connect, member, record};
-use weft_control::metadata::topics::{Owners, Topics};
+use weft_control::metadata::topics::{PartitionOwners, TopicAdmin};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
@@ -22,7 +23,6 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{ErrorCode, Retry};
-use tonic::transport::Channel;
 
 use super::*;
 
@@ -34,7 +34,7 @@ struct Fake {
     leaders: Mutex<BTreeMap<ShardId, Leader>>,
 }
 
-impl room::Backend for Fake {
+impl room::ClusterBackend for Fake {
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.missing.lock().clone()
     }
@@ -58,7 +58,7 @@ impl room::Backend for Fake {
 }
 
 /// Each partition holds 12 events, and its groups have handled none.
-impl Owners for Fake {
+impl PartitionOwners for Fake {
     fn stats<'a>(
         &'a self,
         _: &'a Caller,
@@ -96,8 +96,9 @@ struct Door {
 
 async fn open() -> Door {
     let (registry, backend, stop) = (FakeRegistry::founded(), Arc::new(Fake::default()), CancellationToken::new());
-    let topics = Topics::new(registry.catalogue(), backend.clone());
-    let cluster = Cluster::new(room::Cluster::new(registry.catalogue(), backend.clone(), topics), stop.clone());
+    let topics = TopicAdmin::new(registry.catalogue(), backend.clone());
+    let cluster =
+        ClusterService::new(room::ClusterAdmin::new(registry.catalogue(), backend.clone(), topics), stop.clone());
     Door { registry, backend, client: ClusterClient::new(connect(cluster.service()).await), stop }
 }
 

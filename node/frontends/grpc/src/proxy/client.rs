@@ -2,14 +2,14 @@
 
 use std::future::poll_fn;
 
-use weft_mesh::{Client, Failure, Http2, Part, Target};
-use weft_net::http2::SendBody;
-use weft_proto::v1::Error;
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
+use weft_mesh::{BodyPart, BodySink, CallClient, CallError, Http2Pool};
+use weft_net::http2::SendBody;
+use weft_proto::v1::Error;
 
 /// The client of a call.
 pub(super) enum H2Client {
@@ -51,29 +51,29 @@ impl H2Client {
     }
 }
 
-impl Target<Http2> for H2Client {
-    async fn put(&mut self, part: Part<Http2>) -> Result<(), Failure> {
+impl BodySink<Http2Pool> for H2Client {
+    async fn put(&mut self, part: BodyPart<Http2Pool>) -> Result<(), CallError> {
         match self {
             H2Client::Waiting(_) => unreachable!("an answer begins with its head"),
             H2Client::Answering(out) => out.put(part).await,
         }
     }
 
-    async fn due(&mut self) -> Result<(), Failure> {
+    async fn due(&mut self) -> Result<(), CallError> {
         match self {
             H2Client::Waiting(respond) => {
                 let _ = poll_fn(|context| respond.poll_reset(context)).await;
-                Err(Failure::Gone)
+                Err(CallError::Gone)
             }
             H2Client::Answering(out) => out.due().await,
         }
     }
 }
 
-impl Client<Http2> for H2Client {
-    async fn head(&mut self, head: Response<()>, end: bool) -> Result<(), Failure> {
+impl CallClient<Http2Pool> for H2Client {
+    async fn head(&mut self, head: Response<()>, end: bool) -> Result<(), CallError> {
         let H2Client::Waiting(respond) = self else { unreachable!("an answer has one head") };
-        let stream = respond.send_response(head, end).map_err(|_| Failure::Gone)?;
+        let stream = respond.send_response(head, end).map_err(|_| CallError::Gone)?;
         *self = H2Client::Answering(if end { SendBody::ended(stream) } else { SendBody::new(stream, None) });
         Ok(())
     }

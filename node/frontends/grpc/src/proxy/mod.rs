@@ -11,28 +11,28 @@ mod tests;
 
 use std::pin::{Pin, pin};
 
-use weft_cluster::caller::Caller;
-use weft_mesh::{Calls, Client, Failure, Http2, Source};
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use tokio::time::Instant;
 use tonic::body::Body;
+use weft_cluster::caller::Caller;
+use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 
 use client::H2Client;
-pub use reflection::{Question, ask};
+pub use reflection::{InstanceQuery, ask};
 
 /// The proxy. Cheap to clone.
 #[derive(Clone)]
-pub struct Proxy {
-    calls: Calls<Http2>,
+pub struct GrpcProxy {
+    calls: CallProxy<Http2Pool>,
 }
 
-impl Proxy {
+impl GrpcProxy {
     /// A proxy in front of `calls`.
-    pub fn new(calls: Calls<Http2>) -> Proxy {
-        Proxy { calls }
+    pub fn new(calls: CallProxy<Http2Pool>) -> GrpcProxy {
+        GrpcProxy { calls }
     }
 
     /// Serves one request: it has exactly one outcome. Dropped, it resets the client's stream and cancels the call.
@@ -41,9 +41,9 @@ impl Proxy {
         let (head, body) = request.into_parts();
         let source = self.calls.source(body);
         match self.carry(Request::from_parts(head, ()), caller, source, &mut client).await {
-            Ok(()) | Err(Failure::Gone) => {}
-            Err(Failure::Reset(code)) => client.reset(code.into()),
-            Err(Failure::Failed(failed)) => client.fail(failed.error),
+            Ok(()) | Err(CallError::Gone) => {}
+            Err(CallError::Reset(code)) => client.reset(code.into()),
+            Err(CallError::Failed(failed)) => client.fail(failed.error),
         }
     }
 
@@ -55,14 +55,14 @@ impl Proxy {
     /// Brings a request to an instance and the answer to `client`, until its deadline, and counts how that ended.
     ///
     /// # Errors
-    /// As of `Calls::carry`.
+    /// As of `CallProxy::carry`.
     async fn carry(
         &self,
         mut head: Request<()>,
         caller: Caller,
-        source: impl Source<Http2>,
-        client: &mut impl Client<Http2>,
-    ) -> Result<(), Failure> {
+        source: impl BodySource<Http2Pool>,
+        client: &mut impl CallClient<Http2Pool>,
+    ) -> Result<(), CallError> {
         let ended = match read::call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, call.service));
@@ -79,10 +79,10 @@ impl Proxy {
 /// Waits until the deadline, if there is one.
 async fn until(
     deadline: Option<Instant>,
-    carried: Pin<&mut impl Future<Output = Result<(), Failure>>>,
-) -> Result<(), Failure> {
+    carried: Pin<&mut impl Future<Output = Result<(), CallError>>>,
+) -> Result<(), CallError> {
     match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(Failure::late())),
+        Some(deadline) => tokio::time::timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(CallError::late())),
         None => carried.await,
     }
 }

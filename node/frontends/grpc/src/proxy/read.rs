@@ -1,15 +1,15 @@
 //! Reads the head of a client's request.
 
+use http::header::{CONTENT_TYPE, HOST};
+use http::{HeaderMap, HeaderName, Method, Request};
+use tokio::time::Instant;
 use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names;
 use weft_cluster::route;
-use weft_mesh::Call;
+use weft_mesh::CallSpec;
 use weft_net::http2::{hops, timeout};
 use weft_proto::v1::{Error, ErrorCode};
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderMap, HeaderName, Method, Request};
-use tokio::time::Instant;
 
 /// The namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
@@ -26,7 +26,11 @@ const GRPC: &[u8] = b"application/grpc";
 ///
 /// # Errors
 /// It is no gRPC request: what is wrong, and what would be right.
-pub(super) fn call(head: &mut Request<()>, caller: Caller, now: Instant) -> Result<(Call<'_>, &Request<()>), Error> {
+pub(super) fn call(
+    head: &mut Request<()>,
+    caller: Caller,
+    now: Instant,
+) -> Result<(CallSpec<'_>, &Request<()>), Error> {
     if head.method() != Method::POST {
         return Err(invalid(format!("the method is {}: gRPC requests are POST", head.method())));
     }
@@ -60,7 +64,7 @@ pub(super) fn call(head: &mut Request<()>, caller: Caller, now: Instant) -> Resu
     })?;
     // Hours in 8 digits may be more than a clock holds: then there is no deadline to speak of.
     let deadline = left.and_then(|left| now.checked_add(left));
-    Ok((Call { caller, client, namespace, service, method, deadline, idempotent, once: false, key, hops }, head))
+    Ok((CallSpec { caller, client, namespace, service, method, deadline, idempotent, once: false, key, hops }, head))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<&'a str, Error> {

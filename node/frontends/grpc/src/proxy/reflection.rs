@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use weft_api::{error, from_status};
-use weft_cluster::caller::Caller;
-use weft_mesh::{Call, Calls, Failure, Http2, Unanswered};
-use weft_proto::v1::{Error, ErrorCode};
 use h2::Reason;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use weft_api::{error, from_status};
+use weft_cluster::caller::Caller;
+use weft_mesh::{CallError, CallProxy, CallSpec, Http2Pool, UnaryError};
+use weft_proto::v1::{Error, ErrorCode};
 
 /// Instances serve the one or the other; they are the same on the wire.
 const VERSIONS: [&str; 2] = ["v1", "v1alpha"];
@@ -18,7 +18,7 @@ const VERSIONS: [&str; 2] = ["v1", "v1alpha"];
 const METHOD: &str = "ServerReflectionInfo";
 
 /// A question about a service, for one of its instances.
-pub struct Question {
+pub struct InstanceQuery {
     /// Who asks.
     pub caller: Caller,
     /// How often the question has gone through Weft before.
@@ -36,12 +36,12 @@ pub struct Question {
 /// # Errors
 /// It could not be asked, or answers no reflection (FAILED_PRECONDITION).
 pub async fn ask(
-    calls: &Calls<Http2>,
-    question: Question,
+    calls: &CallProxy<Http2Pool>,
+    question: InstanceQuery,
     timeout: Duration,
 ) -> Result<ServerReflectionResponse, Error> {
-    let Question { caller, hops, namespace, grpc_service, request } = question;
-    let mut call = Call {
+    let InstanceQuery { caller, hops, namespace, grpc_service, request } = question;
+    let mut call = CallSpec {
         caller,
         client: "",
         namespace: &namespace,
@@ -58,9 +58,9 @@ pub async fn ask(
         call.deadline = Some(Instant::now() + timeout);
         let path = format!("/grpc.reflection.{version}.ServerReflection/{METHOD}");
         match calls.unary(&call, &path, &request).await {
-            Err(Unanswered::Refused(status)) if status.code() == Code::Unimplemented => {}
-            Err(Unanswered::Refused(status)) => return Err(from_status(&status)),
-            Err(Unanswered::Failed(failure)) => return Err(said(failure, &call)),
+            Err(UnaryError::Refused(status)) if status.code() == Code::Unimplemented => {}
+            Err(UnaryError::Refused(status)) => return Err(from_status(&status)),
+            Err(UnaryError::Failed(failure)) => return Err(said(failure, &call)),
             Ok(answer) => {
                 let wrong = |_| error(ErrorCode::OutcomeUnknown, "the instance's answer is none of gRPC reflection");
                 return ServerReflectionResponse::decode(answer).map_err(wrong);
@@ -74,13 +74,13 @@ pub async fn ask(
     Err(error(ErrorCode::FailedPrecondition, message))
 }
 
-fn said(failure: Failure, call: &Call<'_>) -> Error {
+fn said(failure: CallError, call: &CallSpec<'_>) -> Error {
     match failure {
-        Failure::Failed(failed) => failed.error,
-        Failure::Reset(code) => {
+        CallError::Failed(failed) => failed.error,
+        CallError::Reset(code) => {
             let reason = Reason::from(code);
             error(ErrorCode::OutcomeUnknown, format!("the instance of {} reset it: {reason}", call.service))
         }
-        Failure::Gone => error(ErrorCode::Internal, "nobody asks any more"),
+        CallError::Gone => error(ErrorCode::Internal, "nobody asks any more"),
     }
 }

@@ -14,27 +14,27 @@ mod unread;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_mesh::CallsConfig;
-use weft_mesh::testing::{MemoryNet, Node, authority, pair, record, view};
-use weft_proto::v1::ErrorCode;
 use bytes::Bytes;
 use http::HeaderValue;
+use weft_mesh::CallsConfig;
+use weft_mesh::testing::{MemoryNet, MeshTestNode, authority, pair, record, view};
+use weft_proto::v1::ErrorCode;
 
 use fixture::{Instance, ProxyFixture, call, put, receive, request};
 
 /// A node with instances at home.
-async fn world(ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, Node) {
+async fn world(ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
     settled(CallsConfig::default(), ports, idempotent).await
 }
 
 /// A node with settings of its own and one instance at home.
-async fn configured(config: CallsConfig) -> (Arc<MemoryNet>, Node) {
+async fn configured(config: CallsConfig) -> (Arc<MemoryNet>, MeshTestNode) {
     settled(config, &[80], &[]).await
 }
 
-async fn settled(config: CallsConfig, ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, Node) {
+async fn settled(config: CallsConfig, ports: &[u16], idempotent: &[&str]) -> (Arc<MemoryNet>, MeshTestNode) {
     let net = MemoryNet::new();
-    let node = Node::start(&authority(), net.clone(), 1, config).await;
+    let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let ids = 1..;
     let records: Vec<_> = ports.iter().zip(ids).map(|(port, id)| record(id, node.id(), *port)).collect();
     node.view.send_replace(Arc::new(view(node.id(), &records, idempotent)));

@@ -6,13 +6,6 @@ mod descriptors;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_cluster::access::{self, On};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::Service;
-use weft_cluster::view::ClusterView;
-use weft_host::BoxFuture;
-use weft_net::http2;
-use weft_proto::v1::{ErrorCode, Permission};
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
@@ -29,6 +22,13 @@ use tonic_reflection::pb::v1::{
 use tonic_reflection::pb::v1alpha;
 use tonic_reflection::pb::v1alpha::server_reflection_server as alpha_server;
 use tonic_reflection::pb::v1alpha::server_reflection_server::ServerReflectionServer as AlphaServer;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::Service;
+use weft_cluster::view::ClusterView;
+use weft_host::BoxFuture;
+use weft_net::http2;
+use weft_proto::v1::{ErrorCode, Permission};
 
 use self::descriptors::Descriptors;
 use super::health;
@@ -39,7 +39,7 @@ const SERVICES_ASKED_MAX: usize = 1_024;
 const ASKED_AT_ONCE_MAX: usize = 32;
 
 /// A question about a user's service, for one of its instances.
-pub struct Question {
+pub struct ReflectionQuery {
     /// Who asks.
     pub caller: Caller,
     /// How often the question has gone through Weft before.
@@ -53,33 +53,36 @@ pub struct Question {
 }
 
 /// Asks an instance of a service, on the way of all calls.
-pub type Ask =
-    Arc<dyn Fn(Question) -> BoxFuture<'static, Result<ServerReflectionResponse, weft_proto::v1::Error>> + Send + Sync>;
+pub type ReflectionResolver = Arc<
+    dyn Fn(ReflectionQuery) -> BoxFuture<'static, Result<ServerReflectionResponse, weft_proto::v1::Error>>
+        + Send
+        + Sync,
+>;
 
 /// The service. Cheap to clone.
 #[derive(Clone)]
-pub struct Reflection {
+pub struct ReflectionService {
     own: Arc<Descriptors>,
     view: watch::Receiver<Arc<ClusterView>>,
-    ask: Ask,
+    ask: ReflectionResolver,
     stop: CancellationToken,
 }
 
-impl Reflection {
+impl ReflectionService {
     /// `view` names users' services, `ask` reaches their instances. Streams end at `stop`.
     ///
     /// # Errors
     /// The API's own descriptors cannot be read.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
-        ask: Ask,
+        ask: ReflectionResolver,
         stop: CancellationToken,
-    ) -> Result<Reflection, prost_reflect::DescriptorError> {
-        Ok(Reflection { own: Arc::new(Descriptors::own()?), view, ask, stop })
+    ) -> Result<ReflectionService, prost_reflect::DescriptorError> {
+        Ok(ReflectionService { own: Arc::new(Descriptors::own()?), view, ask, stop })
     }
 
     /// The gRPC services: v1 and v1alpha.
-    pub fn services(&self) -> (ServerReflectionServer<Reflection>, AlphaServer<Reflection>) {
+    pub fn services(&self) -> (ServerReflectionServer<ReflectionService>, AlphaServer<ReflectionService>) {
         (ServerReflectionServer::new(self.clone()), AlphaServer::new(self.clone()))
     }
 
@@ -124,7 +127,7 @@ impl Reflection {
 
 /// One client's questions.
 struct Conversation {
-    reflection: Reflection,
+    reflection: ReflectionService,
     caller: Caller,
     hops: u32,
     namespace: String,
@@ -135,7 +138,7 @@ struct Conversation {
 }
 
 impl Conversation {
-    fn new<T>(reflection: &Reflection, request: &Request<T>) -> Result<Conversation, Status> {
+    fn new<T>(reflection: &ReflectionService, request: &Request<T>) -> Result<Conversation, Status> {
         let wrong = |message| weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message));
         Ok(Conversation {
             reflection: reflection.clone(),
@@ -253,7 +256,7 @@ impl Conversation {
     }
 
     async fn ask(&self, grpc_service: &str, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
-        let question = Question {
+        let question = ReflectionQuery {
             caller: self.caller.clone(),
             hops: self.hops,
             namespace: self.namespace.clone(),
@@ -280,7 +283,7 @@ type Answer<T> = Result<Response<Answers<T>>, Status>;
 
 /// Answers one question after the other.
 fn converse<Q: Send + 'static, A: Send + 'static>(
-    reflection: &Reflection,
+    reflection: &ReflectionService,
     request: Request<Streaming<Q>>,
     question: fn(Q) -> Result<ServerReflectionRequest, Status>,
     answer: fn(ServerReflectionResponse) -> Result<A, Status>,
@@ -299,7 +302,7 @@ fn converse<Q: Send + 'static, A: Send + 'static>(
 }
 
 #[tonic::async_trait]
-impl server_reflection_server::ServerReflection for Reflection {
+impl server_reflection_server::ServerReflection for ReflectionService {
     type ServerReflectionInfoStream = Answers<ServerReflectionResponse>;
 
     async fn server_reflection_info(
@@ -311,7 +314,7 @@ impl server_reflection_server::ServerReflection for Reflection {
 }
 
 #[tonic::async_trait]
-impl alpha_server::ServerReflection for Reflection {
+impl alpha_server::ServerReflection for ReflectionService {
     type ServerReflectionInfoStream = Answers<v1alpha::ServerReflectionResponse>;
 
     async fn server_reflection_info(

@@ -57,13 +57,13 @@ fn conversation_about(
     };
     let asked = Asked::default();
     let noted = asked.clone();
-    let ask: Ask = Arc::new(move |question: Question| {
+    let ask: ReflectionResolver = Arc::new(move |question: ReflectionQuery| {
         let answer = answer(&question.grpc_service);
         noted.lock().push(question.grpc_service);
         Box::pin(std::future::ready(answer))
     });
     let (_, view) = watch::channel(Arc::new(view));
-    let reflection = Reflection::new(view, ask, CancellationToken::new()).expect("good descriptors");
+    let reflection = ReflectionService::new(view, ask, CancellationToken::new()).expect("good descriptors");
     (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), asked)
 }
 

@@ -3,25 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 use weft_api::from_status;
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_broker::forward::testing::{TestNode, node};
+use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
 use weft_cluster::caller::Caller;
-use weft_control::metadata::Catalogue;
+use weft_control::metadata::MetadataStore;
 use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;
 use weft_proto::v1::schedules_client::SchedulesClient;
 use weft_proto::v1::{Ack, Cron, ErrorCode, Event, Schedule, TicketState, publish_result};
-use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 
 use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
 struct Door {
-    node: Node,
-    sessions: Sessions,
+    node: TestNode,
+    sessions: SessionManager,
     client: SchedulesClient<Channel>,
 }
 
@@ -32,19 +32,19 @@ async fn open() -> Door {
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
     let (config, stop) = (EventsConfig::default(), CancellationToken::new());
     let interval_min = config.schedule_interval_min;
-    let sessions = Sessions::new(
+    let sessions = SessionManager::new(
         forward.clone(),
         registry.clone(),
         config,
         host.clone(),
-        Inboxes::default(),
+        ReplyInboxes::default(),
         stop,
-        weft_auth::Audit::default(),
+        weft_auth::AuditLog::default(),
     );
-    let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
+    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
     let room =
-        weft_control::metadata::schedules::Schedules::new(catalogue, forward, sessions.clone(), host, interval_min);
-    Door { node, sessions, client: SchedulesClient::new(connect(Schedules::new(room).service()).await) }
+        weft_control::metadata::schedules::ScheduleAdmin::new(catalogue, forward, sessions.clone(), host, interval_min);
+    Door { node, sessions, client: SchedulesClient::new(connect(SchedulesService::new(room).service()).await) }
 }
 
 fn schedule(when: v1::schedule::When) -> Schedule {

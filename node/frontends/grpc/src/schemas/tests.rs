@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 use weft_api::from_status;
 use weft_batch::{Compression, HEADER_BYTES, Header, Limits, Packer};
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_broker::forward::testing::{TestNode, node};
+use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
 use weft_cluster::caller::Caller;
-use weft_control::metadata::Catalogue;
+use weft_control::metadata::MetadataStore;
 use weft_control::metadata::testing::connect;
 use weft_host::testing::MemoryDisk;
 use weft_proto::v1::check_schema_request::What;
@@ -18,9 +21,6 @@ use weft_proto::v1::{
     Ack, Compatibility, Error, ErrorCode, Event, PublishBatch, PublishEvents, PublishOpen, PublishStreamRequest,
     SchemaDefinition, publish_answer, publish_result,
 };
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 
 use super::*;
 
@@ -28,8 +28,8 @@ const ORDER: &str = r#"{"type": "object", "required": ["total"], "additionalProp
     "properties": {"total": {"type": "integer"}}}"#;
 
 struct Door {
-    node: Node,
-    sessions: Sessions,
+    node: TestNode,
+    sessions: SessionManager,
     client: SchemasClient<Channel>,
 }
 
@@ -39,18 +39,18 @@ async fn open() -> Door {
     node.topic(1).await;
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
     let (config, stop) = (EventsConfig::default(), CancellationToken::new());
-    let sessions = Sessions::new(
+    let sessions = SessionManager::new(
         forward,
         registry.clone(),
         config,
         host.clone(),
-        Inboxes::default(),
+        ReplyInboxes::default(),
         stop,
-        weft_auth::Audit::default(),
+        weft_auth::AuditLog::default(),
     );
-    let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
-    let room = weft_control::metadata::schemas::Schemas::new(catalogue, host);
-    Door { node, sessions, client: SchemasClient::new(connect(Schemas::new(room).service()).await) }
+    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+    let room = weft_control::metadata::schemas::SchemaAdmin::new(catalogue, host);
+    Door { node, sessions, client: SchemasClient::new(connect(SchemasService::new(room).service()).await) }
 }
 
 fn json(text: &str) -> SchemaDefinition {

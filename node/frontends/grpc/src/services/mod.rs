@@ -1,32 +1,32 @@
 //! The door `weft.v1.Services`: instances of users' services come and go, and what there is.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::InstanceId;
 use weft_control::metadata::services as room;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Services(room::Services);
+pub struct DiscoveryService(room::ServiceAdmin);
 
-impl Services {
+impl DiscoveryService {
     /// The service over this room.
-    pub fn new(services: room::Services) -> Services {
-        Services(services)
+    pub fn new(services: room::ServiceAdmin) -> DiscoveryService {
+        DiscoveryService(services)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> ServicesServer<Services> {
+    pub fn service(&self) -> ServicesServer<DiscoveryService> {
         ServicesServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl services_server::Services for Services {
+impl services_server::Services for DiscoveryService {
     async fn register_instance(
         &self,
         request: Request<v1::RegisterInstanceRequest>,

@@ -25,7 +25,7 @@ struct Fake {
     caller: Mutex<Option<Caller>>,
 }
 
-impl room::Backend for Fake {
+impl room::InstanceBackend for Fake {
     fn register<'a>(
         &'a self,
         caller: &'a Caller,
@@ -63,7 +63,7 @@ impl room::Backend for Fake {
     }
 }
 
-fn open() -> (Arc<Fake>, Services) {
+fn open() -> (Arc<Fake>, DiscoveryService) {
     let registry = FakeRegistry::new(ClusterView {
         // The home of all instances is another node than this one.
         me: NodeId(2),
@@ -80,14 +80,14 @@ fn open() -> (Arc<Fake>, Services) {
     registry.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 1, replication: 1, nodes, level: 1 }));
     let services = registry.catalogue();
     let fake = Arc::new(Fake { registry, caller: Mutex::default() });
-    (fake.clone(), Services::new(room::Services::new(services, fake)))
+    (fake.clone(), DiscoveryService::new(room::ServiceAdmin::new(services, fake)))
 }
 
 fn cart(address: &str) -> v1::RegisterInstanceRequest {
     v1::RegisterInstanceRequest { service: "shop.Cart".into(), address: address.into(), ..Default::default() }
 }
 
-async fn describe(services: &Services, service: &str) -> Result<v1::ServiceDescription, v1::Error> {
+async fn describe(services: &DiscoveryService, service: &str) -> Result<v1::ServiceDescription, v1::Error> {
     let request = v1::DescribeServiceRequest { service: service.into(), ..Default::default() };
     services.describe_service(Request::new(request)).await.map(Response::into_inner).map_err(|it| from_status(&it))
 }

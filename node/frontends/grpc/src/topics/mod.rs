@@ -1,31 +1,31 @@
 //! The door `weft.v1.Topics`: topics and their groups.
 
+use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_control::metadata::topics as room;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
-use tonic::{Request, Response};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
 /// The door. Cheap to clone.
 #[derive(Clone)]
-pub struct Topics(room::Topics);
+pub struct TopicsService(room::TopicAdmin);
 
-impl Topics {
+impl TopicsService {
     /// The service over this room.
-    pub fn new(topics: room::Topics) -> Topics {
-        Topics(topics)
+    pub fn new(topics: room::TopicAdmin) -> TopicsService {
+        TopicsService(topics)
     }
 
     /// The gRPC service.
-    pub fn service(&self) -> TopicsServer<Topics> {
+    pub fn service(&self) -> TopicsServer<TopicsService> {
         TopicsServer::new(self.clone())
     }
 }
 
 #[tonic::async_trait]
-impl topics_server::Topics for Topics {
+impl topics_server::Topics for TopicsService {
     async fn create_topic(&self, request: Request<v1::CreateTopicRequest>) -> Answer<v1::Topic> {
         self.0.create(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

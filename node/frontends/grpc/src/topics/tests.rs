@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tonic::transport::Channel;
 use weft_api::{error, from_status};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::PartitionId;
 use weft_control::metadata::testing::{FakeRegistry, connect, record};
-use weft_control::metadata::topics::Owners;
+use weft_control::metadata::topics::PartitionOwners;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
@@ -16,7 +17,6 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{ErrorCode, Retry};
-use tonic::transport::Channel;
 
 use super::*;
 
@@ -28,7 +28,7 @@ struct FakeOwners {
     behind: Mutex<u32>,
 }
 
-impl Owners for FakeOwners {
+impl PartitionOwners for FakeOwners {
     fn stats<'a>(
         &'a self,
         _: &'a Caller,
@@ -107,7 +107,7 @@ struct Door {
 async fn open() -> Door {
     let owners = Arc::new(FakeOwners { silent: Mutex::new(2), behind: Mutex::default() });
     let registry = FakeRegistry::founded();
-    let topics = Topics::new(room::Topics::new(registry.catalogue(), owners.clone()));
+    let topics = TopicsService::new(room::TopicAdmin::new(registry.catalogue(), owners.clone()));
     Door { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
 }
 

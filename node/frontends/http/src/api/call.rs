@@ -2,11 +2,6 @@
 
 use std::time::Duration;
 
-use weft_api::reflection::Grpc;
-use weft_api::{Problem, error};
-use weft_net::http2::timeout;
-use weft_proto::v1::ErrorCode;
-use weft_transcode::{read, read_all};
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue};
@@ -14,6 +9,11 @@ use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::ServiceExt;
+use weft_api::reflection::GrpcChannel;
+use weft_api::{Problem, error};
+use weft_net::http2::timeout;
+use weft_proto::v1::ErrorCode;
+use weft_transcode::{read, read_all};
 
 use super::errors::Refusal;
 use super::invoke::{Beside, invoke};
@@ -77,7 +77,7 @@ async fn describe(node: &Node, service: &str, beside: &Beside) -> Result<Service
     // Its instances are asked for whoever makes the call.
     let caller = beside.caller();
     let asks = caller.clone();
-    let grpc = Grpc::new(node.grpc.clone().map_request(move |mut request: http::Request<Body>| {
+    let grpc = GrpcChannel::new(node.grpc.clone().map_request(move |mut request: http::Request<Body>| {
         request.extensions_mut().insert(asks.clone());
         request
     }));

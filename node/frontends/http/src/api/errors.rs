@@ -1,14 +1,14 @@
 //! Why a request has no answer of the kind that it asked for: always problem details.
 
-use weft_api::{DOMAIN, Problem, error, from_status};
-use weft_proto::v1::ErrorCode;
-use weft_transcode::Fault;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
+use weft_api::{DOMAIN, Problem, error, from_status};
+use weft_proto::v1::ErrorCode;
+use weft_transcode::Fault;
 
 /// What was refused, or has failed.
 pub(super) enum Refusal {

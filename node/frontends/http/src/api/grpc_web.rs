@@ -1,6 +1,5 @@
 //! gRPC-Web: gRPC for browsers, whose trailers are in the body.
 
-use weft_net::http2::headers::OF_CONNECTION;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -8,6 +7,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Version};
 use tonic_web::GrpcWebLayer;
 use tower::{Layer, ServiceExt};
+use weft_net::http2::headers::OF_CONNECTION;
 
 use super::Node;
 use super::errors::Refusal;

@@ -1,8 +1,5 @@
 //! One gRPC call whose messages are known by their descriptors, with what an HTTP request brings for it.
 
-use weft_api::reflection::Dynamic;
-use weft_cluster::caller::Caller;
-use weft_net::http2::headers::OF_CONNECTION;
 use axum::extract::Request;
 use futures::stream;
 use http::header::{self, HeaderName};
@@ -11,6 +8,9 @@ use http::{Extensions, HeaderMap};
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
+use weft_api::reflection::DynamicCodec;
+use weft_cluster::caller::Caller;
+use weft_net::http2::headers::OF_CONNECTION;
 
 use super::Node;
 
@@ -72,5 +72,5 @@ pub(super) async fn invoke(
     client.ready().await?;
     let metadata = MetadataMap::from_headers(beside.headers);
     let request = tonic::Request::from_parts(metadata, beside.extensions, stream::iter(messages));
-    Ok(client.streaming(request, path, Dynamic::new(method)).await?.into_inner())
+    Ok(client.streaming(request, path, DynamicCodec::new(method)).await?.into_inner())
 }

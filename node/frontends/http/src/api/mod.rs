@@ -8,10 +8,6 @@ mod grpc_web;
 mod invoke;
 mod response;
 
-use weft_api::Problem;
-use weft_cluster::registry::names::shown;
-use weft_telemetry::VERSION;
-use weft_transcode::{Missing, document, weft};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -19,33 +15,37 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, StatusCode};
 use prost_reflect::DescriptorPool;
 use serde_json::Value;
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
+use weft_telemetry::VERSION;
+use weft_transcode::{Missing, document, weft};
 
 pub(super) use call::call;
 
 use self::errors::Refusal;
-use super::{State as Node, page};
+use super::{HttpState as Node, page};
 
 /// What the table does not have: the document's head, how errors look, and the paths that this door serves by itself.
 const REST: &str = include_str!("openapi.json");
 
 /// The table, and the document that describes it.
-pub struct Api {
+pub struct JsonApi {
     table: weft_transcode::Api,
     document: Bytes,
 }
 
-impl Api {
+impl JsonApi {
     /// The API of `weft.v1`.
     ///
     /// # Errors
     /// Its descriptors do not have what the table names.
-    pub fn new() -> Result<Api, String> {
+    pub fn new() -> Result<JsonApi, String> {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).map_err(|error| error.to_string())?;
         let table = weft_transcode::Api::new(&pool, weft::PACKAGE, weft::ROUTES)?;
         let mut rest: Value = serde_json::from_str(REST).map_err(|error| format!("openapi.json: {error}"))?;
         rest["info"]["version"] = VERSION.into();
         let document = document(&table, rest).to_string().into();
-        Ok(Api { table, document })
+        Ok(JsonApi { table, document })
     }
 }
 

@@ -2,9 +2,6 @@
 
 use std::convert::Infallible;
 
-use weft_api::{Problem, over};
-use weft_proto::v1::ErrorCode;
-use weft_transcode::{Found, write};
 use axum::extract::Request;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -13,6 +10,9 @@ use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::{Status, Streaming};
+use weft_api::{Problem, over};
+use weft_proto::v1::ErrorCode;
+use weft_transcode::{Found, write};
 
 use super::errors::Refusal;
 use super::invoke::{Beside, invoke};

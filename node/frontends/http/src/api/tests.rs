@@ -9,7 +9,7 @@ use super::*;
 
 #[test]
 fn the_document_has_all_routes_and_no_others() {
-    let api = Api::new().expect("a good table");
+    let api = JsonApi::new().expect("a good table");
     let document: Value = serde_json::from_slice(&api.document).expect("JSON");
     assert_eq!(document["info"]["version"], VERSION);
     let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();

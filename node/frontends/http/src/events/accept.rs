@@ -1,16 +1,16 @@
 //! The format in which a client wants the data of events: the parameter `accept`, or else the header, or else what its group says.
 
+use http::header::ACCEPT;
 use weft_api::Problem;
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::Named;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::QualifiedName;
 use weft_formats::cloudevents::{JSON, JSON_BATCH};
 use weft_formats::convert::Accept;
 use weft_proto::v1::Event;
-use http::header::ACCEPT;
 
 use super::Events;
 use super::observe::SERVER_SENT;
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// What the header names for the answer itself.
 const ANSWERS: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+json"];
@@ -21,14 +21,14 @@ pub(super) struct Accepted {
     /// `None`: the client has not said.
     accept: Option<Accept>,
     /// Whose events they are. The newest schema counts, also where that is younger than the subscription.
-    topic: Option<(Sessions, Named)>,
+    topic: Option<(SessionManager, QualifiedName)>,
     /// The group that it consumes for.
     group: Option<String>,
 }
 
 impl Accepted {
     /// What the query says, or else the header.
-    pub(super) fn of(node: &Events, asked: &Asked) -> Result<Accepted, Problem> {
+    pub(super) fn of(node: &Events, asked: &RequestContext) -> Result<Accepted, Problem> {
         let wanted = asked.get("accept").map_or_else(|| of_data(asked.header(ACCEPT)), str::to_owned);
         let accept = (!wanted.is_empty()).then(|| Accept::parse(&wanted)).transpose();
         let accept = accept.map_err(|wrong| invalid(format!("accept: {wrong}")))?;
@@ -36,7 +36,7 @@ impl Accepted {
     }
 
     /// The same for a consumer of a group.
-    pub(super) fn of_consumer(node: &Events, asked: &Asked) -> Result<Accepted, Problem> {
+    pub(super) fn of_consumer(node: &Events, asked: &RequestContext) -> Result<Accepted, Problem> {
         Ok(Accepted { group: Some(asked.group().name), ..Accepted::of(node, asked)? })
     }
 

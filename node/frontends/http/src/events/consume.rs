@@ -4,12 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_api::{Problem, checks};
-use weft_broker::sessions::polled::{Group, Named, Settle, event, read_tokens, write_token};
-use weft_cluster::registry::names::shown;
-use weft_formats::cloudevents::{self, Delivered};
-use weft_proto::v1::subscribe_request::Frame;
-use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::Response;
@@ -18,12 +12,18 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use weft_api::{Problem, checks};
+use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, event, read_tokens, write_token};
+use weft_cluster::registry::names::shown;
+use weft_formats::cloudevents::{self, Delivered};
+use weft_proto::v1::subscribe_request::Frame;
+use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, StartAt, SubscribeOpen};
 
 use super::accept::Accepted;
 use super::{Events, json_bytes};
 use crate::body::counted;
 use crate::cors::check_get;
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// Events of an answer where the client names no number, and at most.
 const EVENTS_DEFAULT: u32 = 1;
@@ -33,7 +33,7 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The next events of a group, each with its token. None if there are none within `wait`.
-pub(super) async fn next(With(node): With<Events>, method: Method, asked: Asked) -> Result<Response, Problem> {
+pub(super) async fn next(With(node): With<Events>, method: Method, asked: RequestContext) -> Result<Response, Problem> {
     if method == Method::GET {
         check_get(&asked.headers)?;
     }
@@ -53,13 +53,13 @@ pub(super) async fn next(With(node): With<Events>, method: Method, asked: Asked)
 }
 
 /// The subscription that a request asks for, without credit.
-pub(super) fn open(asked: &Asked) -> Result<SubscribeOpen, Problem> {
+pub(super) fn open(asked: &RequestContext) -> Result<SubscribeOpen, Problem> {
     let start = match asked.get("start") {
         None | Some("earliest") => StartAt::Earliest,
         Some("latest") => StartAt::Now,
         Some(other) => return Err(invalid(format!("start is {}: give earliest or latest", shown(other)))),
     };
-    let Group { topic: Named { namespace, name: topic }, name: group } = asked.group();
+    let GroupName { topic: QualifiedName { namespace, name: topic }, name: group } = asked.group();
     checks::name("group", &group)?;
     let filter = asked.get("filter").unwrap_or_default().to_owned();
     Ok(SubscribeOpen { topic, namespace, group, start: start.into(), filter, ..SubscribeOpen::default() })
@@ -67,7 +67,7 @@ pub(super) fn open(asked: &Asked) -> Result<SubscribeOpen, Problem> {
 
 /// Writes a delivery's members of a JSON object: `token` and `event`. `topic`: the id of the group's.
 pub(super) fn write(
-    group: &Group,
+    group: &GroupName,
     topic: u32,
     delivery: &Delivery,
     accepted: &Accepted,
@@ -99,11 +99,11 @@ pub(super) struct Ack {
 }
 
 /// Acks events, and answers when that is committed.
-pub(super) async fn ack(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn ack(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let Ack { tokens, result } = read(&node, body, r#"{"tokens": ["..."], "result": "..."}"#).await?;
     checks::ack_result(result.as_bytes())?;
     let result = Bytes::from(result);
-    settle(&node, &asked, &tokens, || Settle::Ack(result.clone())).await
+    settle(&node, &asked, &tokens, || SettleAction::Ack(result.clone())).await
 }
 
 #[derive(Deserialize)]
@@ -129,12 +129,12 @@ impl Nack {
 }
 
 /// Gives events back, or parks them.
-pub(super) async fn nack(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn nack(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let form = r#"{"tokens": ["..."], "delay": "5s", "reason": "...", "park": false}"#;
     let nack = Arc::new(read::<Nack>(&node, body, form).await?);
     let frame = || {
         let nack = nack.clone();
-        Settle::Tell(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
+        SettleAction::Tell(Box::new(move |ranges| Frame::Nack(nack.frame(ranges))))
     };
     settle(&node, &asked, &nack.tokens, frame).await
 }
@@ -146,18 +146,18 @@ pub(super) struct Extend {
 }
 
 /// Begins the ack deadline of events anew.
-pub(super) async fn extend(With(node): With<Events>, asked: Asked, body: Body) -> Result<StatusCode, Problem> {
+pub(super) async fn extend(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<StatusCode, Problem> {
     let Extend { tokens } = read(&node, body, r#"{"tokens": ["..."]}"#).await?;
-    let frame = || Settle::Tell(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
+    let frame = || SettleAction::Tell(Box::new(|ranges| Frame::Extend(ExtendFrame { ranges })));
     settle(&node, &asked, &tokens, frame).await
 }
 
 /// The first refusal is the answer; what is not refused is settled all the same.
 async fn settle(
     node: &Events,
-    asked: &Asked,
+    asked: &RequestContext,
     tokens: &[String],
-    how: impl Fn() -> Settle,
+    how: impl Fn() -> SettleAction,
 ) -> Result<StatusCode, Problem> {
     asked.takes(&["namespace"])?;
     let of = asked.group();

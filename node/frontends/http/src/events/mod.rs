@@ -10,10 +10,6 @@ mod start;
 mod tests;
 mod websocket;
 
-use weft_api::Problem;
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::SharedConsumers;
-use weft_net::budget::Budget;
 use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -22,25 +18,29 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::SharedConsumers;
+use weft_net::budget::MemoryBudget;
 
 pub(super) use start::LAST_EVENT_ID;
 
-use super::body::{self, Whole};
+use super::body::{self, BufferedBody};
 use super::page;
 
 /// What the routes need. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Events {
-    pub(super) sessions: Sessions,
+    pub(super) sessions: SessionManager,
     pub(super) consumers: SharedConsumers,
-    pub(super) memory: Budget,
+    pub(super) memory: MemoryBudget,
     pub(super) body_bytes_max: u64,
     /// The node leaves.
     pub(super) stop: CancellationToken,
 }
 
 impl Events {
-    async fn read(&self, body: Body) -> Result<Whole, Problem> {
+    async fn read(&self, body: Body) -> Result<BufferedBody, Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
 }

@@ -4,11 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use weft_api::Problem;
-use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Named, Observer, Seen, event};
-use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
-use weft_net::budget::Grant;
-use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -17,12 +12,17 @@ use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue}
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, ObservedEvent, PolledObserver, QualifiedName, event};
+use weft_formats::cloudevents::{self, Delivered, JSON_BATCH};
+use weft_net::budget::MemoryGrant;
+use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 
 use super::Events;
 use super::accept::Accepted;
 use super::start::{self, LAST_EVENT_ID, PARAMETERS};
 use crate::body::{counted, reserve};
-use crate::request::Asked;
+use crate::request::RequestContext;
 
 /// Events of a page where the client names no number, and at most.
 const EVENTS_DEFAULT: u32 = 100;
@@ -42,7 +42,7 @@ const IDS_MAX: usize = 16;
 pub(super) const SERVER_SENT: &str = "text/event-stream";
 
 /// Answers in the form that the client accepts.
-pub(super) async fn observe(With(node): With<Events>, asked: Asked) -> Result<Response, Problem> {
+pub(super) async fn observe(With(node): With<Events>, asked: RequestContext) -> Result<Response, Problem> {
     let accepted = asked.header(ACCEPT).to_ascii_lowercase();
     let accepts = |kinds: &[&str]| {
         let mut named = accepted.split(',').map(|part| part.split(';').next().unwrap_or_default().trim());
@@ -62,17 +62,17 @@ pub(super) async fn observe(With(node): With<Events>, asked: Asked) -> Result<Re
 }
 
 /// What there is, at most `limit` events; if there is none, what comes within `wait`.
-async fn page(node: Events, asked: &Asked, kind: &'static str) -> Result<Response, Problem> {
+async fn page(node: Events, asked: &RequestContext, kind: &'static str) -> Result<Response, Problem> {
     asked.takes(&[&PARAMETERS[..], &["limit", "wait"]].concat())?;
     let accepted = Accepted::of(&node, asked)?;
     let limit = asked.number("limit", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or_default();
     let open = start::open(asked, StartAt::Earliest)?;
     let until_end = SubscribeOpen { until_end: true, ..open.clone() };
-    let mut observer = Observer::open(node.consumers.opener(), asked.caller.clone(), until_end).await?;
+    let mut observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), until_end).await?;
     let (by, mut events, mut bytes) = (Instant::now() + PAGE_TIMEOUT, Vec::new(), 0);
     let mut grant = node.memory.grant();
-    let is_over = |observer: &Observer| observer.is_over() || Instant::now() >= by || node.stop.is_cancelled();
+    let is_over = |observer: &PolledObserver| observer.is_over() || Instant::now() >= by || node.stop.is_cancelled();
     while events.len() < limit && bytes < ANSWER_BYTES_MAX && !is_over(&observer) {
         let more = observer.read(limit - events.len(), ANSWER_BYTES_MAX - bytes, by, &node.stop).await?;
         bytes += more.iter().map(|seen| seen.record.len()).sum::<usize>();
@@ -82,7 +82,7 @@ async fn page(node: Events, asked: &Asked, kind: &'static str) -> Result<Respons
     if events.is_empty() && !wait.is_zero() {
         let offsets = observer.offsets().clone();
         let open = SubscribeOpen { start: StartAt::Offset.into(), offset: 0, partition: None, offsets, ..open };
-        observer = Observer::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+        observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
         events = observer.read(limit, ANSWER_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
     }
     let (topic, mut body) = (asked.topic(), Vec::new());
@@ -99,11 +99,11 @@ async fn page(node: Events, asked: &Asked, kind: &'static str) -> Result<Respons
 }
 
 /// Server-sent events, without end.
-async fn stream(node: Events, asked: &Asked) -> Result<Response, Problem> {
+async fn stream(node: Events, asked: &RequestContext) -> Result<Response, Problem> {
     asked.takes(&PARAMETERS)?;
     let accepted = Accepted::of(&node, asked)?;
     let open = start::open(asked, StartAt::Now)?;
-    let observer = Observer::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+    let observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
     let grant = node.memory.grant();
     let sent = Sent { topic: asked.topic(), accepted, observer, grant, stop: node.stop, phase: Phase::Opening };
     // It is read as fast as the client takes it, and what is not read waits in its session, under the session's limits.
@@ -122,11 +122,11 @@ async fn stream(node: Events, asked: &Asked) -> Result<Response, Problem> {
 
 /// A stream of server-sent events.
 struct Sent {
-    topic: Named,
+    topic: QualifiedName,
     accepted: Accepted,
-    observer: Observer,
+    observer: PolledObserver,
     /// What waits for the client.
-    grant: Grant,
+    grant: MemoryGrant,
     stop: CancellationToken,
     phase: Phase,
 }
@@ -168,7 +168,7 @@ impl Sent {
     }
 
     /// `offsets`: where the client was before these.
-    fn write(&mut self, seen: Vec<Seen>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
+    fn write(&mut self, seen: Vec<ObservedEvent>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
         let mut out = Vec::new();
         for (id, seen) in with_ids(seen, offsets) {
             if let Some(id) = id {
@@ -191,9 +191,9 @@ impl Sent {
 
 /// Events that are written together, each with the place of a client that has it. `offsets`: where the client was before them.
 pub(super) fn with_ids(
-    seen: Vec<Seen>,
+    seen: Vec<ObservedEvent>,
     mut offsets: BTreeMap<u32, u64>,
-) -> impl Iterator<Item = (Option<String>, Seen)> {
+) -> impl Iterator<Item = (Option<String>, ObservedEvent)> {
     let last = seen.len();
     (1..).zip(seen).map(move |(count, seen)| {
         offsets.insert(seen.partition, seen.next);
@@ -211,12 +211,12 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) fn of(seen: Seen, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
-        let Seen { partition, offset, epoch, record, .. } = seen;
+    pub(super) fn of(seen: ObservedEvent, accepted: &Accepted) -> Result<Read, weft_proto::v1::Error> {
+        let ObservedEvent { partition, offset, epoch, record, .. } = seen;
         Ok(Read { partition, offset, epoch, event: accepted.write(event(record)?) })
     }
 
-    pub(super) fn delivered<'a>(&'a self, topic: &'a Named) -> Delivered<'a> {
+    pub(super) fn delivered<'a>(&'a self, topic: &'a QualifiedName) -> Delivered<'a> {
         Delivered {
             namespace: &topic.namespace,
             topic: &topic.name,

@@ -2,12 +2,6 @@
 
 use std::time::Duration;
 
-use weft_api::checks::PUBLISH_EVENTS_MAX;
-use weft_api::{Problem, error, over};
-use weft_broker::sessions::polled::Named;
-use weft_cluster::registry::names::shown;
-use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
-use weft_proto::v1::{Ack, ErrorCode, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -16,15 +10,21 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};
+use weft_api::checks::PUBLISH_EVENTS_MAX;
+use weft_api::{Problem, error, over};
+use weft_broker::sessions::polled::QualifiedName;
+use weft_cluster::registry::names::shown;
+use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
+use weft_proto::v1::{Ack, ErrorCode, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
 use super::{Events, json_of};
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// The longest that a client may have its request wait.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// Publishes what the body holds, and answers when it has the receipts.
-pub(super) async fn publish(With(node): With<Events>, asked: Asked, body: Body) -> Result<Response, Problem> {
+pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, body: Body) -> Result<Response, Problem> {
     asked.takes(&["ack", "groups", "namespace", "timeout"])?;
     let ack = ack(asked.get("ack"))?;
     let timeout = asked.duration("timeout", TIMEOUT_MAX)?;
@@ -32,7 +32,7 @@ pub(super) async fn publish(With(node): With<Events>, asked: Asked, body: Body) 
     asked.check_encoding()?;
     let body = node.read(body).await?;
     let events = cloudevents::read(&asked.headers, body.bytes.clone()).map_err(unreadable)?;
-    let Named { namespace, name: topic } = asked.topic();
+    let QualifiedName { namespace, name: topic } = asked.topic();
     let handled = timeout.filter(|_| ack == Ack::Handled).map(|timeout| u32::try_from(timeout.as_millis()));
     let request = PublishRequest {
         topic,

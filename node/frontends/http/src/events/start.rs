@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
+use http::header::HeaderName;
 use weft_api::Problem;
-use weft_broker::sessions::polled::Named;
+use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster::registry::names::shown;
 use weft_proto::v1::{StartAt, SubscribeOpen};
-use http::header::HeaderName;
 
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// The header that a browser sends when it comes back, and that answers have.
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -23,8 +23,8 @@ pub(super) const PARAMETERS: [&str; 6] = ["accept", "filter", "from", "name", "n
 const CREDIT_BYTES: u64 = 64 << 10;
 
 /// The subscription that a request asks for. `start`: where it begins if it does not say.
-pub(super) fn open(asked: &Asked, start: StartAt) -> Result<SubscribeOpen, Problem> {
-    let Named { namespace, name: topic } = asked.topic();
+pub(super) fn open(asked: &RequestContext, start: StartAt) -> Result<SubscribeOpen, Problem> {
+    let QualifiedName { namespace, name: topic } = asked.topic();
     let text = |name| asked.get(name).unwrap_or_default().to_owned();
     let open = SubscribeOpen {
         topic,

@@ -5,16 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::polled::Opener;
-use weft_broker::sessions::{EventsConfig, Inboxes};
-use weft_cluster::caller::{Caller, Trace};
-use weft_control::metadata::Catalogue;
-use weft_control::metadata::schemas::Schemas;
-use weft_host::testing::MemoryDisk;
-use weft_proto::internal::v1::CreateGroup;
-use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
@@ -29,6 +19,16 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use weft_broker::forward::testing::{TestNode, node};
+use weft_broker::sessions::polled::SubscriptionOpener;
+use weft_broker::sessions::{EventsConfig, ReplyInboxes};
+use weft_cluster::caller::{Caller, Trace};
+use weft_control::metadata::MetadataStore;
+use weft_control::metadata::schemas::SchemaAdmin;
+use weft_host::testing::MemoryDisk;
+use weft_proto::internal::v1::CreateGroup;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::{GroupSettings, ProtobufSchema, SchemaDefinition, SetSchemaRequest, StartAt, schema_definition};
 
 use super::*;
 
@@ -38,7 +38,7 @@ const EVENTS: &str = "/v1/topics/t/events";
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 pub(super) struct World {
-    pub(super) node: Node,
+    pub(super) node: TestNode,
     pub(super) router: Router,
     pub(super) stop: CancellationToken,
 }
@@ -51,20 +51,20 @@ impl World {
         let stop = CancellationToken::new();
         let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
         let config = EventsConfig::default();
-        let sessions = Sessions::new(
+        let sessions = SessionManager::new(
             forward,
             registry,
             config,
             host,
-            Inboxes::default(),
+            ReplyInboxes::default(),
             stop.clone(),
-            weft_auth::Audit::default(),
+            weft_auth::AuditLog::default(),
         );
-        let opener = Opener { sessions: sessions.clone(), tasks: node.tasks.clone() };
+        let opener = SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() };
         let events = Events {
             sessions,
             consumers: SharedConsumers::new(opener, stop.clone()),
-            memory: Budget::new(1 << 20, Gauge::default()),
+            memory: MemoryBudget::new(1 << 20, Gauge::default()),
             body_bytes_max: 64 << 10,
             stop: stop.clone(),
         };
@@ -286,7 +286,7 @@ async fn answers_that_clients_do_not_take_are_counted() {
 }
 
 /// Gives the topic `t` the message `shop.Order`, whose field 1 is `total`.
-async fn set_message(node: &Node) {
+async fn set_message(node: &TestNode) {
     let mut total = FieldDescriptorProto { name: Some("total".into()), number: Some(1), ..Default::default() };
     total.set_type(field_descriptor_proto::Type::Int32);
     total.set_label(field_descriptor_proto::Label::Optional);
@@ -296,9 +296,9 @@ async fn set_message(node: &Node) {
     let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec().into();
     let kind = schema_definition::Kind::Protobuf(ProtobufSchema { descriptors, message: "shop.Order".into() });
     let definition = Some(SchemaDefinition { kind: Some(kind) });
-    let catalogue = Catalogue::new(Arc::new(node.registry.clone()), node.registry.view());
+    let catalogue = MetadataStore::new(Arc::new(node.registry.clone()), node.registry.view());
     let request = SetSchemaRequest { topic: "t".into(), definition, ..Default::default() };
-    Schemas::new(catalogue, node.host.clone()).set(&Caller::anonymous(), request).await.expect("it is a schema");
+    SchemaAdmin::new(catalogue, node.host.clone()).set(&Caller::anonymous(), request).await.expect("it is a schema");
 }
 
 #[tokio::test]
@@ -330,7 +330,7 @@ async fn the_schema_of_a_topic_says_what_its_events_are() {
 #[tokio::test]
 async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
     let world = World::start(1).await;
-    let catalogue = Catalogue::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
+    let catalogue = MetadataStore::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
     let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
     let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ack_deadline_ms: 0 };

@@ -3,8 +3,6 @@
 use std::io;
 use std::ops::Range;
 
-use weft_api::Problem;
-use weft_broker::files::File;
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -13,13 +11,19 @@ use http::header::{
     IF_NONE_MATCH, IF_RANGE, RANGE, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use weft_api::Problem;
+use weft_broker::files::StoredFile;
 
 use super::range::{Wanted, wanted};
 use super::{Transfers, disposition, id};
-use crate::request::Asked;
+use crate::request::RequestContext;
 
 /// Streams a file. Whatever it is, a browser saves it: shown, it would be a page of this origin.
-pub(super) async fn get(With(door): With<Transfers>, method: Method, asked: Asked) -> Result<Response, Problem> {
+pub(super) async fn get(
+    With(door): With<Transfers>,
+    method: Method,
+    asked: RequestContext,
+) -> Result<Response, Problem> {
     let file = door.files.open(&asked.caller, id(&asked)?).await?;
     let tag = format!("\"{}\"", file.sha256());
     let mut headers = headers(&file, &tag);
@@ -50,7 +54,7 @@ pub(super) async fn get(With(door): With<Transfers>, method: Method, asked: Aske
     Ok((status, headers, body).into_response())
 }
 
-fn headers(file: &File, tag: &str) -> HeaderMap {
+fn headers(file: &StoredFile, tag: &str) -> HeaderMap {
     let kind = HeaderValue::from_str(&file.about().media_type);
     HeaderMap::from_iter([
         (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
@@ -68,7 +72,7 @@ fn text(value: String) -> HeaderValue {
 }
 
 /// Reads as fast as the client takes it.
-async fn body(door: &Transfers, asked: &Asked, file: &File, range: Range<u64>) -> Result<Body, Problem> {
+async fn body(door: &Transfers, asked: &RequestContext, file: &StoredFile, range: Range<u64>) -> Result<Body, Problem> {
     if range.is_empty() {
         return Ok(Body::empty());
     }

@@ -9,10 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
-use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
-use weft_api::{Problem, over};
-use weft_broker::files::{Handling, Upload};
-use weft_proto::v1::ErrorCode;
 use axum::BoxError;
 use axum::body::Body;
 use axum::response::Response;
@@ -23,11 +19,15 @@ use http::StatusCode;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use multer::{Field, Multipart};
 use serde_json::{Value, json};
+use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
+use weft_api::{Problem, over};
+use weft_broker::files::{FileUpload, HandledWait};
+use weft_proto::v1::ErrorCode;
 
 use super::upload::{about, json_of, stored};
 use super::{Transfers, disposition};
 use crate::body::broken;
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// Bytes that are looked through for the next part of a form, or for the end of its head.
 const HEAD_BYTES_MAX: usize = 1 << 20;
@@ -35,14 +35,14 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 /// Takes all files of a form.
 pub(super) async fn take(
     door: &Transfers,
-    asked: &Asked,
-    handling: &Handling,
+    asked: &RequestContext,
+    handling: &HandledWait,
     body: Body,
 ) -> Result<Response, Problem> {
     let boundary = multer::parse_boundary(asked.header(CONTENT_TYPE)).map_err(unreadable)?;
     let unread = Arc::new(AtomicUsize::new(0));
     let mut form = Multipart::new(by_turns(body, unread.clone()), boundary);
-    let (mut uploads, mut fields) = (Vec::<Upload>::new(), BTreeMap::new());
+    let (mut uploads, mut fields) = (Vec::<FileUpload>::new(), BTreeMap::new());
     while let Some(mut field) = form.next_field().await.map_err(unreadable)? {
         unread.store(0, Ordering::Relaxed);
         let header = field.headers().get(CONTENT_DISPOSITION);

@@ -9,17 +9,17 @@ mod tests;
 mod tus;
 mod upload;
 
-use weft_api::Problem;
-use weft_broker::files::{CHUNK_BYTES, Files, Id};
-use weft_cluster::registry::names::shown;
-use weft_net::budget::{Budget, Grant};
 use axum::Router;
 use axum::routing::{get, post};
 use http::header::{CONTENT_DISPOSITION, HeaderName, LOCATION};
+use weft_api::Problem;
+use weft_broker::files::{CHUNK_BYTES, FileId, FileStore};
+use weft_cluster::registry::names::shown;
+use weft_net::budget::{MemoryBudget, MemoryGrant};
 
 use super::body::reserve;
 use super::page;
-use super::request::Asked;
+use super::request::RequestContext;
 use tus::{TUS_RESUMABLE, UPLOAD_COMPLETE, UPLOAD_LENGTH, UPLOAD_OFFSET};
 
 /// The headers of answers that pages of other origins may see.
@@ -29,14 +29,14 @@ pub(super) const SHOWN: [HeaderName; 6] =
 /// What the routes need. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Transfers {
-    pub(super) files: Files,
+    pub(super) files: FileStore,
     /// What chunks take that are on their way from or to clients.
-    pub(super) memory: Budget,
+    pub(super) memory: MemoryBudget,
 }
 
 impl Transfers {
     /// Room for the chunk that a client sends or takes, and for what has come of the next.
-    fn room(&self) -> Result<Grant, Problem> {
+    fn room(&self) -> Result<MemoryGrant, Problem> {
         let mut grant = self.memory.grant();
         reserve(&mut grant, 2 * CHUNK_BYTES)?;
         Ok(grant)
@@ -54,8 +54,8 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(transfers: Transfers) -> 
 }
 
 /// The id in the path.
-fn id(asked: &Asked) -> Result<Id, Problem> {
+fn id(asked: &RequestContext) -> Result<FileId, Problem> {
     let text = asked.named("id");
     let nothing = || Problem::of_http(http::StatusCode::NOT_FOUND, format!("there is no file {}", shown(&text)));
-    Id::read(&text).ok_or_else(nothing)
+    FileId::read(&text).ok_or_else(nothing)
 }

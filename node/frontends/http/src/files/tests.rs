@@ -5,10 +5,6 @@
 use std::io;
 use std::time::Duration;
 
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::polled::{Opener, SharedConsumers};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
-use weft_host::testing::MemoryDisk;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
@@ -20,6 +16,10 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use weft_broker::forward::testing::{TestNode, node};
+use weft_broker::sessions::polled::{SharedConsumers, SubscriptionOpener};
+use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
+use weft_host::testing::MemoryDisk;
 
 use super::*;
 use crate::events::{self, Events};
@@ -30,20 +30,27 @@ const FILES: &str = "/v1/topics/t/files";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 struct World {
-    node: Node,
+    node: TestNode,
     router: Router,
 }
 
 /// The doors of a node over the same log.
-fn router(node: &Node) -> Router {
+fn router(node: &TestNode) -> Router {
     let stop = CancellationToken::new();
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
     let config = EventsConfig { file_bytes_max: bytesize::ByteSize(FILE_BYTES_MAX), ..EventsConfig::default() };
-    let sessions =
-        Sessions::new(forward, registry, config, host, Inboxes::default(), stop.clone(), weft_auth::Audit::default());
-    let opener = || Opener { sessions: sessions.clone(), tasks: node.tasks.clone() };
-    let memory = Budget::new(64 << 20, Gauge::default());
-    let transfers = Transfers { files: Files::new(opener()), memory: memory.clone() };
+    let sessions = SessionManager::new(
+        forward,
+        registry,
+        config,
+        host,
+        ReplyInboxes::default(),
+        stop.clone(),
+        weft_auth::AuditLog::default(),
+    );
+    let opener = || SubscriptionOpener { sessions: sessions.clone(), tasks: node.tasks.clone() };
+    let memory = MemoryBudget::new(64 << 20, Gauge::default());
+    let transfers = Transfers { files: FileStore::new(opener()), memory: memory.clone() };
     let consumers = SharedConsumers::new(opener(), stop.clone());
     let events = Events { sessions: sessions.clone(), consumers, memory, body_bytes_max: 64 << 10, stop };
     Router::new().merge(routes(transfers)).merge(events::routes(events)).with_state(())

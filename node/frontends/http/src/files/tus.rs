@@ -3,13 +3,13 @@
 //!
 //! Sources: <https://tus.io/protocols/resumable-upload>; draft-ietf-httpbis-resumable-upload.
 
-use weft_api::Problem;
-use weft_cluster::registry::names::shown;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use weft_api::Problem;
+use weft_cluster::registry::names::shown;
 
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// Bytes of the file before those of the request.
 pub(super) const UPLOAD_OFFSET: HeaderName = HeaderName::from_static("upload-offset");
@@ -36,7 +36,7 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    pub(super) fn of(asked: &Asked) -> Result<Announced, Problem> {
+    pub(super) fn of(asked: &RequestContext) -> Result<Announced, Problem> {
         let number = |name: HeaderName| match asked.headers.contains_key(&name) {
             false => Ok(None),
             true => {

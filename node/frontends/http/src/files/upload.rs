@@ -1,8 +1,5 @@
 //! Uploads: `POST /v1/topics/{topic}/files` begins one, and `PATCH /v1/uploads/{id}` goes on with it, at any node.
 
-use weft_api::Problem;
-use weft_broker::files::{About, File, Handling, Resumed, Seen, Upload, cleaned};
-use weft_proto::v1::Receipt;
 use axum::body::Body;
 use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
@@ -11,18 +8,21 @@ use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE, HeaderValue
 use http::{Method, StatusCode};
 use http_body::Body as _;
 use serde_json::{Value, json};
+use weft_api::Problem;
+use weft_broker::files::{FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, cleaned};
+use weft_proto::v1::Receipt;
 
 use super::tus::{self, Announced};
 use super::{Transfers, disposition, form, id};
 use crate::body::broken;
 use crate::events::publish::{TIMEOUT_MAX, ack, receipt};
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// The type of a file whose client names none.
 pub(super) const OCTETS: &str = "application/octet-stream";
 
 /// Takes a file, the files of a form, or the beginning of one that comes in pieces.
-pub(super) async fn begin(With(door): With<Transfers>, asked: Asked, body: Body) -> Result<Response, Problem> {
+pub(super) async fn begin(With(door): With<Transfers>, asked: RequestContext, body: Body) -> Result<Response, Problem> {
     asked.takes(&["ack", "groups", "name", "namespace", "timeout"])?;
     asked.check_encoding()?;
     let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
@@ -43,7 +43,11 @@ pub(super) async fn begin(With(door): With<Transfers>, asked: Asked, body: Body)
 }
 
 /// Takes the next piece of a file.
-pub(super) async fn resume(With(door): With<Transfers>, asked: Asked, body: Body) -> Result<Response, Problem> {
+pub(super) async fn resume(
+    With(door): With<Transfers>,
+    asked: RequestContext,
+    body: Body,
+) -> Result<Response, Problem> {
     asked.takes(&["ack", "groups", "timeout"])?;
     asked.check_encoding()?;
     let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
@@ -51,10 +55,10 @@ pub(super) async fn resume(With(door): With<Transfers>, asked: Asked, body: Body
         announced.offset.ok_or_else(|| invalid("the header Upload-Offset is missing: HEAD says what it is"))?;
     let _room = door.room()?;
     match door.files.resume(&asked.caller, id(&asked)?, offset, &handling).await? {
-        Resumed::File(file, _) if offset != file.bytes() => Ok(elsewhere(offset, file.bytes(), true)),
-        Resumed::File(file, receipt) => Ok(finished(StatusCode::OK, &file, receipt.as_ref())),
-        Resumed::Elsewhere(bytes) => Ok(elsewhere(offset, bytes, false)),
-        Resumed::Upload(mut upload) => {
+        ResumedUpload::File(file, _) if offset != file.bytes() => Ok(elsewhere(offset, file.bytes(), true)),
+        ResumedUpload::File(file, receipt) => Ok(finished(StatusCode::OK, &file, receipt.as_ref())),
+        ResumedUpload::Elsewhere(bytes) => Ok(elsewhere(offset, bytes, false)),
+        ResumedUpload::Upload(mut upload) => {
             if let Some(length) = announced.length {
                 upload.announce(length)?;
             }
@@ -64,11 +68,15 @@ pub(super) async fn resume(With(door): With<Transfers>, asked: Asked, body: Body
 }
 
 /// Says how far an upload is, as the log has it.
-pub(super) async fn show(With(door): With<Transfers>, method: Method, asked: Asked) -> Result<Response, Problem> {
+pub(super) async fn show(
+    With(door): With<Transfers>,
+    method: Method,
+    asked: RequestContext,
+) -> Result<Response, Problem> {
     let id = id(&asked)?;
     let (bytes, length, file) = match door.files.look(&asked.caller, id).await? {
-        Seen::Upload { bytes, length } => (bytes, length, None),
-        Seen::File(file) => (file.bytes(), Some(file.bytes()), Some(file.json())),
+        UploadStatus::Upload { bytes, length } => (bytes, length, None),
+        UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), Some(file.json())),
     };
     let is_complete = file.is_some();
     let body = if method == Method::HEAD { Body::empty() } else { progress(id, bytes, length, file) };
@@ -87,8 +95,8 @@ fn progress(id: impl std::fmt::Display, bytes: u64, length: Option<u64>, file: O
 /// Takes what the body has of a file. `status`: of the answer if the file goes on behind it.
 async fn take(
     door: &Transfers,
-    mut upload: Upload,
-    (announced, handling): (&Announced, Handling),
+    mut upload: FileUpload,
+    (announced, handling): (&Announced, HandledWait),
     body: Body,
     status: StatusCode,
 ) -> Result<Response, Problem> {
@@ -123,7 +131,7 @@ fn elsewhere(offset: u64, bytes: u64, is_complete: bool) -> Response {
 }
 
 /// The answer when a file is there.
-fn finished(status: StatusCode, file: &File, receipt: Option<&Receipt>) -> Response {
+fn finished(status: StatusCode, file: &StoredFile, receipt: Option<&Receipt>) -> Response {
     let mut response = json_of(status, Body::from(stored(file, receipt).to_string()));
     let headers = response.headers_mut();
     headers.insert(LOCATION, location("files", file.id()));
@@ -132,7 +140,7 @@ fn finished(status: StatusCode, file: &File, receipt: Option<&Receipt>) -> Respo
 }
 
 /// A file as its client is told of it, with the receipt of the event that told others.
-pub(super) fn stored(file: &File, told: Option<&Receipt>) -> Value {
+pub(super) fn stored(file: &StoredFile, told: Option<&Receipt>) -> Value {
     let mut shown = file.json();
     if let Some(told) = told {
         shown["receipt"] = receipt(told);
@@ -153,17 +161,17 @@ fn location(what: &str, id: impl std::fmt::Display) -> HeaderValue {
 }
 
 /// What a client says of a file, as it is kept.
-pub(super) fn about(name: &str, media_type: &str) -> About {
+pub(super) fn about(name: &str, media_type: &str) -> FileMetadata {
     let is_type = media_type.contains('/') && media_type.len() <= 255 && HeaderValue::from_str(media_type).is_ok();
     let media_type = if is_type { media_type } else { OCTETS };
-    About { name: cleaned(name), media_type: media_type.to_owned(), ..About::default() }
+    FileMetadata { name: cleaned(name), media_type: media_type.to_owned(), ..FileMetadata::default() }
 }
 
 /// Whom the answer waits for, as with events.
-fn handling(asked: &Asked) -> Result<Handling, Problem> {
+fn handling(asked: &RequestContext) -> Result<HandledWait, Problem> {
     let timeout = asked.duration("timeout", TIMEOUT_MAX)?.map_or(0, |timeout| timeout.as_millis());
     let groups = asked.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
-    Ok(Handling {
+    Ok(HandledWait {
         ack: ack(asked.get("ack"))?,
         groups: groups.map(str::to_owned).collect(),
         timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),

@@ -4,17 +4,17 @@
 
 use std::net::SocketAddr;
 
-use weft_api::error;
-use weft_mesh::HttpRequest;
-use weft_net::http2::headers::OF_CONNECTION;
-use weft_net::http2::hops;
-use weft_proto::v1::{Error, ErrorCode};
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TRAILER,
     TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, request};
+use weft_api::error;
+use weft_mesh::HttpRequest;
+use weft_net::http2::headers::OF_CONNECTION;
+use weft_net::http2::hops;
+use weft_proto::v1::{Error, ErrorCode};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");

@@ -9,13 +9,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names;
-use weft_host::{BoxFuture, Tasks};
-use weft_mesh::{Call, Calls, Failure, Found, Given, HTTP_TIMEOUT, Http, Taker};
-use weft_net::http2::hops;
-use weft_proto::v1::{Error, ErrorCode};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -25,6 +18,13 @@ use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tower::{Service, ServiceExt};
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names;
+use weft_host::{BoxFuture, Tasks};
+use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
+use weft_net::http2::hops;
+use weft_proto::v1::{Error, ErrorCode};
 
 /// What the client calls itself.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
@@ -36,7 +36,7 @@ const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
 /// The proxy. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Proxy {
-    pub(super) calls: Calls<Http>,
+    pub(super) calls: CallProxy<Http1Pool>,
     /// Where WebSockets run.
     pub(super) tasks: Tasks,
 }
@@ -49,7 +49,7 @@ impl Proxy {
     }
 
     /// The service that takes a request; none: it is for the node itself.
-    async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<Found>, Error> {
+    async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
         match self.calls.find(uri, headers) {
             // A tunnel nobody has here.
             _ if method == Method::CONNECT => Ok(None),
@@ -58,10 +58,10 @@ impl Proxy {
         }
     }
 
-    async fn serve(self, found: Found, request: Request) -> Result<Response, Problem> {
+    async fn serve(self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
-        let asked = Asked::read(&head.headers, &head.method)?;
+        let asked = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_else(Caller::anonymous);
         let wanted = upgrade::want(&mut head).map(|(client, said)| {
             body = said;
@@ -75,8 +75,8 @@ impl Proxy {
         // A WebSocket is meant to stay.
         let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &found.service))?;
         let deadline = asked.deadline.or_else(default);
-        let work = |mut client: Taker| async move {
-            let call = Call {
+        let work = |mut client: HttpResponseSink| async move {
+            let call = CallSpec {
                 caller,
                 client: &asked.client,
                 namespace: &found.namespace,
@@ -88,9 +88,9 @@ impl Proxy {
                 key: found.key,
                 hops: asked.hops,
             };
-            let carried = calls.carry(&call, &head, Given::new(body, |_| Failure::Gone), &mut client);
+            let carried = calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client);
             let ended = match deadline {
-                Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(Failure::late())),
+                Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(CallError::late())),
                 None => carried.await,
             };
             calls.metrics().ended(&ended);
@@ -136,18 +136,18 @@ impl Service<Request> for Front {
 }
 
 /// What the client is told that gets no answer of the instance's.
-fn refusal(failure: Failure) -> Problem {
+fn refusal(failure: CallError) -> Problem {
     match failure {
-        Failure::Failed(failed) if failed.error.code() == ErrorCode::OutcomeUnknown => {
+        CallError::Failed(failed) if failed.error.code() == ErrorCode::OutcomeUnknown => {
             Problem::from(failed.error).with_status(StatusCode::BAD_GATEWAY)
         }
-        Failure::Failed(failed) => failed.error.into(),
-        Failure::Reset(_) => {
+        CallError::Failed(failed) => failed.error.into(),
+        CallError::Reset(_) => {
             let error = error(ErrorCode::OutcomeUnknown, "the instance has cut the request off");
             Problem::from(error).with_status(StatusCode::BAD_GATEWAY)
         }
         // If the client is still there, its body has stopped, and has not said why.
-        Failure::Gone => {
+        CallError::Gone => {
             let message = "the request's body did not come to its end";
             Problem::of_http(StatusCode::REQUEST_TIMEOUT, message)
         }
@@ -155,15 +155,15 @@ fn refusal(failure: Failure) -> Problem {
 }
 
 /// What a request says to the nodes on its way.
-struct Asked {
+struct ProxyOptions {
     deadline: Option<Instant>,
     idempotent: bool,
     hops: u32,
     client: String,
 }
 
-impl Asked {
-    fn read(headers: &HeaderMap, method: &Method) -> Result<Asked, Error> {
+impl ProxyOptions {
+    fn read(headers: &HeaderMap, method: &Method) -> Result<ProxyOptions, Error> {
         let invalid = |message| error(ErrorCode::InvalidArgument, message);
         let deadline = match text(headers, &HTTP_TIMEOUT) {
             "" => None,
@@ -177,7 +177,7 @@ impl Asked {
         let is_idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method);
         let idempotent = is_idempotent || text(headers, &IDEMPOTENT) == "true";
         let client = text(headers, &CALLER).to_owned();
-        Ok(Asked { deadline, idempotent, hops: hops::read(headers).map_err(invalid)?, client })
+        Ok(ProxyOptions { deadline, idempotent, hops: hops::read(headers).map_err(invalid)?, client })
     }
 }
 

@@ -2,9 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
-use weft_mesh::Http;
-use weft_mesh::http1_testing::serve;
-use weft_mesh::testing::{Node, pair};
 use axum::Router;
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -13,11 +10,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tower::ServiceExt;
+use weft_mesh::Http1Pool;
+use weft_mesh::http1_testing::serve;
+use weft_mesh::testing::{MeshTestNode, pair};
 
 use super::Proxy;
 
 /// What a node serves.
-fn routes(node: &Node<Http>) -> Router {
+fn routes(node: &MeshTestNode<Http1Pool>) -> Router {
     let own = Router::new().fallback(|| async { "Weft's own" });
     Proxy { calls: node.calls.clone(), tasks: node.tasks.clone() }.in_front_of(own)
 }
@@ -32,7 +32,7 @@ async fn ask(routes: &Router, request: http::request::Builder, body: &'static st
 
 #[tokio::test]
 async fn requests_to_a_host_go_to_its_service() {
-    let (net, near, _far) = pair::<Http>(2).await;
+    let (net, near, _far) = pair::<Http1Pool>(2).await;
     let (seen, routes) = (serve(&net, 80), routes(&near));
     let to = |host: &str, path: &str| Request::post(path).header("host", host).header("weft-caller", "shop.Web");
     assert_eq!(ask(&routes, to("shop.example", "/v1/x"), "hello").await, (StatusCode::OK, "hello".into()));
@@ -56,7 +56,7 @@ async fn requests_to_a_host_go_to_its_service() {
 
 #[tokio::test]
 async fn a_request_without_a_deadline_has_the_timeout_of_its_service() {
-    let (net, _near, far) = pair::<Http>(2).await;
+    let (net, _near, far) = pair::<Http1Pool>(2).await;
     let _silent = net.take(80);
     far.configure(|service| service.timeout_ms = 20);
     let (status, problem) = ask(&routes(&far), Request::get("/").header("host", "shop.example"), "").await;
@@ -77,7 +77,7 @@ fn connect(routes: Router) -> tokio::io::DuplexStream {
 
 #[tokio::test]
 async fn chunks_that_are_none_are_the_clients_fault() {
-    let (net, near, _far) = pair::<Http>(2).await;
+    let (net, near, _far) = pair::<Http1Pool>(2).await;
     let (_seen, routes) = (serve(&net, 80), routes(&near));
     let mut client = connect(routes);
     let ask = b"POST /x HTTP/1.1\r\nhost: shop.example\r\ntransfer-encoding: chunked\r\n\r\nno number\r\n";
@@ -94,7 +94,7 @@ async fn what_came_before_an_answer_broke_is_passed_on() {
         ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", "HTTP/1.1 200 ", "half\r\n"),
         ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
     ] {
-        let (net, _near, far) = pair::<Http>(2).await;
+        let (net, _near, far) = pair::<Http1Pool>(2).await;
         let (mut taken, mut client) = (net.take(80), connect(routes(&far)));
         let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
         client.write_all(request).await.expect("there is room");
@@ -112,7 +112,7 @@ async fn what_came_before_an_answer_broke_is_passed_on() {
 
 #[tokio::test]
 async fn websockets_pass() {
-    let (net, near, _far) = pair::<Http>(2).await;
+    let (net, near, _far) = pair::<Http1Pool>(2).await;
     let (_seen, routes) = (serve(&net, 80), routes(&near));
     let mut client = connect(routes);
     let ask = b"GET /chat HTTP/1.1\r\nhost: shop.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";

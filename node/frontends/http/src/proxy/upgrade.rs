@@ -1,7 +1,5 @@
 //! The client's end of a WebSocket, or of another protocol that begins as HTTP: its connection, once the instance has agreed.
 
-use weft_host::Tasks;
-use weft_mesh::Answering;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -14,6 +12,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, ReadHalf};
 use tokio::sync::oneshot;
 use tokio_util::io::ReaderStream;
+use weft_host::Tasks;
+use weft_mesh::PendingResponse;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 << 10;
@@ -55,7 +55,7 @@ pub(super) fn want(head: &mut request::Parts) -> Option<(Wanted, Body)> {
 
 impl Wanted {
     /// The instance's answer; if it has agreed, the connection carries what both say until one of them ends it.
-    pub(super) fn answer(self, answer: http::Response<Answering>, tasks: &Tasks) -> Response {
+    pub(super) fn answer(self, answer: http::Response<PendingResponse>, tasks: &Tasks) -> Response {
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return answer.map(Body::new);
         }
@@ -64,7 +64,7 @@ impl Wanted {
         Response::from_parts(head, Body::empty())
     }
 
-    async fn talk(self, mut said: Answering) {
+    async fn talk(self, mut said: PendingResponse) {
         let Ok(connection) = self.connection.await else { return };
         let (read, mut write) = tokio::io::split(TokioIo::new(connection));
         // The call that reads it is in `said`.

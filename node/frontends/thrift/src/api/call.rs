@@ -1,18 +1,18 @@
 //! Calls of gRPC services by name: they go the way of all calls with JSON.
 
-use weft_api::{Problem, error};
-use weft_cluster::caller::Caller;
-use weft_cluster::registry::names::shown;
-use weft_proto::v1::{Error, ErrorCode};
-use weft_thrift::CallResult;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use http::Request;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 use tower::ServiceExt;
+use weft_api::{Problem, error};
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{Error, ErrorCode};
+use weft_thrift::CallResult;
 
-use super::names::{Named, Names};
+use super::names::{Names, QualifiedName};
 
 const JSON: &str = "application/json";
 
@@ -29,7 +29,7 @@ pub(super) fn request(names: &Names, method: &str, json: String, timeout_ms: u32
         error(ErrorCode::InvalidArgument, message)
     };
     let (service, method) = method.rsplit_once('/').ok_or_else(wrong)?;
-    let Named { namespace, name: service } = names.read(service);
+    let QualifiedName { namespace, name: service } = names.read(service);
     let is_name =
         |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
     if ![namespace.as_str(), service.as_str(), method].into_iter().all(is_name) {

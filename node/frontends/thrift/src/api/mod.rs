@@ -8,26 +8,26 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
 use weft_api::{error, over};
-use weft_broker::sessions::Sessions;
-use weft_broker::sessions::polled::Opener;
+use weft_broker::sessions::SessionManager;
+use weft_broker::sessions::polled::SubscriptionOpener;
 use weft_cluster::caller::Caller;
-use weft_control::metadata::cluster::Cluster;
-use weft_control::metadata::handlers::Bindings;
-use weft_control::metadata::schedules::Schedules;
-use weft_control::metadata::services::Services;
-use weft_control::metadata::topics::Topics;
+use weft_control::metadata::cluster::ClusterAdmin;
+use weft_control::metadata::handlers::HandlerAdmin;
+use weft_control::metadata::schedules::ScheduleAdmin;
+use weft_control::metadata::services::ServiceAdmin;
+use weft_control::metadata::topics::TopicAdmin;
 use weft_host::Tasks;
-use weft_mesh::{Failure, Target, ThriftAnswer};
+use weft_mesh::{BodySink, CallError, ThriftAnswer};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift::{Failure as Wrong, Form, serve, thrown};
 use weft_thrift_wire::{Head, Limits, MessageType, Tree};
-use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
 
 use super::client::Waiting;
 use super::connection::Served;
-use super::route::Asked;
+use super::route::RoutedCall;
 pub(super) use session::Client;
 
 /// Values of one call's arguments: 1,000 events with all that they may have.
@@ -35,23 +35,23 @@ const VALUES_MAX: usize = 1 << 18;
 
 /// The rooms that the API is about. Cheap to clone.
 #[derive(Clone)]
-pub struct Api {
-    pub sessions: Sessions,
-    pub topics: Topics,
-    pub services: Services,
-    pub schedules: Schedules,
-    pub bindings: Bindings,
-    pub cluster: Cluster,
+pub struct ThriftApi {
+    pub sessions: SessionManager,
+    pub topics: TopicAdmin,
+    pub services: ServiceAdmin,
+    pub schedules: ScheduleAdmin,
+    pub bindings: HandlerAdmin,
+    pub cluster: ClusterAdmin,
     /// Calls gRPC services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub json: axum::Router,
     /// Where subscriptions run.
     pub tasks: Tasks,
 }
 
-impl Api {
+impl ThriftApi {
     /// Where its clients' subscriptions run.
-    fn opener(&self) -> Opener {
-        Opener { sessions: self.sessions.clone(), tasks: self.tasks.clone() }
+    fn opener(&self) -> SubscriptionOpener {
+        SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() }
     }
 }
 
@@ -62,12 +62,12 @@ impl Served<'_> {
     /// The client has gone, there is no such method, or its arguments cannot be read at all.
     pub(super) async fn own(
         &mut self,
-        api: &Api,
+        api: &ThriftApi,
         caller: Caller,
-        asked: &Asked,
+        asked: &RoutedCall,
         head: &Head<'_>,
         arguments: &Bytes,
-    ) -> Result<(ThriftAnswer, Vec<u8>), Failure> {
+    ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         let (form, limits) = (Form::of(head.protocol), Limits { values_max: VALUES_MAX, ..self.door.limits() });
         let unreadable = |wrong: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, wrong.to_string());
         let tree = Form::read(head.protocol, arguments, limits).map_err(unreadable)?;
@@ -85,7 +85,7 @@ impl Served<'_> {
             biased;
             served = Box::pin(serve(&mut own, asked.method(), tree, form)) => served,
             // Dropped, the client leaves its groups.
-            gone = client.due() => return Err(gone.err().unwrap_or(Failure::Gone)),
+            gone = client.due() => return Err(gone.err().unwrap_or(CallError::Gone)),
             // Without a deadline of the client's, each method has its own limits.
             () = due(asked.named_deadline()) => Some(Err(Wrong::Thrown(late()))),
         };

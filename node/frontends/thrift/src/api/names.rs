@@ -3,7 +3,7 @@
 use weft_cluster::registry::names::namespace_or_default;
 use weft_proto::v1;
 
-pub(super) use weft_broker::sessions::polled::{Group, Named};
+pub(super) use weft_broker::sessions::polled::{GroupName, QualifiedName};
 
 /// How names are read and written for a client.
 #[derive(Clone, Debug, Default)]
@@ -22,9 +22,9 @@ impl Names {
         if named.is_empty() { &self.namespace } else { named }
     }
 
-    pub(super) fn read(&self, name: &str) -> Named {
+    pub(super) fn read(&self, name: &str) -> QualifiedName {
         let (namespace, name) = name.split_once('/').unwrap_or((&self.namespace, name));
-        Named { namespace: namespace.to_owned(), name: name.to_owned() }
+        QualifiedName { namespace: namespace.to_owned(), name: name.to_owned() }
     }
 
     pub(super) fn write(&self, namespace: &str, name: &str) -> String {
@@ -36,7 +36,7 @@ impl Names {
         v1::Topic { name: self.write(&topic.namespace, &topic.name), ..topic }
     }
 
-    pub(super) fn group(&self, topic: &Named, group: v1::Group) -> v1::Group {
+    pub(super) fn group(&self, topic: &QualifiedName, group: v1::Group) -> v1::Group {
         v1::Group { topic: self.write(&topic.namespace, &topic.name), ..group }
     }
 }

@@ -6,7 +6,7 @@ use weft_cluster::registry::names::THRIFT;
 use weft_proto::v1::{self, Cron, Error, ErrorCode, HealthCheck, publish_result, schedule::When};
 use weft_thrift::{Handler, Instance, PublishResult, Schedule};
 
-use super::names::{Named, Names};
+use super::names::{Names, QualifiedName};
 
 pub(super) fn publish_result(result: v1::PublishResult) -> PublishResult {
     match result.result {
@@ -16,14 +16,14 @@ pub(super) fn publish_result(result: v1::PublishResult) -> PublishResult {
     }
 }
 
-pub(super) fn handler(names: &Names, topic: &Named, handler: v1::Handler) -> Handler {
+pub(super) fn handler(names: &Names, topic: &QualifiedName, handler: v1::Handler) -> Handler {
     let v1::Handler { group, service, method, state, problem, since_ms, .. } = handler;
     let (topic, handler) = (names.write(&topic.namespace, &topic.name), handler_name(&service, &method));
     Handler { topic, group, handler, state, problem, since_ms }
 }
 
 /// What is registered, as `weft service register` reads it.
-pub(super) fn registration(of: Named, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
+pub(super) fn registration(of: QualifiedName, instance: Instance) -> Result<v1::RegisterInstanceRequest, Error> {
     let invalid = |message: String| error(ErrorCode::InvalidArgument, message);
     let kind =
         (!instance.check.is_empty()).then(|| checks::check_kind(&instance.check)).transpose().map_err(invalid)?;
@@ -48,7 +48,7 @@ pub(super) fn registration(of: Named, instance: Instance) -> Result<v1::Register
 
 pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Schedule, Error> {
     let invalid = |message: &str| error(ErrorCode::InvalidArgument, message);
-    let (Named { namespace, name }, topic) = (names.read(&schedule.name), names.read(&schedule.topic));
+    let (QualifiedName { namespace, name }, topic) = (names.read(&schedule.name), names.read(&schedule.topic));
     if topic.namespace != namespace {
         return Err(invalid("a schedule and its topic are in one namespace"));
     }

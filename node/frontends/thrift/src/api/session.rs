@@ -2,6 +2,8 @@
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
 use weft_api::{checks, error};
 use weft_batch::service_and_method;
 use weft_cluster::caller::Caller;
@@ -13,16 +15,14 @@ use weft_thrift::{
     CallResult, Delivery, Handler, Instance, ObserveRequest, Observed, PollRequest, PublishResult, Schedule,
     ScheduleDescription, TopicDescription, Weft,
 };
-use bytes::Bytes;
-use tokio_util::sync::CancellationToken;
 
-use super::names::{Group, Named, Names};
+use super::names::{GroupName, Names, QualifiedName};
 use super::subscriptions::Subscriptions;
-use super::{Api, call, registry};
+use super::{ThriftApi, call, registry};
 
 /// A connected client.
 pub(crate) struct Client {
-    api: Api,
+    api: ThriftApi,
     caller: Caller,
     names: Names,
     subscriptions: Subscriptions,
@@ -30,7 +30,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// One that has not asked for anything yet. `stop`: the node leaves.
-    pub(crate) fn new(api: Api, caller: Caller, stop: CancellationToken) -> Client {
+    pub(crate) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> Client {
         let subscriptions = Subscriptions::new(api.clone(), caller.clone(), stop);
         Client { api, caller, names: Names::default(), subscriptions }
     }
@@ -61,19 +61,19 @@ impl Client {
         range: v1::OffsetRange,
         settlement: Settlement,
     ) -> Result<u64, Error> {
-        let Named { namespace, name: topic } = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(&topic);
         let (ranges, settlement) = (vec![range], settlement.into());
         let request = v1::SettleEventsRequest { topic, namespace, group, ranges, settlement };
         self.api.topics.settle(&self.caller, request).await
     }
 
     fn ticket(&self, topic: &str, partition: u32, ticket: u64) -> v1::TicketRequest {
-        let Named { namespace, name: topic } = self.names.read(topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(topic);
         v1::TicketRequest { topic, namespace, partition, ticket }
     }
 
     fn schedule(&self, name: &str) -> v1::ScheduleRequest {
-        let Named { namespace, name } = self.names.read(name);
+        let QualifiedName { namespace, name } = self.names.read(name);
         v1::ScheduleRequest { name, namespace }
     }
 }
@@ -91,7 +91,7 @@ impl Weft for Client {
     }
 
     async fn publish_many(&mut self, publish: v1::PublishRequest) -> Result<Vec<PublishResult>, Error> {
-        let Named { namespace, name: topic } = self.names.read(&publish.topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(&publish.topic);
         let request = v1::PublishRequest { topic, namespace, ..publish };
         let published = self.api.sessions.publish(self.caller.clone(), request, None).await?;
         Ok(published.results.into_iter().map(registry::publish_result).collect())
@@ -109,7 +109,7 @@ impl Weft for Client {
         timeout_ms: u32,
         replies_max: u32,
     ) -> Result<Vec<v1::Event>, Error> {
-        let Named { namespace, name: topic } = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(&topic);
         let request = v1::RequestEvent { topic, namespace, event: Some(event), timeout_ms, replies_max, ack: 0 };
         Ok(self.api.sessions.request(self.caller.clone(), request).await?.replies)
     }
@@ -119,7 +119,7 @@ impl Weft for Client {
     }
 
     async fn poll(&mut self, poll: PollRequest) -> Result<Vec<Delivery>, Error> {
-        let group = Group { topic: self.names.read(&poll.topic), name: poll.group.clone() };
+        let group = GroupName { topic: self.names.read(&poll.topic), name: poll.group.clone() };
         self.subscriptions.poll(group, poll).await
     }
 
@@ -147,7 +147,7 @@ impl Weft for Client {
     }
 
     async fn leave(&mut self, topic: String, group: String) -> Result<(), Error> {
-        self.subscriptions.leave(&Group { topic: self.names.read(&topic), name: group })
+        self.subscriptions.leave(&GroupName { topic: self.names.read(&topic), name: group })
     }
 
     async fn observe(&mut self, observe: ObserveRequest) -> Result<Observed, Error> {
@@ -155,7 +155,7 @@ impl Weft for Client {
     }
 
     async fn create_topic(&mut self, topic: v1::Topic) -> Result<v1::Topic, Error> {
-        let Named { namespace, name } = self.names.read(&topic.name);
+        let QualifiedName { namespace, name } = self.names.read(&topic.name);
         let v1::Topic { partitions, event_bytes_max, dedup_window_ms, retention, .. } = topic;
         let request =
             v1::CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention };
@@ -163,7 +163,7 @@ impl Weft for Client {
     }
 
     async fn describe_topic(&mut self, topic: String) -> Result<TopicDescription, Error> {
-        let Named { namespace, name } = self.names.read(&topic);
+        let QualifiedName { namespace, name } = self.names.read(&topic);
         let request = v1::DescribeTopicRequest { name, namespace };
         let described = self.api.topics.describe(&self.caller, request).await?;
         Ok(TopicDescription {
@@ -179,28 +179,28 @@ impl Weft for Client {
     }
 
     async fn configure_topic(&mut self, topic: String, dedup_window_ms: u32) -> Result<v1::Topic, Error> {
-        let Named { namespace, name } = self.names.read(&topic);
+        let QualifiedName { namespace, name } = self.names.read(&topic);
         let dedup_window_ms = Some(dedup_window_ms);
         let request = v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, ..Default::default() };
         self.api.topics.configure(&self.caller, request).await.map(|topic| self.names.topic(topic))
     }
 
     async fn delete_topic(&mut self, topic: String) -> Result<(), Error> {
-        let Named { namespace, name } = self.names.read(&topic);
+        let QualifiedName { namespace, name } = self.names.read(&topic);
         self.api.topics.delete(&self.caller, v1::DeleteTopicRequest { name, namespace }).await
     }
 
     async fn create_group(&mut self, group: v1::Group) -> Result<v1::Group, Error> {
         let of = self.names.read(&group.topic);
         let v1::Group { name: group, start, settings, .. } = group;
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let request = v1::CreateGroupRequest { topic, namespace, group, start, settings };
         self.api.topics.create_group(&self.caller, request).await.map(|group| self.names.group(&of, group))
     }
 
     async fn describe_group(&mut self, topic: String, group: String) -> Result<v1::GroupDescription, Error> {
         let of = self.names.read(&topic);
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let request = v1::DescribeGroupRequest { topic, namespace, group };
         let described = self.api.topics.describe_group(&self.caller, request).await?;
         let group = described.group.map(|group| self.names.group(&of, group));
@@ -210,7 +210,7 @@ impl Weft for Client {
     async fn list_groups(&mut self, topic: String) -> Result<Vec<v1::Group>, Error> {
         let of = self.names.read(&topic);
         checks::name("topic", &of.name)?;
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let groups = self.api.topics.groups(v1::ListGroupsRequest { namespace, topic }).await?;
         Ok(groups.into_iter().map(|group| self.names.group(&of, group)).collect())
     }
@@ -222,13 +222,13 @@ impl Weft for Client {
         settings: v1::GroupSettings,
     ) -> Result<v1::Group, Error> {
         let of = self.names.read(&topic);
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let request = v1::ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
         self.api.topics.configure_group(&self.caller, request).await.map(|group| self.names.group(&of, group))
     }
 
     async fn delete_group(&mut self, topic: String, group: String) -> Result<(), Error> {
-        let Named { namespace, name: topic } = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(&topic);
         self.api.topics.delete_group(&self.caller, v1::DeleteGroupRequest { topic, namespace, group }).await
     }
 
@@ -265,7 +265,7 @@ impl Weft for Client {
             return Err(error(ErrorCode::InvalidArgument, message));
         };
         let of = self.names.read(&topic);
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let (service, method) = (service.to_owned(), method.to_owned());
         let request =
             v1::BindHandlerRequest { topic, namespace, group, service, method, ..v1::BindHandlerRequest::default() };
@@ -274,14 +274,14 @@ impl Weft for Client {
     }
 
     async fn unbind_handler(&mut self, topic: String, group: String) -> Result<(), Error> {
-        let Named { namespace, name: topic } = self.names.read(&topic);
+        let QualifiedName { namespace, name: topic } = self.names.read(&topic);
         self.api.bindings.unbind(&self.caller, v1::UnbindHandlerRequest { topic, namespace, group }).await
     }
 
     async fn list_handlers(&mut self, topic: String) -> Result<Vec<Handler>, Error> {
         let of = self.names.read(&topic);
         checks::name("topic", &of.name)?;
-        let Named { namespace, name: topic } = of.clone();
+        let QualifiedName { namespace, name: topic } = of.clone();
         let request = v1::ListHandlersRequest { namespace, topic };
         let handlers = self.api.bindings.list(&self.caller, request).await?;
         Ok(handlers.into_iter().map(|handler| registry::handler(&self.names, &of, handler)).collect())
@@ -306,7 +306,7 @@ impl Weft for Client {
     }
 
     async fn list_instances(&mut self, service_name: String) -> Result<Vec<v1::Instance>, Error> {
-        let Named { namespace, name } = self.names.read(&service_name);
+        let QualifiedName { namespace, name } = self.names.read(&service_name);
         Ok(self.api.services.describe(&namespace, &name).await?.instances)
     }
 
@@ -341,7 +341,7 @@ impl Weft for Client {
     }
 
     async fn pause_schedule(&mut self, schedule: String, paused: bool) -> Result<Schedule, Error> {
-        let Named { namespace, name } = self.names.read(&schedule);
+        let QualifiedName { namespace, name } = self.names.read(&schedule);
         let request = v1::PauseScheduleRequest { name, namespace, paused };
         let schedule = self.api.schedules.pause(&self.caller, request).await?;
         Ok(registry::of_schedule(&self.names, schedule))

@@ -4,20 +4,22 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
-use weft_api::{error, over};
-use weft_broker::sessions::polled::{ANSWER_BYTES_MAX, Consumer, Observer, Seen, event, read_tokens, write_token};
-use weft_cluster::caller::Caller;
-use weft_proto::v1::subscribe_request::Frame;
-use weft_proto::v1::{self, Error, ErrorCode, StartAt, SubscribeOpen};
-use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};
 use bytes::Bytes;
 use futures::future::select_all;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use weft_api::checks::{self, SUBSCRIPTIONS_MAX};
+use weft_api::{error, over};
+use weft_broker::sessions::polled::{
+    ANSWER_BYTES_MAX, ObservedEvent, PolledConsumer, PolledObserver, event, read_tokens, write_token,
+};
+use weft_cluster::caller::Caller;
+use weft_proto::v1::subscribe_request::Frame;
+use weft_proto::v1::{self, Error, ErrorCode, StartAt, SubscribeOpen};
+use weft_thrift::{Delivery, ObserveRequest, Observed, PollRequest};
 
-use super::Api;
-use super::names::{Group, Named};
+use super::ThriftApi;
+use super::names::{GroupName, QualifiedName};
 
 /// Events of an answer where the client names no number, and at most.
 const EVENTS_DEFAULT: usize = 100;
@@ -28,23 +30,23 @@ const WAIT_MS_MAX: u32 = 600_000;
 
 /// The subscriptions of a connection.
 pub(super) struct Subscriptions {
-    api: Api,
+    api: ThriftApi,
     caller: Caller,
     stop: CancellationToken,
-    consumers: BTreeMap<Group, Consumer>,
-    observers: BTreeMap<Named, Observer>,
+    consumers: BTreeMap<GroupName, PolledConsumer>,
+    observers: BTreeMap<QualifiedName, PolledObserver>,
 }
 
 impl Subscriptions {
     /// None yet. `stop`: the node leaves.
-    pub(super) fn new(api: Api, caller: Caller, stop: CancellationToken) -> Subscriptions {
+    pub(super) fn new(api: ThriftApi, caller: Caller, stop: CancellationToken) -> Subscriptions {
         Subscriptions { api, caller, stop, consumers: BTreeMap::new(), observers: BTreeMap::new() }
     }
 
     /// Bytes of events that wait for the client.
     pub(super) fn bytes(&self) -> usize {
-        let consumers = self.consumers.values().map(Consumer::bytes);
-        consumers.chain(self.observers.values().map(Observer::bytes)).sum()
+        let consumers = self.consumers.values().map(PolledConsumer::bytes);
+        consumers.chain(self.observers.values().map(PolledObserver::bytes)).sum()
     }
 
     /// Keeps up with what comes while the client is busy. Dropped at any time, it forgets nothing.
@@ -59,7 +61,7 @@ impl Subscriptions {
     ///
     /// # Errors
     /// Those of a subscription.
-    pub(super) async fn poll(&mut self, group: Group, poll: PollRequest) -> Result<Vec<Delivery>, Error> {
+    pub(super) async fn poll(&mut self, group: GroupName, poll: PollRequest) -> Result<Vec<Delivery>, Error> {
         let (events_max, until) = limits(poll.events_max, poll.wait_ms)?;
         checks::name("group", &group.name)?;
         if !self.consumers.contains_key(&group) {
@@ -72,7 +74,7 @@ impl Subscriptions {
                 filter: poll.filter,
                 ..SubscribeOpen::default()
             };
-            let joined = Consumer::join(&self.api.opener(), self.caller.clone(), open, events_max).await?;
+            let joined = PolledConsumer::join(&self.api.opener(), self.caller.clone(), open, events_max).await?;
             self.consumers.insert(group.clone(), joined);
         }
         let consumer = self.consumers.get_mut(&group).expect("it has joined");
@@ -127,7 +129,7 @@ impl Subscriptions {
     ///
     /// # Errors
     /// The client does not consume from it.
-    pub(super) fn leave(&mut self, group: &Group) -> Result<(), Error> {
+    pub(super) fn leave(&mut self, group: &GroupName) -> Result<(), Error> {
         self.consumer(group, None)?;
         self.consumers.remove(group);
         Ok(())
@@ -137,11 +139,11 @@ impl Subscriptions {
     ///
     /// # Errors
     /// Those of a subscription.
-    pub(super) async fn observe(&mut self, topic: Named, observe: ObserveRequest) -> Result<Observed, Error> {
+    pub(super) async fn observe(&mut self, topic: QualifiedName, observe: ObserveRequest) -> Result<Observed, Error> {
         let (events_max, until) = limits(observe.events_max, observe.wait_ms)?;
         let offsets = observe.offsets;
         let known = self.observers.remove(&topic);
-        let goes_on = |known: &Observer| !offsets.is_empty() && known.is_at(&offsets, &observe.filter);
+        let goes_on = |known: &PolledObserver| !offsets.is_empty() && known.is_at(&offsets, &observe.filter);
         let mut observer = match known.filter(goes_on) {
             Some(observer) => observer,
             None => {
@@ -157,7 +159,7 @@ impl Subscriptions {
                     offsets,
                     ..SubscribeOpen::default()
                 };
-                Observer::open(&self.api.opener(), self.caller.clone(), open).await?
+                PolledObserver::open(&self.api.opener(), self.caller.clone(), open).await?
             }
         };
         let events = observer.read(events_max, ANSWER_BYTES_MAX, until, &self.stop).await?;
@@ -167,7 +169,7 @@ impl Subscriptions {
     }
 
     /// A group that the client consumes from. `topic`: the id of its topic, if that is known.
-    fn consumer(&mut self, group: &Group, topic: Option<u32>) -> Result<&mut Consumer, Error> {
+    fn consumer(&mut self, group: &GroupName, topic: Option<u32>) -> Result<&mut PolledConsumer, Error> {
         let consumer = self.consumers.get_mut(group);
         consumer.filter(|consumer| topic.is_none_or(|topic| topic == consumer.topic)).ok_or_else(|| {
             let message = format!(
@@ -212,13 +214,13 @@ fn limits(events_max: u32, wait_ms: u32) -> Result<(usize, Instant), Error> {
 }
 
 /// An event as an observer gets it.
-fn seen(seen: Seen) -> Result<Delivery, Error> {
-    let Seen { partition, offset, record, .. } = seen;
+fn seen(seen: ObservedEvent) -> Result<Delivery, Error> {
+    let ObservedEvent { partition, offset, record, .. } = seen;
     Ok(Delivery { event: Some(event(record)?), partition, offset, ..Delivery::default() })
 }
 
 /// A delivery as the client gets it.
-fn delivered(group: &Group, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
+fn delivered(group: &GroupName, topic: u32, delivery: v1::Delivery) -> Result<Delivery, Error> {
     let token = write_token(group, topic, &delivery);
     let v1::Delivery { partition, offset, attempt, .. } = delivery;
     Ok(Delivery { event: Some(event(delivery.event)?), partition, offset, attempt, token })

@@ -5,38 +5,38 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, Uri};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use weft_api::{Problem, over};
-use weft_auth::Access;
-use weft_broker::forward::testing::{Node, node};
-use weft_broker::sessions::{EventsConfig, Inboxes, Sessions};
+use weft_auth::Authenticator;
+use weft_broker::forward::testing::{TestNode, node};
+use weft_broker::sessions::{EventsConfig, ReplyInboxes, SessionManager};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{Epoch, InstanceId, NodeId, ShardId};
 use weft_cluster::operate::Leader;
-use weft_control::handlers::Handlers;
-use weft_control::metadata::Catalogue;
-use weft_control::metadata::cluster::{self, Cluster};
-use weft_control::metadata::handlers::Bindings;
-use weft_control::metadata::schedules::Schedules;
-use weft_control::metadata::services::{self, Services};
-use weft_control::metadata::topics::Topics;
+use weft_control::handlers::HandlerDispatcher;
+use weft_control::metadata::MetadataStore;
+use weft_control::metadata::cluster::{self, ClusterAdmin};
+use weft_control::metadata::handlers::HandlerAdmin;
+use weft_control::metadata::schedules::ScheduleAdmin;
+use weft_control::metadata::services::{self, ServiceAdmin};
+use weft_control::metadata::topics::TopicAdmin;
 use weft_host::BoxFuture;
 use weft_host::testing::MemoryDisk;
-use weft_mesh::testing::{MemoryNet, Node as Carrier, authority};
-use weft_mesh::{CallsConfig, Thrift};
+use weft_mesh::testing::{MemoryNet, MeshTestNode as Carrier, authority};
+use weft_mesh::{CallsConfig, ThriftPool};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
 use weft_proto::v1::{self, Error, ErrorCode, Event, GroupSettings, Receipt, Retry};
 use weft_thrift::{
     CallResult, Delivery, Form, Instance, ObserveRequest, Observed, PollRequest, PublishResult, TopicDescription, Value,
 };
 use weft_thrift_wire::{Envelope, Head, Header, Http, Limits, MessageType, Protocol, Transport, Tree};
-use axum::response::{IntoResponse, Response};
-use http::{StatusCode, Uri};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
-use super::Api;
+use super::ThriftApi;
 use crate::tests::{Client, call, exception};
-use crate::{Door, ThriftConfig};
+use crate::{ThriftConfig, ThriftListener};
 
 /// More than anything here takes.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,7 +44,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// What is beside the node in these tests: instances, and the other replicas.
 struct Nobody;
 
-impl services::Backend for Nobody {
+impl services::InstanceBackend for Nobody {
     fn register<'a>(&'a self, _: &'a Caller, put: PutInstance) -> BoxFuture<'a, Result<InstanceRecord, Error>> {
         let instance = put.instance.unwrap_or_default();
         Box::pin(async move { Ok(InstanceRecord { id: 7, healthy: true, ..instance }) })
@@ -59,7 +59,7 @@ impl services::Backend for Nobody {
     }
 }
 
-impl cluster::Backend for Nobody {
+impl cluster::ClusterBackend for Nobody {
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
@@ -97,8 +97,8 @@ fn too_large() -> Error {
 }
 
 struct World {
-    node: Node,
-    door: Door,
+    node: TestNode,
+    door: ThriftListener,
     stop: CancellationToken,
 }
 
@@ -109,32 +109,39 @@ impl World {
         let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
         let events = EventsConfig::default();
         let interval_min = events.schedule_interval_min;
-        let sessions = Sessions::new(
+        let sessions = SessionManager::new(
             forward.clone(),
             registry.clone(),
             events,
             host.clone(),
-            Inboxes::default(),
+            ReplyInboxes::default(),
             stop.clone(),
-            weft_auth::Audit::default(),
+            weft_auth::AuditLog::default(),
         );
-        let handlers = Handlers::new(node.rooms().1, registry.view());
-        let catalogue = Catalogue::new(Arc::new(registry.clone()), registry.view());
-        let topics = Topics::new(catalogue.clone(), Arc::new(forward.clone()));
-        let api = Api {
+        let handlers = HandlerDispatcher::new(node.rooms().1, registry.view());
+        let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+        let topics = TopicAdmin::new(catalogue.clone(), Arc::new(forward.clone()));
+        let api = ThriftApi {
             topics: topics.clone(),
-            services: Services::new(catalogue.clone(), Arc::new(Nobody)),
-            schedules: Schedules::new(catalogue.clone(), forward, sessions.clone(), host, interval_min),
-            bindings: Bindings::new(catalogue.clone(), handlers),
-            cluster: Cluster::new(catalogue, Arc::new(Nobody), topics),
+            services: ServiceAdmin::new(catalogue.clone(), Arc::new(Nobody)),
+            schedules: ScheduleAdmin::new(catalogue.clone(), forward, sessions.clone(), host, interval_min),
+            bindings: HandlerAdmin::new(catalogue.clone(), handlers),
+            cluster: ClusterAdmin::new(catalogue, Arc::new(Nobody), topics),
             sessions,
             json: axum::Router::new().fallback(called),
             tasks: node.tasks.clone(),
         };
-        let carrier = Carrier::<Thrift>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
+        let carrier = Carrier::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
         let (config, tasks) = (ThriftConfig::default(), node.tasks.clone());
         World {
-            door: Door::new("n1", carrier.calls.clone(), (Some(api), Access::off()), config, None, tasks),
+            door: ThriftListener::new(
+                "n1",
+                carrier.calls.clone(),
+                (Some(api), Authenticator::off()),
+                config,
+                None,
+                tasks,
+            ),
             node,
             stop,
         }

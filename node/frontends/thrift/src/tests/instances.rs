@@ -1,10 +1,10 @@
 //! The ways to instances, in virtual time.
 
+use tokio::time::{Instant, sleep};
 use weft_mesh::testing::address;
 use weft_net::endpoint::testing::acceptor;
 use weft_proto::v1::Balance;
 use weft_tls::Authority;
-use tokio::time::{Instant, sleep};
 
 use super::*;
 

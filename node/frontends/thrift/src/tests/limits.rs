@@ -1,15 +1,15 @@
 //! The limits of the door, in virtual time.
 
-use weft_mesh::testing::THRIFT_BYTES_MAX;
 use bytesize::ByteSize;
 use tokio::time::{Instant, sleep, timeout};
+use weft_mesh::testing::THRIFT_BYTES_MAX;
 
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A door in front of one instance that echoes.
-async fn echoing(config: ThriftConfig) -> (Node<Thrift>, Door) {
+async fn echoing(config: ThriftConfig) -> (MeshTestNode<ThriftPool>, ThriftListener) {
     let (net, node) = home(&[80]).await;
     serve(&net, 80, Transport::Framed);
     let door = door(&node, config);

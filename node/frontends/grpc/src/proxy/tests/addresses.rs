@@ -9,8 +9,8 @@ const NAME: &str = "shop.example:80";
 const SOON: Duration = Duration::from_millis(100);
 
 /// A node with an instance of this name.
-async fn named(net: &Arc<MemoryNet>, config: CallsConfig) -> Node {
-    let node = Node::start(&authority(), net.clone(), 1, config).await;
+async fn named(net: &Arc<MemoryNet>, config: CallsConfig) -> MeshTestNode {
+    let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
     let record = InstanceRecord { address: NAME.into(), ..record(1, node.id(), 80) };
     node.view.send_replace(Arc::new(view(node.id(), &[record], &[])));
     node

@@ -9,7 +9,7 @@ use weft_proto::internal::v1::LogId;
 use super::*;
 
 /// A view in which the instance's home, the second node, is down.
-fn homeless(node: &Node) -> ClusterView {
+fn homeless(node: &MeshTestNode) -> ClusterView {
     let home = weft_cluster::ids::NodeId(2);
     let mut view = view(node.id(), &[record(1, home, 80)], &[]);
     view.members.get_mut(&home).expect("it is a member").state = weft_cluster::view::MemberState::Down;
@@ -88,7 +88,7 @@ async fn a_home_that_has_just_started_waits_for_the_registry() {
 }
 
 /// The node's view once entry `index` of the registry is applied: with the service, or before it was registered.
-fn applied(node: &Node, index: u64, registered: bool) -> Arc<ClusterView> {
+fn applied(node: &MeshTestNode, index: u64, registered: bool) -> Arc<ClusterView> {
     let view = view(node.id(), &[record(1, node.id(), 80)], &[]);
     let mut registry = view.registry.to_proto();
     registry.applied = Some(LogId { term: 1, index });

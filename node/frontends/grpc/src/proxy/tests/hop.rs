@@ -140,7 +140,7 @@ async fn nothing_is_left_of_calls_however_they_end() {
         storm(&client).await;
     }
     call(&client, request("Unary"), "x").await.expect("answered");
-    let open = |node: &Node| {
+    let open = |node: &MeshTestNode| {
         let metrics = node.calls.metrics();
         metrics.open.get() + metrics.served_open.get() + metrics.waiting.get() + node.calls.continuing() as i64
     };

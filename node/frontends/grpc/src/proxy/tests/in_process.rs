@@ -1,15 +1,15 @@
 //! Calls that other doors make in a node.
 
-use weft_cluster::caller::Caller;
 use http_body_util::{BodyExt, Full};
 use tonic::body::Body;
+use weft_cluster::caller::Caller;
 
 use super::*;
-use crate::proxy::Proxy;
+use crate::proxy::GrpcProxy;
 
-async fn answer(node: &Node, method: &str, data: &'static str) -> http::Response<Body> {
+async fn answer(node: &MeshTestNode, method: &str, data: &'static str) -> http::Response<Body> {
     let request = request(method).map(|()| Body::new(Full::new(Bytes::from(data))));
-    Proxy::new(node.calls.clone()).answer(request, Caller::anonymous()).await
+    GrpcProxy::new(node.calls.clone()).answer(request, Caller::anonymous()).await
 }
 
 #[tokio::test]

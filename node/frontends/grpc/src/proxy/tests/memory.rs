@@ -69,7 +69,7 @@ fn calls_that_end_badly_leave_no_memory() {
             for _ in 0..count {
                 round(&client, &instance).await;
             }
-            let open = |node: &Node| node.calls.metrics().open.get() + node.calls.metrics().served_open.get();
+            let open = |node: &MeshTestNode| node.calls.metrics().open.get() + node.calls.metrics().served_open.get();
             until(|| open(&near) + open(&far) == 0 && far.calls.metrics().connections_open.get() == 1).await;
         });
     };

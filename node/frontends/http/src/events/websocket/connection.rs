@@ -3,9 +3,6 @@
 
 use std::time::Duration;
 
-use weft_api::Problem;
-use weft_net::budget::Grant;
-use weft_proto::v1::Error;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use bytes::Bytes;
@@ -13,6 +10,9 @@ use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use http::StatusCode;
 use tokio::time::{Instant, timeout};
+use weft_api::Problem;
+use weft_net::budget::MemoryGrant;
+use weft_proto::v1::Error;
 
 use crate::body::reserve;
 
@@ -70,14 +70,14 @@ impl From<Error> for End {
 pub(super) struct Out {
     sink: SplitSink<WebSocket, Message>,
     /// What waits for the client.
-    grant: Grant,
+    grant: MemoryGrant,
     ping_at: Instant,
 }
 
 /// Where those of the client come from.
 pub(super) struct In(SplitStream<WebSocket>);
 
-pub(super) fn split(socket: WebSocket, grant: Grant) -> (Out, In) {
+pub(super) fn split(socket: WebSocket, grant: MemoryGrant) -> (Out, In) {
     let (sink, stream) = socket.split();
     (Out { sink, grant, ping_at: Instant::now() + PING_INTERVAL }, In(stream))
 }

@@ -3,25 +3,27 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use weft_api::{Problem, checks, error};
-use weft_broker::sessions::polled::{Frames, Group, Place, Requests, Responses, place, ranges, read_tokens};
-use weft_proto::v1::subscribe_request::Frame as Request;
-use weft_proto::v1::subscribe_response::Frame;
-use weft_proto::v1::{
-    AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
-};
 use axum::extract::State as With;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{sleep, sleep_until};
+use weft_api::{Problem, checks, error};
+use weft_broker::sessions::polled::{
+    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, place, ranges, read_tokens,
+};
+use weft_proto::v1::subscribe_request::Frame as Request;
+use weft_proto::v1::subscribe_response::Frame;
+use weft_proto::v1::{
+    AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
+};
 
 use super::connection::{self, End, In, Out, Upgrade};
 use super::unacked::Held;
 use crate::events::Events;
 use crate::events::accept::Accepted;
 use crate::events::consume::{self, Ack, Extend, Nack};
-use crate::request::{Asked, invalid};
+use crate::request::{RequestContext, invalid};
 
 /// Events that may be with the client, not settled, where it names no number, and at most.
 const CREDIT_DEFAULT: u32 = 100;
@@ -46,7 +48,7 @@ enum Told {
 /// Answers what is wrong with a status; then the protocol changes.
 pub(in crate::events) async fn consume(
     With(node): With<Events>,
-    asked: Asked,
+    asked: RequestContext,
     upgrade: Upgrade,
 ) -> Result<Response, Problem> {
     let upgrade = connection::wanted(upgrade)?;
@@ -54,7 +56,7 @@ pub(in crate::events) async fn consume(
     let accepted = Accepted::of_consumer(&node, &asked)?;
     let credit = asked.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
     let open = SubscribeOpen { credit: credit.into(), ..consume::open(&asked)? };
-    let (frames, opened) = Frames::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+    let (frames, opened) = SessionFrames::open(node.consumers.opener(), asked.caller.clone(), open).await?;
     let held = Held::new(Duration::from_millis(opened.ack_deadline_ms.into()));
     let topic = opened.topic.map_or(0, |topic| topic.id);
     let consumer = Consumer { group: asked.group(), topic, accepted, held };
@@ -75,7 +77,7 @@ pub(in crate::events) async fn consume(
 
 /// What is known of a client.
 struct Consumer {
-    group: Group,
+    group: GroupName,
     /// The id of the group's topic.
     topic: u32,
     accepted: Accepted,
@@ -84,7 +86,7 @@ struct Consumer {
 
 impl Consumer {
     /// Sends what the session has, until it ends.
-    async fn send(&self, out: &mut Out, responses: &mut Responses) -> Result<Infallible, End> {
+    async fn send(&self, out: &mut Out, responses: &mut SessionResponses) -> Result<Infallible, End> {
         loop {
             let response = tokio::select! {
                 biased;
@@ -122,7 +124,7 @@ impl Consumer {
     }
 
     /// Has others take the place of events that the client has forgotten.
-    async fn renew(&self, requests: &Requests) -> Result<Infallible, End> {
+    async fn renew(&self, requests: &SessionRequests) -> Result<Infallible, End> {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             tell(requests, Request::Credit(self.held.expire())).await;
@@ -130,7 +132,7 @@ impl Consumer {
     }
 
     /// Tells the session what the client says, until that is wrong. Who says more than the session takes waits.
-    async fn listen(&self, mut heard: In, requests: &Requests) -> Result<Infallible, End> {
+    async fn listen(&self, mut heard: In, requests: &SessionRequests) -> Result<Infallible, End> {
         let mut acks = 0;
         loop {
             for request in self.read(&heard.next().await?, &mut acks)? {
@@ -173,7 +175,7 @@ impl Consumer {
         Ok((ranges(places), room))
     }
 
-    fn places(&self, tokens: &[String]) -> Result<Vec<Place>, Problem> {
+    fn places(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
         let mut named = read_tokens(tokens)?;
         let places = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
         places.ok_or_else(|| invalid("the frame names no token, or one of another group: give those of the events"))
@@ -181,7 +183,7 @@ impl Consumer {
 }
 
 /// A session that has ended says why itself.
-async fn tell(requests: &Requests, frame: Request) {
+async fn tell(requests: &SessionRequests, frame: Request) {
     if frame != Request::Credit(0) {
         let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
     }
@@ -190,11 +192,11 @@ async fn tell(requests: &Requests, frame: Request) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_broker::sessions::polled::{Named, write_token};
+    use weft_broker::sessions::polled::{QualifiedName, write_token};
 
     fn consumer(name: &str) -> Consumer {
-        let topic = Named { namespace: "default".into(), name: "orders".into() };
-        let group = Group { topic, name: name.into() };
+        let topic = QualifiedName { namespace: "default".into(), name: "orders".into() };
+        let group = GroupName { topic, name: name.into() };
         Consumer { group, topic: 3, accepted: Accepted::default(), held: Held::new(Duration::from_secs(30)) }
     }
 

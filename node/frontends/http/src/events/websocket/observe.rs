@@ -2,32 +2,32 @@
 
 use std::convert::Infallible;
 
-use weft_api::Problem;
-use weft_broker::sessions::polled::{Named, Observer};
-use weft_formats::cloudevents;
-use weft_proto::v1::StartAt;
 use axum::extract::State as With;
 use axum::response::Response;
 use tokio_util::sync::CancellationToken;
+use weft_api::Problem;
+use weft_broker::sessions::polled::{PolledObserver, QualifiedName};
+use weft_formats::cloudevents;
+use weft_proto::v1::StartAt;
 
 use super::connection::{self, End, In, Out, Upgrade};
 use crate::events::Events;
 use crate::events::accept::Accepted;
 use crate::events::observe::{Read, SENT_BYTES_MAX, SENT_EVENTS_MAX, with_ids};
 use crate::events::start::{self, PARAMETERS};
-use crate::request::Asked;
+use crate::request::RequestContext;
 
 /// Answers what is wrong with a status; then the protocol changes.
 pub(in crate::events) async fn observe(
     With(node): With<Events>,
-    asked: Asked,
+    asked: RequestContext,
     upgrade: Upgrade,
 ) -> Result<Response, Problem> {
     let upgrade = connection::wanted(upgrade)?;
     asked.takes(&PARAMETERS)?;
     let accepted = Accepted::of(&node, &asked)?;
     let open = start::open(&asked, StartAt::Now)?;
-    let observer = Observer::open(node.consumers.opener(), asked.caller.clone(), open).await?;
+    let observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
     let sent = Sent { topic: asked.topic(), accepted, observer, stop: node.stop };
     let grant = node.memory.grant();
     Ok(upgrade.on_upgrade(move |socket| async move {
@@ -49,9 +49,9 @@ async fn listen(mut heard: In) -> Result<Infallible, End> {
 
 /// What an observer is sent.
 struct Sent {
-    topic: Named,
+    topic: QualifiedName,
     accepted: Accepted,
-    observer: Observer,
+    observer: PolledObserver,
     stop: CancellationToken,
 }
 

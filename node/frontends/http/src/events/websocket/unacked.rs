@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_broker::sessions::polled::Place;
 use tokio::time::Instant;
+use weft_broker::sessions::polled::DeliveryPosition;
 
 /// They are with the client until it settles them or their ack deadline passes: each that is there no more makes room for another.
 pub(super) struct Held {
@@ -16,7 +16,7 @@ pub(super) struct Held {
 #[derive(Default)]
 struct Events {
     /// When the deadline of each passes.
-    until: BTreeMap<Place, Instant>,
+    until: BTreeMap<DeliveryPosition, Instant>,
     /// Those that came again before their deadline was seen to have passed.
     again: u64,
 }
@@ -27,7 +27,7 @@ impl Held {
     }
 
     /// An event goes to the client.
-    pub(super) fn give(&self, place: Place) {
+    pub(super) fn give(&self, place: DeliveryPosition) {
         let (mut events, until) = (self.events.lock(), Instant::now() + self.ack_deadline);
         if events.until.insert(place, until).is_some() {
             events.again += 1;
@@ -35,13 +35,13 @@ impl Held {
     }
 
     /// The client settles some. Returns how many of them it had.
-    pub(super) fn settle(&self, places: &[Place]) -> u64 {
+    pub(super) fn settle(&self, places: &[DeliveryPosition]) -> u64 {
         let until = &mut self.events.lock().until;
         places.iter().filter(|place| until.remove(place).is_some()).count() as u64
     }
 
     /// Their ack deadline begins anew.
-    pub(super) fn extend(&self, places: &[Place]) {
+    pub(super) fn extend(&self, places: &[DeliveryPosition]) {
         let (mut events, anew) = (self.events.lock(), Instant::now() + self.ack_deadline);
         for place in places {
             if let Some(until) = events.until.get_mut(place) {
