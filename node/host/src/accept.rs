@@ -1,7 +1,6 @@
-//! The loop that every door has: accepts connections while there is room, pauses when the system refuses, and
-//! ends when the node stops.
+//! The accept loop of every listener: it enforces connection limits, backs off after errors, and orders the shutdown.
 //!
-//! Clients that do not end their handshake hold no place for long: where a newer one finds none, the oldest of them goes.
+//! If a new client finds no free slot, the connection with the oldest unfinished handshake is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Listener};
+use super::{Connection, Listener, Tasks};
 
 /// The pause before accepting again after the system refused (too many open files).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -186,8 +185,28 @@ impl Acceptor {
         Acceptor { door, listener, places: Arc::new(places), stop }
     }
 
-    /// The next connection, once there is room for it; `None` when the node stops. Dropped before, it may lose one.
-    pub async fn next(&mut self) -> Option<(Connection, ConnectionPermit)> {
+    /// Runs `serve` for each connection in a task called `task_name`, until the node stops.
+    ///
+    /// The token passed to `serve` is cancelled only after the listening socket is closed. A client that is asked to leave reconnects
+    /// at once. If it is refused, it knows that nothing was sent; in the backlog of a closing socket it would be reset mid-request.
+    pub async fn serve<F>(
+        mut self,
+        tasks: Tasks,
+        task_name: &'static str,
+        serve: impl Fn(Connection, ConnectionPermit, CancellationToken) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let closed = CancellationToken::new();
+        while let Some((connection, permit)) = self.next().await {
+            tasks.spawn(task_name, serve(connection, permit, closed.clone()));
+        }
+        drop(self);
+        closed.cancel();
+    }
+
+    /// Returns the next connection once a slot is free, or `None` when the node stops. Dropping the future may lose a connection.
+    async fn next(&mut self) -> Option<(Connection, ConnectionPermit)> {
         let stop = self.stop.clone();
         tokio::select! {
             biased;
@@ -269,6 +288,44 @@ mod tests {
         // A door that waits stops, too.
         stop.cancel();
         assert!(door.next().now_or_never().expect("at once").is_none());
+    }
+
+    #[tokio::test]
+    async fn closes_the_listener_before_it_ends_connections() {
+        /// Records, when it is closed, whether its connection had already been asked to end.
+        struct Probe(Script, Arc<Mutex<Option<CancellationToken>>>, Arc<Mutex<Option<bool>>>);
+
+        impl Listener for Probe {
+            fn local_addr(&self) -> SocketAddr {
+                self.0.local_addr()
+            }
+
+            fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
+                self.0.accept()
+            }
+        }
+
+        impl Drop for Probe {
+            fn drop(&mut self) {
+                *self.2.lock() = self.1.lock().as_ref().map(CancellationToken::is_cancelled);
+            }
+        }
+
+        let token = Arc::new(Mutex::new(None));
+        let ended_first = Arc::new(Mutex::new(None));
+        let listener = Probe(Script([Ok(())].into()), token.clone(), ended_first.clone());
+        let limits = ConnectionLimits { connections_max: 1, handshakes_max: 1 };
+        let stop = CancellationToken::new();
+        let acceptor = Acceptor::new("test", Box::new(listener), limits, AcceptMetrics::default(), stop.clone());
+        let host = crate::production::Production::new(Arc::new(crate::testing::MemoryDisk::default()));
+        let serving = acceptor.serve(Tasks::new(Arc::new(host)), "test connection", |_, _, closed| {
+            *token.lock() = Some(closed);
+            stop.cancel();
+            async {}
+        });
+        serving.await;
+        assert_eq!(*ended_first.lock(), Some(false));
+        assert!(token.lock().as_ref().is_some_and(CancellationToken::is_cancelled));
     }
 
     #[tokio::test]

@@ -166,22 +166,14 @@ impl ClientListener {
         let door = self.clone();
         let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
         listener.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
-        let room = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
-        let mut acceptor = Acceptor::new("api", listener, room, self.inner.accept_metrics.clone(), stop);
-        self.inner.tasks.spawn("api accept", async move {
-            let closed = CancellationToken::new();
-            while let Some((connection, place)) = acceptor.next().await {
-                let (door, stop) = (door.clone(), closed.clone());
-                door.inner.tasks.clone().spawn("api connection", async move {
-                    door.converse(connection, &place, stop).await;
-                    drop(place);
-                });
-            }
-            // In this order: a client that is told to leave connects again at once. Refused, it knows that nothing was sent; in
-            // the queue of a listener that then closes, it is reset with its request on the way.
-            drop(acceptor);
-            closed.cancel();
+        let limits = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
+        let acceptor = Acceptor::new("api", listener, limits, self.inner.accept_metrics.clone(), stop);
+        let tasks = &self.inner.tasks;
+        let serving = acceptor.serve(tasks.clone(), "api connection", move |connection, permit, stop| {
+            let listener = door.clone();
+            async move { listener.converse(connection, &permit, stop).await }
         });
+        tasks.spawn("api accept", serving);
     }
 
     /// Connections that are served now.

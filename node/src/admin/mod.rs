@@ -120,19 +120,14 @@ impl AdminListener {
     /// Serves until `stop`. Returns at once; connections are tasks of their own.
     pub(crate) fn serve(&self, listener: Box<dyn Listener>, tasks: &Tasks, stop: CancellationToken) {
         let AdminConfig { connections_max, handshakes_max, .. } = self.config;
-        let room = ConnectionLimits { connections_max, handshakes_max };
-        let acceptor = Acceptor::new("admin", listener, room, self.accept_metrics.clone(), stop.clone());
-        tasks.spawn("admin accept", self.clone().accept(acceptor, tasks.clone(), stop));
-    }
-
-    async fn accept(self, mut acceptor: Acceptor, tasks: Tasks, stop: CancellationToken) {
-        while let Some((connection, place)) = acceptor.next().await {
-            let (admin, stop) = (self.clone(), stop.clone());
-            tasks.spawn("admin connection", async move {
-                admin.converse(connection, &place, stop).await;
-                drop(place);
-            });
-        }
+        let limits = ConnectionLimits { connections_max, handshakes_max };
+        let acceptor = Acceptor::new("admin", listener, limits, self.accept_metrics.clone(), stop);
+        let admin = self.clone();
+        let serving = acceptor.serve(tasks.clone(), "admin connection", move |connection, permit, stop| {
+            let admin = admin.clone();
+            async move { admin.converse(connection, &permit, stop).await }
+        });
+        tasks.spawn("admin accept", serving);
     }
 
     async fn converse(self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {

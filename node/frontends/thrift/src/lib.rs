@@ -115,22 +115,16 @@ impl ThriftListener {
         let (door, metrics) = (self.inner.clone(), self.inner.accept_metrics.clone());
         let ThriftConfig { connections_max, handshakes_max, .. } = door.config;
         listener.keep_alive(door.config.keepalive_interval, door.config.keepalive_timeout);
-        let room = ConnectionLimits { connections_max, handshakes_max };
-        let mut acceptor = Acceptor::new("thrift", listener, room, metrics, stop);
+        let limits = ConnectionLimits { connections_max, handshakes_max };
+        let acceptor = Acceptor::new("thrift", listener, limits, metrics, stop);
         let service: Arc<str> = service.into();
-        self.inner.tasks.spawn("thrift accept", async move {
-            let closed = CancellationToken::new();
-            while let Some((connection, place)) = acceptor.next().await {
-                let (serving, service, stop) = (door.clone(), service.clone(), closed.clone());
-                door.tasks.spawn("thrift connection", async move {
-                    connection::serve(&serving, connection, &place, &service, stop).await;
-                    drop(place);
-                });
-            }
-            // The listener first, so that a client that connects again at once is refused, and not reset with its call on the way.
-            drop(acceptor);
-            closed.cancel();
+        let tasks = &self.inner.tasks;
+        let serving = acceptor.serve(tasks.clone(), "thrift connection", move |connection, permit, stop| {
+            let shared = door.clone();
+            let service = service.clone();
+            async move { connection::serve(&shared, connection, &permit, &service, stop).await }
         });
+        tasks.spawn("thrift accept", serving);
     }
 
     /// Waits, after the door was told to stop, until all calls have ended, or until `deadline`. Returns how many have not.
