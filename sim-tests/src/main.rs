@@ -58,7 +58,7 @@ struct RunArgs {
     /// Writes every message of one seed here, one per line.
     #[arg(long)]
     trace: Option<PathBuf>,
-    /// Logs of the simulated nodes on stderr, for example `info` or `weft_node=debug`.
+    /// Logs of the simulated nodes on stderr, for example `info` or `weft_shard=debug`.
     #[arg(long)]
     log: Option<String>,
 }

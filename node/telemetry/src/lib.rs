@@ -7,6 +7,7 @@ mod export;
 mod labels;
 mod log;
 mod log_limit;
+mod log_targets;
 mod process;
 mod trace;
 
