@@ -1,4 +1,4 @@
-//! Where a node listens, and which addresses others are told.
+//! Binds the node's listen addresses, and determines the addresses that it advertises.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -29,7 +29,7 @@ impl Addresses {
         let admin = host
             .listen(node.admin_listen)
             .await
-            .with_context(|| format!("listen for operators on {}", node.admin_listen))?;
+            .with_context(|| format!("listen on the admin port {}", node.admin_listen))?;
         let mut thrift = Vec::new();
         for (address, service) in config.thrift.listening().map_err(anyhow::Error::msg)? {
             let listener = host.listen(address).await;
@@ -57,7 +57,7 @@ impl Addresses {
 async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> {
     let told = node.peer_address();
     let found = host.resolve(&told).await;
-    let found = found.with_context(|| format!("resolve the address told to other nodes, {told}"))?;
+    let found = found.with_context(|| format!("resolve the advertised peer address {told}"))?;
     let address = *found.first().with_context(|| format!("{told} has no address"))?;
     if !address.ip().is_unspecified() {
         return Ok(address);
@@ -65,11 +65,12 @@ async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> 
     let outward = if node.peer_advertise.is_empty() { outward_ip(&node.seeds, host).await } else { None };
     let ip = outward.with_context(|| {
         format!(
-            "node.peer_advertise: {told} is no address that other nodes can reach, and no way leads to the seeds; name one, \
-             or bind node.peer_listen to one"
+            "node.peer_advertise: other nodes cannot reach {told}, and there is no route to the seeds; set a \
+             reachable address, or bind node.peer_listen to one"
         )
     })?;
-    tracing::info!(%ip, "told to other nodes, since links listen on all addresses; node.peer_advertise names another");
+    tracing::info!(%ip, "advertising this address to peers, because links listen on all addresses; set node.peer_advertise to \
+     change it");
     Ok(SocketAddr::new(ip, address.port()))
 }
 
@@ -113,6 +114,6 @@ mod tests {
         assert_eq!(told("").await.as_deref(), Ok("127.0.0.1:7401"));
         assert_eq!(told("10.0.0.7:7501").await.as_deref(), Ok("10.0.0.7:7501"));
         let refused = told("0.0.0.0:7401").await.expect_err("nobody reaches that");
-        assert!(refused.starts_with("node.peer_advertise: 0.0.0.0:7401 is no address"), "{refused}");
+        assert!(refused.starts_with("node.peer_advertise: other nodes cannot reach 0.0.0.0:7401"), "{refused}");
     }
 }

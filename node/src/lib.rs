@@ -1,7 +1,7 @@
-//! The Weft node: `cluster` decides, the rooms here do, `doors` translate, and `run` wires them.
+//! The Weft node: configuration, startup and shutdown, the admin listener, and dispatch of peer requests.
 //!
-//! Production, `weft dev` and the simulator all call `run`, each with a `Host` of its own. The steps of a start are in
-//! `wiring`, those of a stop here.
+//! Production, `weft dev` and the simulator all call [`run`], each with its own `Host`. The `wiring` module connects the node's
+//! crates at startup, and this file shuts them down.
 
 mod addresses;
 mod admin;
@@ -31,6 +31,7 @@ use crate::config::Config;
 
 // What the command line needs beside `run`.
 pub use crate::kubernetes::Set;
+/// The `weft-api` crate, under the name that earlier releases exported.
 pub use weft_api as wire;
 pub use weft_auth::{TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
@@ -46,19 +47,18 @@ pub mod reflection {
 /// How long tasks may take to notice that they are cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until `stop` is cancelled, or it is removed from its cluster; then drains and stops it in order.
+/// Runs a node until `stop` is cancelled or the node is removed from its cluster, then shuts it down gracefully.
 ///
 /// # Errors
-/// What keeps it from starting (the data folder, the certificates, an address in use), or a vital task
-/// that ended while it ran.
+/// Fails if the node cannot start (data directory, certificates, an address in use), or if a vital task exits.
 pub async fn run(config: Config, host: Arc<dyn Host>, stop: CancellationToken) -> Result<()> {
     run_reloading(config, host, stop, Arc::default()).await
 }
 
-/// The same. Each `reload` has the certificates' files looked at, which otherwise happens every minute.
+/// Like [`run`], but also checks the certificate files on each `reload` notification, not only once a minute.
 ///
 /// # Errors
-/// As `run`.
+/// Fails as [`run`] does.
 pub async fn run_reloading(
     config: Config,
     host: Arc<dyn Host>,
@@ -93,9 +93,9 @@ pub async fn run_reloading(
     node.stop(config.node.stop_timeout).await;
     if retired && config.node.erase_when_removed && replicas.are_elsewhere() {
         match storage.erase().await {
-            Ok(()) => tracing::info!("the data folder is empty: a new node may start with it"),
+            Ok(()) => tracing::info!("the data directory is now empty: a new node can use it"),
             Err(error) => {
-                tracing::warn!(%error, "the data folder is not empty: delete what is in it before it is used again")
+                tracing::warn!(%error, "the data directory is not empty: delete its contents before reusing it")
             }
         }
     }
@@ -110,7 +110,7 @@ struct Node {
     gossip: Gossip,
     replicas: ReplicaManager,
     instances: InstanceManager,
-    door: weft_listener::ClientListener,
+    frontend: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
     stopping: Stopping,
 }
@@ -121,11 +121,11 @@ struct Stopping {
     /// Not ready any more: hand over, finish.
     draining: CancellationToken,
     /// No new connection; those open end in order.
-    doors: CancellationToken,
+    listeners: CancellationToken,
 }
 
 impl Node {
-    /// Drains, then stops from the doors inwards; after this the data folder is free. Draining takes at most `timeout`:
+    /// Drains, then stops from the listeners inwards, and releases the data directory. Draining takes at most `timeout`:
     /// half of it for leaderships, the rest for what clients have under way.
     async fn stop(self, timeout: Duration) {
         tracing::info!("stopping");
@@ -136,12 +136,15 @@ impl Node {
         self.replicas.drain(timeout / 2).await;
         // Other nodes become the homes of the instances here; calls under way go on.
         if tokio::time::timeout_at(deadline, self.instances.leave()).await.is_err() {
-            tracing::warn!("instances have no new home within node.stop_timeout: others see that this node is gone");
+            tracing::warn!(
+                "instances got no new home node within node.stop_timeout; they will move once this node is \
+             declared dead"
+            );
         }
-        self.stopping.doors.cancel();
-        let left = self.door.finished(deadline).await + self.thrift.finished(deadline).await;
+        self.stopping.listeners.cancel();
+        let left = self.frontend.finished(deadline).await + self.thrift.finished(deadline).await;
         if left > 0 {
-            tracing::warn!(left, "calls did not end within node.stop_timeout; they are cut off");
+            tracing::warn!(left, "calls did not finish within node.stop_timeout; aborting them");
         }
         self.gossip.leave().await;
         self.replicas.stop().await;
@@ -152,7 +155,8 @@ impl Node {
     }
 }
 
-/// What is wrong with the files that a configuration names, but for the node's own certificate: a sentence for each.
+/// Returns one message for each problem with the files that `config` names, except the node's own certificate, and for each
+/// unprotected client port.
 pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     let webhook_ca = &config.handlers.webhook_tls_ca;
     let mut faults: Vec<String> = Dialer::new(host.clone(), &config.calls.tls_ca).err().into_iter().collect();
@@ -166,12 +170,15 @@ pub fn unusable_files(config: &Config, host: &Arc<dyn Host>) -> Vec<String> {
     faults
 }
 
-/// The node's name: the certificate's. A name that is configured must be that one.
+/// Returns the node's name, which is the name in its certificate.
+///
+/// # Errors
+/// Fails if `node.name` is set to another name.
 pub fn node_name(config: &Config, certified: &str) -> Result<String> {
     let name = &config.node.name;
     ensure!(
         name.is_empty() || name == certified,
-        "node.name is `{name}`, but the certificate {} is for `{certified}`: they must agree",
+        "node.name is `{name}`, but the certificate {} is for `{certified}`: they must match",
         config.tls.cert.display()
     );
     Ok(certified.to_owned())

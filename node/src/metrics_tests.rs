@@ -1,81 +1,98 @@
-//! Checks the metric names in the manual, the dashboards and the alerts against the sources of all node crates.
+//! Generates `docs/reference/metrics.md`, and checks the metric names in the manual, the dashboards and the alerts.
 #![allow(clippy::disallowed_methods, reason = "a test reads sources and docs")]
 
-use std::collections::BTreeSet;
-use std::path::Path;
+mod sources;
 
-/// The first string literal of `text` that begins with `weft_`, if a help text follows it, and what comes after it.
-fn next_name(text: &str) -> Option<(Option<&str>, &str)> {
-    let (_, rest) = text.split_once("\"weft_")?;
-    let (name, rest) = rest.split_once('"')?;
-    let follows = rest.trim_start_matches([')', ',', '\n', ' ']);
-    Some((follows.starts_with('"').then_some(name), rest))
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use sources::{Metric, files, registered};
+
+const INTRODUCTION: &str = "# Metrics
+
+<!-- Generated from the source. To update: WEFT_BLESS=1 cargo test -p weft-node metrics_tests -->
+
+Each node serves these metrics at `/metrics` on its admin port. A histogram is exposed as `_bucket`, `_sum` and `_count` series.
+Metrics of a disabled feature are absent, and a metric with labels has no series until its first use.
+See [Monitoring](../operations/monitoring.md) for dashboards and alerts.
+";
+
+fn path(from_node: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(from_node)
 }
 
-/// The names that sources register, without what Prometheus adds to counters.
-fn registered(folder: &Path, names: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(folder).expect("the sources are there").map(Result::unwrap) {
-        let path = entry.path();
-        if path.is_dir() {
-            registered(&path, names);
-        } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("metrics_tests.rs") {
-            let text = std::fs::read_to_string(&path).expect("a source is text");
-            let end = text.find("\nmod tests {").unwrap_or(text.len());
-            let mut rest = &text[..end];
-            while let Some((name, after)) = next_name(rest) {
-                rest = after;
-                // The doors have the same metrics under their own names.
-                let doors = |name: &str| ["api", "admin", "thrift"].map(|door| name.replace("{door}", door));
-                names.extend(name.into_iter().flat_map(doors).map(|name| format!("weft_{name}")));
-            }
+fn page(metrics: &BTreeMap<String, Metric>) -> String {
+    let mut page = INTRODUCTION.to_owned();
+    let mut section = "";
+    for (name, Metric { kind, labels, help }) in metrics {
+        let area = name.split('_').nth(1).expect("names start with weft_");
+        if area != section {
+            section = area;
+            writeln!(page, "\n## `weft_{area}_*`\n\n| Metric | Type | Labels | Description |\n|---|---|---|---|")
+                .expect("writing to a String cannot fail");
         }
+        let labels: Vec<_> = labels.iter().map(|label| format!("`{label}`")).collect();
+        let help = help.trim_end_matches('.').replace('|', "\\|");
+        writeln!(page, "| `{name}` | {kind} | {} | {help} |", labels.join(", "))
+            .expect("writing to a String cannot fail");
     }
+    page
 }
 
-/// The words of a text that begin with `weft_`, without what Prometheus adds.
-fn mentioned(text: &str) -> BTreeSet<String> {
-    let letters = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
-    let words = text.split(|letter| !letters(letter)).filter(|word| word.starts_with("weft_"));
-    let bare = |word: &str| word.trim_end_matches("_total").trim_end_matches("_info").to_owned();
-    words.map(bare).collect()
+/// The metric names and prefixes in a file. Paths into crates, crate names, tokens and file names are skipped.
+fn mentioned(file: &Path) -> BTreeSet<String> {
+    let text = std::fs::read_to_string(file).expect("the file is text").replace("::", "CRATE ");
+    let words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '_'));
+    let is_metric = |word: &&str| {
+        let Some(rest) = word.strip_prefix("weft_") else { return false };
+        rest.starts_with(|letter: char| letter.is_ascii_lowercase())
+            && rest.contains('_')
+            && !rest.contains(|letter: char| letter.is_ascii_uppercase())
+    };
+    words.filter(is_metric).map(str::to_owned).collect()
 }
 
-/// All metrics of a node, by its sources.
-fn all_names(root: &Path) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    registered(root, &mut names);
+/// The names that are neither a metric, a series of a histogram, nor a prefix such as `weft_link_`.
+fn unknown(mut names: BTreeSet<String>, metrics: &BTreeMap<String, Metric>) -> BTreeSet<String> {
+    names.retain(|name| {
+        let base = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
+        let is_series = base.and_then(|base| metrics.get(base)).is_some_and(|metric| metric.kind == "histogram");
+        let is_prefix = name.ends_with('_') && metrics.keys().any(|known| known.starts_with(name.as_str()));
+        !(metrics.contains_key(name) || is_series || is_prefix)
+    });
     names
 }
 
 #[test]
-fn alerts_and_dashboards_ask_for_metrics_that_there_are() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (names, files) = (all_names(root), root.join("../deploy/helm/weft/files"));
-    let dashboards = std::fs::read_dir(files.join("dashboards")).expect("the dashboards are there");
-    let dashboards: Vec<_> = dashboards.map(|entry| entry.expect("the folder can be read").path()).collect();
+fn the_reference_lists_every_metric() {
+    let metrics = registered(&path(""));
+    assert!(metrics.len() > 200 && metrics.contains_key("weft_admin_connections_total"), "{:?}", metrics.keys());
+    let file = path("../docs/reference/metrics.md");
+    if std::env::var_os("WEFT_BLESS").is_some() {
+        std::fs::write(&file, page(&metrics)).expect("the page is writable");
+    }
+    let current = std::fs::read_to_string(&file).expect("the page exists");
+    assert!(current == page(&metrics), "the page is stale: run WEFT_BLESS=1 cargo test -p weft-node metrics_tests");
+}
+
+#[test]
+fn alerts_and_dashboards_use_existing_metrics() {
+    let metrics = registered(&path(""));
+    let dashboards = files(&path("../deploy/helm/weft/files/dashboards"), "json");
     assert_eq!(dashboards.len(), 3);
-    for file in dashboards.into_iter().chain([files.join("rules.yaml")]) {
-        let text = std::fs::read_to_string(&file).expect("it is text");
-        let of_histogram = |name: &String| {
-            let parts = ["_bucket", "_sum", "_count"];
-            parts.iter().any(|part| name.strip_suffix(part).is_some_and(|name| names.contains(name)))
-        };
-        let asked = mentioned(&text);
-        let gone: Vec<_> = asked.iter().filter(|name| !names.contains(*name) && !of_histogram(name)).collect();
-        assert!(asked.len() > 5 && gone.is_empty(), "in {}, but no metric: {gone:?}", file.display());
+    for file in dashboards.into_iter().chain([path("../deploy/helm/weft/files/rules.yaml")]) {
+        let names = mentioned(&file);
+        assert!(names.len() > 5, "{} uses few metrics: {names:?}", file.display());
+        assert_eq!(unknown(names, &metrics), BTreeSet::new(), "unknown metrics in {}", file.display());
     }
 }
 
 #[test]
-fn operations_md_names_every_metric_and_no_other() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let names = all_names(root);
-    assert!(names.len() > 50 && names.contains("weft_admin_connections"), "{names:?}");
-    let text = std::fs::read_to_string(root.join("../docs/operations.md")).expect("docs/operations.md is there");
-    let (_, table) = text.split_once("## All metrics").expect("a section of all metrics");
-    let listed = mentioned(table);
-    let missing: Vec<_> = names.difference(&listed).collect();
-    assert!(missing.is_empty(), "not in docs/operations.md, section All metrics: {missing:?}");
-    let gone: Vec<_> = mentioned(&text).difference(&names).cloned().collect();
-    assert!(gone.is_empty(), "in docs/operations.md, but no metric of this node: {gone:?}");
+fn the_manual_names_existing_metrics() {
+    let pages = files(&path("../docs"), "md");
+    let written = pages.iter().filter(|page| !page.ends_with("reference/metrics.md"));
+    let names: BTreeSet<_> = written.flat_map(|page| mentioned(page)).collect();
+    assert!(names.len() > 30, "the manual names few metrics: {names:?}");
+    assert_eq!(unknown(names, &registered(&path(""))), BTreeSet::new(), "unknown metrics in docs/");
 }

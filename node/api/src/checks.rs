@@ -1,4 +1,4 @@
-//! The checks of what clients send. Each answers with an error that says what would be right.
+//! Validation of client requests. Each check returns an error that names the invalid field and its valid values.
 
 mod schedules;
 mod schemas;
@@ -24,50 +24,50 @@ pub use thrift::{thrift, thrift_text};
 
 use super::{error, over};
 
-/// Events of one publish request, or of one frame of a publish stream.
+/// Maximum number of events in one publish request, or in one piece of a publish stream's frame.
 pub const PUBLISH_EVENTS_MAX: usize = 1_000;
 
-/// Ranges of offsets in one ack, nack or extend.
+/// Maximum number of offset ranges in one ack, nack or extension.
 pub const ACK_RANGES_MAX: usize = 4_096;
 
-/// Ranges of a subscription's acks, nacks and extends that wait for the owners of its shards.
+/// Maximum number of ranges in a subscription's acks, nacks and extensions that are waiting for shard leaders.
 pub const SUBSCRIPTION_RANGES_MAX: usize = 64 << 10;
 
-/// Groups and topics that one Thrift connection consumes from and observes.
+/// Maximum number of groups consumed and topics observed on one Thrift connection.
 pub const SUBSCRIPTIONS_MAX: usize = 16;
 
-/// Groups that the HTTP clients of a node consume from.
+/// Maximum number of groups that the HTTP clients of one node consume from.
 pub const SHARED_CONSUMERS_MAX: usize = 1_000;
 
-/// Files of one form that a client uploads.
+/// Maximum number of files in one uploaded form.
 pub const FORM_FILES_MAX: usize = 100;
-/// Bytes of the form's other fields, with their names.
+/// Maximum total bytes of a form's other fields, including their names.
 pub const FORM_FIELDS_BYTES_MAX: usize = 16 << 10;
 
-/// Bytes of the replies to one request, until its asker has them.
+/// Maximum bytes of buffered replies to one request.
 pub const REPLIES_BYTES_MAX: u64 = 16 << 20;
-/// The same over all requests of a node.
+/// Maximum bytes of buffered replies to all requests on a node.
 pub const ALL_REPLIES_BYTES_MAX: u64 = 128 << 20;
 
-/// Bytes of a request that holds no events.
+/// Maximum bytes of a request that contains no events.
 pub const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
 fn invalid(message: impl Into<String>) -> Error {
     error(ErrorCode::InvalidArgument, message)
 }
 
-/// A topic's or namespace's or group's name. An empty namespace is allowed: it stands for "default".
+/// Checks the name of a topic, namespace or group. An empty namespace means `default`.
 pub fn name(what: &str, name: &str) -> Result<(), Error> {
     names::check(what, name).map_err(invalid)
 }
 
-/// A topic reference of a request: both names.
+/// Checks the names of a namespace and a topic.
 pub fn topic(namespace: &str, topic: &str) -> Result<(), Error> {
     name("topic", topic)?;
     name("namespace", names::namespace_or_default(namespace))
 }
 
-/// A request to create a topic, with the defaults filled in.
+/// Checks a request to create a topic, and fills in its defaults.
 pub fn create_topic(request: CreateTopicRequest) -> Result<CreateTopicRequest, Error> {
     topic(&request.namespace, &request.name)?;
     let namespace = names::namespace_or_default(&request.namespace).to_string();
@@ -80,19 +80,19 @@ pub fn create_topic(request: CreateTopicRequest) -> Result<CreateTopicRequest, E
     Ok(CreateTopicRequest { namespace, partitions, event_bytes_max, ..request })
 }
 
-/// The number of events of one publish request: 1..=`PUBLISH_EVENTS_MAX`.
+/// Checks that a publish request has 1 to [`PUBLISH_EVENTS_MAX`] events.
 pub fn events_count(count: usize) -> Result<(), Error> {
     match count {
-        0 => Err(invalid("the request holds no event; send 1 to 1000")),
+        0 => Err(invalid("the request contains no events; send 1 to 1000")),
         1..=PUBLISH_EVENTS_MAX => Ok(()),
         _ => {
-            let message = format!("the request holds {count} events; send 1 to {PUBLISH_EVENTS_MAX}");
+            let message = format!("the request contains {count} events; send 1 to {PUBLISH_EVENTS_MAX}");
             Err(over(ErrorCode::TooLarge, "publish_events_max", PUBLISH_EVENTS_MAX as u64, message))
         }
     }
 }
 
-/// One event of a client, against its topic's `event_bytes_max` (bytes of the encoded `Event`).
+/// Checks an event's fields, and its encoded size against the topic's `event_bytes_max`.
 pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
     let bytes = prost::Message::encoded_len(event);
     if bytes > event_bytes_max as usize {
@@ -146,13 +146,13 @@ fn headers(event: &Event) -> Result<(), Error> {
     let bytes: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > HEADERS_BYTES_MAX {
         let message =
-            format!("the event's headers have {bytes} bytes together; at most {HEADERS_BYTES_MAX} are allowed");
+            format!("the event's headers have {bytes} bytes in total; at most {HEADERS_BYTES_MAX} are allowed");
         return Err(over(ErrorCode::TooLarge, "headers_bytes_max", HEADERS_BYTES_MAX as u64, message));
     }
     Ok(())
 }
 
-/// How long replies to a request are waited for, and how many at most.
+/// Checks a request-reply request. Returns its timeout and its maximum number of replies.
 pub fn request(request: &RequestEvent) -> Result<(Duration, usize), Error> {
     let timeout_ms = match request.timeout_ms {
         0 => 10_000,
@@ -165,7 +165,7 @@ pub fn request(request: &RequestEvent) -> Result<(Duration, usize), Error> {
         max => return Err(invalid(format!("replies_max is {max}; use 1 to 1000"))),
     };
     if request.ack() == Ack::Handled {
-        return Err(invalid("a request is answered by replies; use ack 1 (accepted) or 2 (committed)"));
+        return Err(invalid("request-reply does not support this ack level; use ack 1 (accepted) or 2 (committed)"));
     }
     if request.event.is_none() {
         return Err(invalid("the request has no event"));
@@ -173,7 +173,7 @@ pub fn request(request: &RequestEvent) -> Result<(Duration, usize), Error> {
     Ok((Duration::from_millis(u64::from(timeout_ms)), replies))
 }
 
-/// The ack level of a request: COMMITTED unless it says otherwise.
+/// Parses an acknowledgement level. Defaults to `COMMITTED`.
 pub fn ack(ack: i32) -> Result<Ack, Error> {
     match Ack::try_from(ack) {
         Ok(Ack::Unspecified | Ack::Committed) => Ok(Ack::Committed),
@@ -182,12 +182,12 @@ pub fn ack(ack: i32) -> Result<Ack, Error> {
     }
 }
 
-/// How long groups are waited for, if they are.
+/// Returns how long to wait for consumer groups, or `None` if the level is not `HANDLED`.
 pub fn handled(ack: Ack, groups: &[String], timeout_ms: u32) -> Result<Option<Duration>, Error> {
     if ack != Ack::Handled {
         return match groups.is_empty() && timeout_ms == 0 {
             true => Ok(None),
-            false => Err(invalid("groups and handled_timeout_ms go with ack 3 (handled)")),
+            false => Err(invalid("groups and handled_timeout_ms require ack 3 (handled)")),
         };
     }
     groups.iter().try_for_each(|group| name("group", group))?;
@@ -198,7 +198,7 @@ pub fn handled(ack: Ack, groups: &[String], timeout_ms: u32) -> Result<Option<Du
     }
 }
 
-/// What a consumer says with its ack.
+/// Checks the size of the result that a consumer attaches to an ack.
 pub fn ack_result(result: &[u8]) -> Result<(), Error> {
     let bytes = result.len();
     if bytes <= RESULT_BYTES_MAX {
@@ -208,21 +208,21 @@ pub fn ack_result(result: &[u8]) -> Result<(), Error> {
     Err(over(ErrorCode::TooLarge, "result_bytes_max", RESULT_BYTES_MAX as u64, message))
 }
 
-/// Where a new group begins: EARLIEST unless it says otherwise.
+/// Parses the start position of a new group. Defaults to `EARLIEST`.
 pub fn group_start(start: i32) -> Result<StartAt, Error> {
     match StartAt::try_from(start) {
         Ok(StartAt::Unspecified | StartAt::Earliest) => Ok(StartAt::Earliest),
         Ok(StartAt::Now) => Ok(StartAt::Now),
-        _ => Err(invalid("a group begins at 1 (earliest) or 2 (now); an offset is for observers")),
+        _ => Err(invalid("a group must start at 1 (earliest) or 2 (now); only observers can start at an offset")),
     }
 }
 
-/// The text of a subscriber's filter; nothing stands for none.
+/// Checks a subscriber's filter expression. An empty string means no filter.
 pub fn filter(text: &str) -> Result<(), Error> {
     Filter::parse_any(text).map(drop).map_err(|wrong| invalid(wrong.to_string()))
 }
 
-/// The ack deadline, in milliseconds, of a group that is new. `None`: the default.
+/// Checks a new group's ack deadline, in milliseconds. Returns `None` if the default applies.
 pub fn ack_deadline_ms(ms: u32) -> Result<Option<u32>, Error> {
     match ms {
         0 => Ok(None),
@@ -235,7 +235,7 @@ pub fn ack_deadline_ms(ms: u32) -> Result<Option<u32>, Error> {
     }
 }
 
-/// The ranges of a request that settles events, and what it wants done with them.
+/// Checks the ranges of a request to settle events, and returns the requested settlement.
 pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<Settlement, Error> {
     topic(&request.namespace, &request.topic)?;
     name("group", &request.group)?;
@@ -244,12 +244,12 @@ pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<S
         _ => return Err(invalid(format!("settlement is {}; use 1 (skip) or 2 (redeliver)", request.settlement))),
     };
     if request.ranges.len() > ACK_RANGES_MAX {
-        let message = format!("the request holds {} ranges; send at most {ACK_RANGES_MAX}", request.ranges.len());
+        let message = format!("the request contains {} ranges; send at most {ACK_RANGES_MAX}", request.ranges.len());
         return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
     }
     for range in &request.ranges {
         if range.partition >= partitions {
-            let message = format!("the topic has {partitions} partitions, there is no {}", range.partition);
+            let message = format!("the topic's partition count is {partitions}, so there is no partition {}", range.partition);
             return Err(error(ErrorCode::UnknownPartition, message));
         }
         if range.first > range.last {

@@ -1,12 +1,15 @@
-//! What all doors share: how errors leave and come in, and the checks of what clients send.
+//! Protocol code that all frontends share.
+//!
+//! [`checks`] validates client requests. [`status()`] and [`Problem`] encode errors for gRPC and HTTP. [`reflection`] fetches and
+//! caches the descriptors of users' gRPC services.
 
 pub mod checks;
-#[cfg(test)]
-mod errors_page;
 #[cfg(test)]
 mod limits;
 mod problem;
 mod protocol_error;
+#[cfg(test)]
+mod reference;
 pub mod reflection;
 mod status;
 
@@ -18,7 +21,7 @@ use weft_cluster::caller::Caller;
 pub use weft_cluster::errors::over;
 pub use weft_cluster::errors::{code_of, error, reason, retry_name, row_of};
 
-/// Who asks: the door puts it into each own request's extensions.
+/// The caller that the listener stored in the request's extensions, or the anonymous caller if there is none.
 pub fn caller<T>(request: &tonic::Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_else(Caller::anonymous)
 }

@@ -1,11 +1,11 @@
-//! The limits of what clients send that are no keys of the configuration: errors name them, docs/errors.md lists them.
+//! The fixed limits on client requests, from which `docs/reference/limits.md` is generated.
 
 use weft_batch::{
     ATTRIBUTE_BYTES_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX,
     KEY_BYTES_MAX,
 };
 use weft_cluster::delivery::ASIDE_EVENTS_MAX;
-use weft_cluster::registry::limits::{DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
+use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
 use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, RESULT_BYTES_MAX};
 
 use super::checks::{
@@ -13,66 +13,88 @@ use super::checks::{
     SHARED_CONSUMERS_MAX, SUBSCRIPTION_RANGES_MAX, SUBSCRIPTIONS_MAX,
 };
 
-/// Name, value, and what it limits.
-pub(super) const LIMITS: [(&str, u64, &str); 24] = [
+/// The name, value and subject of each limit that errors name.
+pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     (
         "publish_events_max",
         PUBLISH_EVENTS_MAX as u64,
-        "events in one `Publish`; larger frames of a publish stream are processed in pieces",
+        "Events in one `Publish` request. Larger frames of a publish stream are processed in pieces",
     ),
     (
         "ack_ranges_max",
         ACK_RANGES_MAX as u64,
-        "ranges in one request; larger frames of a gRPC subscription are processed in pieces",
+        "Offset ranges in one request. Larger frames of a gRPC subscription are processed in pieces",
     ),
     (
         "subscription_ranges_max",
         SUBSCRIPTION_RANGES_MAX as u64,
-        "ranges of a subscription's acks, nacks and extends that wait for owners; each of these counts 8 more",
+        "Ranges in a subscription's pending acks, nacks and extensions. Each such request counts as 8 more",
     ),
     (
         "connection_subscriptions_max",
         SUBSCRIPTIONS_MAX as u64,
-        "groups and topics that a connection of a Thrift client consumes from and observes",
+        "Groups consumed and topics observed on one Thrift connection",
     ),
-    ("shared_consumers_max", SHARED_CONSUMERS_MAX as u64, "groups that the HTTP clients of a node consume from"),
-    ("form_files_max", FORM_FILES_MAX as u64, "files of one form over HTTP"),
-    ("form_fields_bytes_max", FORM_FIELDS_BYTES_MAX as u64, "bytes of its other fields"),
-    ("replies_bytes_max", REPLIES_BYTES_MAX, "bytes of the replies to one request; 128 MiB over all of a node"),
-    ("request_bytes_max", REQUEST_BYTES_MAX, "bytes of a request that holds no events"),
-    ("groups_per_topic_max", GROUPS_PER_TOPIC_MAX as u64, "groups of a topic, and those that a publish names"),
-    ("schema_bytes_max", SCHEMA_BYTES_MAX as u64, "bytes of a topic's schema"),
+    ("shared_consumers_max"Consumer groups that the HTTP clients of one node consume from"groups that the HTTP clients of a node consume from"),
+    ("form_files_max"Files in one HTTP form"files of one form over HTTP"),
+    ("form_fields_bytes_max"All other fields of one HTTP form"bytes of its other fields"),
+    ("replies_bytes_max"All replies to one request. The limit for all requests on a node is 128 MiB"bytes of the replies to one request; 128 MiB over all of a node"),
+    ("request_bytes_max"A request that contains no events"bytes of a request that holds no events"),
+    ("groups_per_topic_max"Consumer groups of a topic, and groups named in one publish"groups of a topic, and those that a publish names"),
+    ("schema_bytes_max"A topic's schema"bytes of a topic's schema"),
     (
         "descriptors_bytes_max",
         DESCRIPTORS_BYTES_MAX as u64,
-        "bytes of the descriptors that a gRPC service is registered with",
+        "The descriptors registered for a gRPC service",
     ),
     (
         "schema_steps_max",
         weft_schemas::STEPS_MIN,
-        "steps of checking an event against a JSON Schema, and 64 more for each byte of its data",
+        "Steps to validate an event against a JSON Schema, plus 64 per byte of data",
     ),
-    ("result_bytes_max", RESULT_BYTES_MAX as u64, "bytes of what a consumer says with an ack"),
+    ("result_bytes_max"The result that a consumer attaches to an ack"bytes of what a consumer says with an ack"),
     (
         "awaited_max",
         AWAITED_MAX as u64,
-        "events of a shard whose publishers wait for groups (`HANDLED`), each counted once for every group",
+        "Events per shard whose publishers wait for `HANDLED`, counted once per group",
     ),
     (
         "aside_events_max",
         ASIDE_EVENTS_MAX as u64,
-        "events of a partition that a group has not finished while later ones go on; past it no error comes, but those wait",
+        "Unfinished events per partition that a group has moved past. At the limit, later events wait without an error",
     ),
-    ("batch_bytes_max", BATCH_BYTES_MAX as u64, "bytes of a packed batch"),
-    ("batch_events_max", BATCH_EVENTS_MAX as u64, "events of a packed batch"),
-    ("key_bytes_max", KEY_BYTES_MAX as u64, "bytes of an event's key"),
+    ("batch_bytes_max"A packed batch"bytes of a packed batch"),
+    ("batch_events_max"Events in a packed batch"events of a packed batch"),
+    ("key_bytes_max"An event's key"bytes of an event's key"),
     (
         "id_bytes_max",
         ATTRIBUTE_BYTES_MAX as u64,
-        "bytes of an event's id; the same for source, type, subject and datacontenttype",
+        "Each of an event's `id`, `source`, `type`, `subject` and `datacontenttype`",
     ),
-    ("headers_max", HEADERS_MAX as u64, "headers of an event"),
-    ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "bytes of the name of an event's header"),
-    ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "bytes of an event's headers together"),
-    ("delayed_events_max", DELAYED_EVENTS_MAX as u64, "delayed events that wait for their time in one shard"),
+    ("headers_max"Headers of an event"headers of an event"),
+    ("header_name_bytes_max"The name of an event header"bytes of the name of an event's header"),
+    ("headers_bytes_max"All headers of an event"bytes of an event's headers together"),
+    ("delayed_events_max"Pending delayed events per shard"delayed events that wait for their time in one shard"),
+];
+
+/// The subject and value of each limit on the contents of a cluster.
+pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
+    ("Nodes", registry::NODES_MAX as u64),
+    ("Shards", registry::SHARDS_MAX as u64),
+    ("Replicas of a shard", registry::REPLICATION_MAX as u64),
+    ("Topics", registry::TOPICS_MAX as u64),
+    ("Partitions of a topic", registry::PARTITIONS_MAX as u64),
+    ("Partitions of all topics", registry::PARTITIONS_TOTAL_MAX),
+    ("Consumer groups", registry::GROUPS_MAX as u64),
+    ("Handlers", registry::HANDLERS_MAX as u64),
+    ("Schedules", registry::SCHEDULES_MAX as u64),
+    ("Services", registry::SERVICES_MAX as u64),
+    ("Instances", registry::INSTANCES_MAX as u64),
+    ("Instances of a service", registry::INSTANCES_PER_SERVICE_MAX as u64),
+    ("gRPC service names of a service", registry::GRPC_SERVICES_MAX as u64),
+    ("Metadata entries of an instance", registry::INSTANCE_METADATA_MAX as u64),
+    ("Bytes of metadata of an instance", registry::INSTANCE_METADATA_BYTES_MAX as u64),
+    ("Bytes of all schemas", registry::SCHEMAS_BYTES_MAX as u64),
+    ("Roles", registry::ROLES_MAX as u64),
+    ("Tokens", registry::TOKENS_MAX as u64),
 ];

@@ -1,4 +1,4 @@
-//! `weft.v1.Error` as problem details, which is how HTTP says it.
+//! Encodes `weft.v1.Error` as HTTP problem details.
 //!
 //! Source: RFC 9457.
 
@@ -18,7 +18,7 @@ const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json"
 /// What the types of Weft's own problems begin with.
 const TYPE: &str = "urn:weft:error:";
 
-/// An answer that says what was wrong.
+/// An HTTP error response with problem details.
 #[derive(Clone, Debug)]
 pub struct Problem {
     status: StatusCode,
@@ -28,7 +28,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A request that HTTP has a status of its own for, as 405 or 406.
+    /// Creates a problem with an HTTP-specific status, such as 405 or 406.
     pub fn of_http(status: StatusCode, message: impl Into<String>) -> Problem {
         let code = match status {
             StatusCode::NOT_FOUND => ErrorCode::NotFound,
@@ -39,22 +39,22 @@ impl Problem {
         Problem { status, ..error(code, message).into() }
     }
 
-    /// The same with another status.
+    /// Replaces the HTTP status.
     pub fn with_status(self, status: StatusCode) -> Problem {
         Problem { status, ..self }
     }
 
-    /// The same, with what became of each thing that the request was about.
+    /// Adds the result of each item in the request.
     pub fn with_results(self, results: Vec<Value>) -> Problem {
         Problem { results: Some(Box::new(results.into())), ..self }
     }
 
-    /// Its status.
+    /// The HTTP status.
     pub fn status(&self) -> StatusCode {
         self.status
     }
 
-    /// The error in a body that `json` has written; `None` for that of anybody else.
+    /// Parses a body that [`Problem::json`] produced. Returns `None` for any other body.
     pub fn read(body: &Value) -> Option<Error> {
         let text = |name: &str| body[name].as_str().unwrap_or_default();
         let code = code_of(text("type").strip_prefix(TYPE)?)?;
@@ -66,7 +66,7 @@ impl Problem {
         })
     }
 
-    /// Its body: also what a part of an answer says that has failed by itself.
+    /// The JSON body, which is also used for a failed item within a larger response.
     pub fn json(&self) -> Value {
         let error = &self.error;
         let row = row_of(error.code());

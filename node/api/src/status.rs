@@ -49,8 +49,8 @@ pub fn status(error: Error) -> Status {
     Status::with_error_details(Code::from_i32(row.grpc as i32), error.message, details)
 }
 
-/// The error in a gRPC status. One that is not Weft's own (a proxy's, the transport's) is OUTCOME_UNKNOWN,
-/// since nothing says how far the request came; a deadline's is DEADLINE.
+/// Extracts the error from a gRPC status. A status from a proxy or the transport becomes `OUTCOME_UNKNOWN`, because the request may
+/// have arrived. An exceeded deadline becomes `DEADLINE`.
 pub fn from_status(status: &Status) -> Error {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
     let Some((info, code)) = info.and_then(|info| code_of(&info.reason).map(|code| (info, code))) else {
@@ -73,14 +73,13 @@ pub fn from_status(status: &Status) -> Error {
     found
 }
 
-/// A status as one sentence, where there is no room for details (an error response of gRPC's reflection): Weft's own
-/// begins with its code's name.
+/// Formats a status as one line, for reflection error responses, which have no details. Weft's own errors start with their code.
 pub fn told(status: &Status) -> String {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
     info.map_or_else(|| status.message().to_owned(), |info| format!("{}: {}", info.reason, status.message()))
 }
 
-/// The error that `told` said with this gRPC code; `None` if it is not Weft's own.
+/// Parses a message that [`told`] produced. Returns `None` if it is not a Weft error.
 pub fn from_told(code: i32, message: &str) -> Option<Error> {
     let (name, message) = message.split_once(": ")?;
     let row = code_of(name).map(row_of).filter(|row| row.grpc as i32 == code)?;

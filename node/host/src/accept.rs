@@ -22,7 +22,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// else displace each other for ever.
 const HANDSHAKE_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// What a door counts. Cheap to clone.
+/// Connection metrics of a listener. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct AcceptMetrics {
     accepted: Counter,
@@ -33,46 +33,46 @@ pub struct AcceptMetrics {
 }
 
 impl AcceptMetrics {
-    /// Registers the metrics as `weft_<door>_connections` and so on.
-    pub fn register(&self, registry: &mut Registry, door: &str) {
-        registry.register(format!("weft_{door}_connections"), "Connections accepted", self.accepted.clone());
+    /// Registers the metrics as `weft_<name>_connections` and so on.
+    pub fn register(&self, registry: &mut Registry, name: &str) {
+        registry.register(format!("weft_{name}_connections"), "Number of connections accepted", self.accepted.clone());
         registry.register(
-            format!("weft_{door}_accept_errors"),
-            "Accepts that the system refused",
+            format!("weft_{name}_accept_errors"),
+            "Number of failed attempts to accept a connection",
             self.refused.clone(),
         );
-        registry.register(format!("weft_{door}_connections_open"), "Connections open now", self.open.clone());
+        registry.register(format!("weft_{name}_connections_open"), "Number of open connections", self.open.clone());
         registry.register(
-            format!("weft_{door}_handshakes_open"),
-            "Of these, those whose clients have not made their handshake",
+            format!("weft_{name}_handshakes_open"),
+            "Number of open connections that have not completed their handshake",
             self.handshakes.clone(),
         );
         registry.register(
-            format!("weft_{door}_handshakes_displaced"),
-            "Handshakes given up because newer clients needed the room",
+            format!("weft_{name}_handshakes_displaced"),
+            "Number of unfinished handshakes aborted to free a slot for a newer connection",
             self.displaced.clone(),
         );
     }
 }
 
-/// How many connections a door may have.
+/// The connection limits of a listener.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// All together.
+    /// Maximum number of open connections.
     pub connections_max: u32,
-    /// Of these, those whose clients have not made their handshake.
+    /// Maximum number of connections that have not completed their handshake.
     pub handshakes_max: u32,
 }
 
-/// Accepts a listener's connections while there is room. One more waits for it, further ones in the system's backlog.
+/// Accepts connections up to a limit. At the limit, one connection waits for a slot and the others stay in the kernel's backlog.
 pub struct Acceptor {
-    door: &'static str,
+    name: &'static str,
     listener: Box<dyn Listener>,
     places: Arc<Permits>,
     stop: CancellationToken,
 }
 
-/// The places of a door.
+/// The connection slots of a listener.
 struct Permits {
     room: ConnectionLimits,
     metrics: AcceptMetrics,
@@ -96,7 +96,7 @@ struct Handshake {
     displaced: CancellationToken,
 }
 
-/// Held for as long as a connection is open. Its client begins with a handshake.
+/// A connection slot, held while the connection is open. It counts as an unfinished handshake at first.
 pub struct ConnectionPermit {
     places: Arc<Permits>,
     number: u64,
@@ -104,7 +104,7 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Waits for the client's handshake. `None`: it does not end `within` this time, or a newer client needs its place.
+    /// Runs the handshake. Returns `None` if it takes longer than `within`, or if a newer connection takes the slot.
     pub async fn handshake<T>(&self, within: Duration, handshake: impl Future<Output = T>) -> Option<T> {
         let made = tokio::select! {
             biased;
@@ -114,7 +114,7 @@ impl ConnectionPermit {
         made.inspect(|_| self.settle())
     }
 
-    /// The client has made its handshake, or needs none: no other gets its place.
+    /// Marks the handshake as complete or unnecessary, so that no newer connection can take the slot.
     pub fn settle(&self) {
         if self.places.taken.lock().handshakes.remove(&self.number).is_some() {
             self.places.metrics.handshakes.dec();
@@ -173,16 +173,16 @@ impl Permits {
 }
 
 impl Acceptor {
-    /// `door` names it in the log.
+    /// Creates an acceptor. `name` identifies the listener in logs.
     pub fn new(
-        door: &'static str,
+        name: &'static str,
         listener: Box<dyn Listener>,
         room: ConnectionLimits,
         metrics: AcceptMetrics,
         stop: CancellationToken,
     ) -> Acceptor {
         let places = Permits { room, metrics, taken: Mutex::default(), freed: Notify::new() };
-        Acceptor { door, listener, places: Arc::new(places), stop }
+        Acceptor { name, listener, places: Arc::new(places), stop }
     }
 
     /// Runs `serve` for each connection in a task called `task_name`, until the node stops.
@@ -226,7 +226,7 @@ impl Acceptor {
                 Err(error) => {
                     self.places.metrics.refused.inc();
                     if refused == 0 {
-                        tracing::warn!(door = self.door, %error, "no connection can be accepted; it is tried again");
+                        tracing::warn!(door = self.name, %error, "cannot accept a connection; retrying");
                     }
                     refused += 1;
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -267,27 +267,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_door_waits_and_a_refusal_is_tried_again() {
+    async fn a_full_listener_waits_and_a_refusal_is_tried_again() {
         let refused = || Err(io::Error::other("too many open files"));
         let script = Script([refused(), Ok(()), Ok(()), Ok(())].into());
         let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
         let room = ConnectionLimits { connections_max: 2, handshakes_max: 2 };
-        let mut door = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop.clone());
-        let (_, first) = door.next().await.expect("one after the refusal");
-        let (_, second) = door.next().await.expect("another");
+        let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop.clone());
+        let (_, first) = acceptor.next().await.expect("one after the refusal");
+        let (_, second) = acceptor.next().await.expect("another");
         assert_eq!((metrics.refused.get(), metrics.accepted.get(), metrics.open.get()), (1, 2, 2));
         [&first, &second].into_iter().for_each(ConnectionPermit::settle);
         {
-            let mut third = std::pin::pin!(door.next());
-            assert!(third.as_mut().now_or_never().is_none(), "the door is full");
+            let mut third = std::pin::pin!(acceptor.next());
+            assert!(third.as_mut().now_or_never().is_none(), "the acceptor is full");
             drop(first);
             let (_, third) = third.now_or_never().expect("there is room").expect("not stopped");
             third.settle();
             assert_eq!((metrics.open.get(), metrics.handshakes.get(), metrics.displaced.get()), (2, 0, 0));
         }
-        // A door that waits stops, too.
+        // A listener that waits stops, too.
         stop.cancel();
-        assert!(door.next().now_or_never().expect("at once").is_none());
+        assert!(acceptor.next().now_or_never().expect("at once").is_none());
     }
 
     #[tokio::test]
@@ -338,14 +338,14 @@ mod tests {
         ] {
             let script = Script((0..4).map(|_| Ok(())).collect());
             let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
-            let mut door = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop);
-            let (_, served) = door.next().await.expect("there is room");
+            let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop);
+            let (_, served) = acceptor.next().await.expect("there is room");
             served.settle();
-            let (_, oldest) = door.next().await.expect("there is room");
-            let (_, other) = door.next().await.expect("there is room");
+            let (_, oldest) = acceptor.next().await.expect("there is room");
+            let (_, other) = acceptor.next().await.expect("there is room");
             let idle = async move { oldest.handshake(LONG, std::future::pending::<()>()).await };
             let began = Instant::now();
-            let (given_up, newer) = tokio::join!(idle, door.next());
+            let (given_up, newer) = tokio::join!(idle, acceptor.next());
             assert!(given_up.is_none() && newer.is_some() && began.elapsed() < LONG / 2, "{room:?}");
             assert_eq!((metrics.handshakes.get(), metrics.displaced.get()), (2, 1));
             assert_eq!(other.handshake(LONG, std::future::ready(7)).await, Some(7), "the others go on");

@@ -1,4 +1,4 @@
-//! Bodies between h2's streams and tonic.
+//! Adapts message bodies between h2 streams and tonic.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};

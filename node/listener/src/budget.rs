@@ -1,4 +1,4 @@
-//! The door's memory: one budget for all connections, from which each takes its share.
+//! The listener's memory budget, and each connection's share of it.
 
 use bytesize::ByteSize;
 use weft_net::budget::{MemoryBudget, MemoryGrant};

@@ -1,4 +1,4 @@
-//! Requests of Weft's own services: from h2 to tonic's routes and back.
+//! Passes requests for Weft's own services from h2 to tonic's routes, and returns the responses.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -43,29 +43,29 @@ pub(super) const PUBLISH_STREAM: &str = "/weft.v1.Events/PublishStream";
 /// Weft's own package, with the dot after it: nobody else's services are in it.
 const OWN_PACKAGE: &str = "weft.v1.";
 
-/// Whether a path (`/package.Service/Method`) is one of Weft's own API.
+/// Whether a path (`/package.Service/Method`) belongs to Weft's own API.
 pub fn is_own(path: &str) -> bool {
     let service = path.strip_prefix('/').and_then(|path| path.split_once('/')).map_or("", |(service, _)| service);
     service.starts_with(OWN_PACKAGE) || is_service(service)
 }
 
-/// Refuses requests to Weft's own API of callers that may not even look. Health and reflection are for everybody.
+/// Rejects a request to Weft's own API from a caller without any access. Health checks and reflection are open to everyone.
 ///
 /// # Errors
-/// As of `Authenticator::check_known`.
+/// Returns the error of `Authenticator::check_known`.
 pub fn check_known(access: &Authenticator, caller: &Caller, path: &str) -> Result<(), Error> {
     let is_api = || path.strip_prefix('/').is_some_and(|path| path.starts_with(OWN_PACKAGE));
     if access.is_enforced() && is_api() { access.check_known(caller) } else { Ok(()) }
 }
 
-/// Whether this port serves a service (its full name) itself.
+/// Whether the node itself implements the service with this full name.
 pub fn is_service(name: &str) -> bool {
     SERVICES.contains(&name)
 }
 
 /// Serves one request until its answer is out, its client has gone or its deadline is over.
 pub(super) async fn serve(
-    door: Arc<Inner>,
+    listener: Arc<Inner>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     caller: Caller,
@@ -73,13 +73,13 @@ pub(super) async fn serve(
 ) {
     let timeout = http2::grpc_timeout(request.headers());
     let path = request.uri().path().to_owned();
-    let messages = Messages::new(&path, door.config.message_bytes_max.as_u64(), &door.budget);
+    let messages = Messages::new(&path, listener.config.message_bytes_max.as_u64(), &listener.budget);
     let messages = SplitMessages::new(&path, messages);
-    let refused = door.metrics.messages_refused.clone();
+    let refused = listener.metrics.messages_refused.clone();
     let mut request = request.map(|stream| Received::new(stream, messages, refused));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(remote);
-    let mut routes = door.routes.clone();
+    let mut routes = listener.routes.clone();
     let answering = async {
         let answer = {
             let mut answer = pin!(routes.call(request));
@@ -91,7 +91,9 @@ pub(super) async fn serve(
             .await
         };
         match answer {
-            Some(answer) => body::send(explained(answer, &path), &mut respond, door.config.stream_write_timeout).await,
+            Some(answer) => {
+                body::send(explained(answer, &path), &mut respond, listener.config.stream_write_timeout).await
+            }
             None => Ok(()),
         }
     };
@@ -109,9 +111,9 @@ pub(super) async fn serve(
         },
     };
     if outcome == Err(BodySendError::Stalled) {
-        door.metrics.stalled.inc();
+        listener.metrics.stalled.inc();
         if path == SUBSCRIBE_PATH {
-            door.metrics.slow_consumers.inc();
+            listener.metrics.slow_consumers.inc();
         }
         respond.send_reset(h2::Reason::CANCEL);
     }
@@ -119,11 +121,10 @@ pub(super) async fn serve(
 
 /// The status of a request whose deadline has passed.
 pub fn late() -> Status {
-    weft_api::status(weft_api::error(ErrorCode::Deadline, "the request's deadline (grpc-timeout) is over"))
+    weft_api::status(weft_api::error(ErrorCode::Deadline, "the request's deadline (grpc-timeout) was exceeded"))
 }
 
-/// tonic says of a method that is not there only that it is not there, and of a request that it cannot read that this is
-/// a fault of the server's.
+/// Improves two of tonic's errors: names the path of an unknown method, and reports an undecodable request as a client error.
 pub fn explained(mut answer: Response<Body>, path: &str) -> Response<Body> {
     /// What prost says of such a request.
     const UNREADABLE: &str = "failed to decode Protobuf message: ";
@@ -138,7 +139,7 @@ pub fn explained(mut answer: Response<Body>, path: &str) -> Response<Body> {
             Status::unimplemented(format!("this node's API has no method {path}"))
         }
         (Code::Internal, Some(reason)) => {
-            let message = format!("the request is no message that {path} takes: {reason}");
+            let message = format!("the request is not a valid message for {path}: {reason}");
             weft_api::status(weft_api::error(ErrorCode::InvalidArgument, message))
         }
         _ => return answer,

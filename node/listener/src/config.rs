@@ -1,4 +1,4 @@
-//! The keys of `[api]` in weft.toml.
+//! The `[api]` section of the configuration.
 
 use std::time::Duration;
 
@@ -6,68 +6,67 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_tls::ServerTlsConfig;
 
-/// The door for clients.
+/// Settings of the client listener.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApiConfig {
-    /// TLS of the port.
+    /// TLS on the client port.
     pub tls: ServerTlsConfig,
-    /// Connections served at once, with WebSockets over HTTP/2; one more is told so and closed.
+    /// Maximum number of connections, including WebSockets over HTTP/2. Further connections get an error and are closed.
     pub connections_max: u32,
-    /// Of these, clients that have not said what they speak or not made their TLS handshake; when one more comes, the oldest goes.
+    /// Maximum number of connections that have not sent their first bytes or completed the TLS handshake. A new one displaces the
+    /// oldest.
     pub handshakes_max: u32,
-    /// Streams (calls) open at once on one connection.
+    /// Maximum number of concurrent HTTP/2 streams (calls) per connection.
     pub streams_max: u32,
-    /// Bytes that connections and their calls may take: windows granted to clients, headers, send buffers. When half
-    /// is taken, new connections get small windows; when all is taken, connections and calls are refused.
+    /// Memory limit for flow-control windows, headers and send buffers. Above half of it, new connections get small windows. At the
+    /// limit, new connections and calls are rejected.
     pub memory_max: ByteSize,
-    /// Bytes that a client may send on one stream before it must wait for us, at most.
+    /// Maximum flow-control window of a stream.
     pub stream_window: ByteSize,
-    /// Bytes that a client may send on one connection before it must wait for us, at most: a connection begins with
-    /// less and gets more when it needs it. Requests that nobody reads get more beside it, as far as `memory_max` has it:
-    /// they hold up no others.
+    /// Maximum flow-control window of a connection. The window starts smaller and grows on demand. Requests that are not being read
+    /// get extra space within `memory_max`, so they do not block other requests.
     pub connection_window: ByteSize,
-    /// Bytes of one stream's answer that wait for the client.
+    /// Maximum response bytes buffered per stream.
     pub send_buffer_max: ByteSize,
-    /// The largest HTTP/2 frame we take.
+    /// Maximum size of an HTTP/2 frame from a client.
     pub frame_bytes_max: ByteSize,
-    /// All headers of one request together, as HTTP/2 counts them: names, values and 32 bytes for each.
+    /// Maximum total size of a request's headers, counted as in HTTP/2: names, values and 32 bytes per header.
     pub header_bytes_max: ByteSize,
-    /// The largest message we take: a batch with its request around it.
+    /// Maximum size of a request message, such as a batch of events with its envelope.
     pub message_bytes_max: ByteSize,
-    /// A client that has not sent its first bytes, made its TLS handshake, or sent all of the preface, after this is cut off.
+    /// Time that a new connection has to send its first bytes and complete the TLS handshake and HTTP/2 preface.
     #[serde(with = "humantime_serde")]
     pub handshake_timeout: Duration,
-    /// A connection without a call for this long is closed in order.
+    /// A connection without calls for this long is closed gracefully.
     #[serde(with = "humantime_serde")]
     pub idle_timeout: Duration,
-    /// A connection that has been quiet for this long is pinged; by TCP, where its protocol has no pings.
+    /// A connection that is silent for this long is pinged. Protocols without pings use TCP keepalive.
     #[serde(with = "humantime_serde")]
     pub keepalive_interval: Duration,
-    /// A ping not answered for this long closes the connection.
+    /// A connection is closed if a ping gets no response within this time.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// A connection on which bytes wait, and none goes out for this long, is cut off.
+    /// A connection is closed if it has pending output and nothing can be written for this long.
     #[serde(with = "humantime_serde")]
     pub write_timeout: Duration,
-    /// A stream on which an answer waits, and whose client makes no room for this long, is reset.
+    /// A stream is reset if it has a pending response and the client grants no flow-control window for this long.
     #[serde(with = "humantime_serde")]
     pub stream_write_timeout: Duration,
-    /// A request's body, other than gRPC's, of which nothing comes for this long is given up.
+    /// An HTTP request fails if no part of its body arrives for this long. Does not apply to gRPC.
     #[serde(with = "humantime_serde")]
     pub body_timeout: Duration,
-    /// Pages of these origins may use the node from a browser, as `https://shop.example`; `*`: all.
+    /// Origins allowed to make cross-origin (CORS) requests, such as `https://shop.example`. `*` allows all origins.
     pub cors_origins: Vec<String>,
-    /// Serve clients of other machines, here and at the Thrift ports, though there is no TLS or no access control: your network
-    /// keeps others out.
+    /// Whether to serve other machines without TLS or access control, on the client and Thrift ports. For trusted networks only.
     pub insecure: bool,
-    /// Streams that one connection may reset in a burst; more end it.
+    /// Number of streams that a client can reset in a burst. Exceeding it closes the connection.
     pub resets_burst: u32,
-    /// And in each second after the burst.
+    /// Number of streams per second that a client can reset after using up `resets_burst`.
     pub resets_per_second: u32,
-    /// Streams reset by the client before we looked at them; more end the connection.
+    /// Maximum number of streams that the client has reset before the node accepted them. Exceeding it closes the connection.
     pub resets_pending_max: u32,
-    /// Streams that we reset because the client broke the protocol on them; more end the connection.
+    /// Maximum number of streams that the node resets for protocol errors. Exceeding it closes the connection.
     pub resets_error_max: u32,
 }
 
@@ -103,10 +102,10 @@ impl Default for ApiConfig {
 }
 
 impl ApiConfig {
-    /// Checks the ranges.
+    /// Checks that all values are in range.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         self.tls.check("api.tls")?;
         self.check_sizes()?;
@@ -117,7 +116,9 @@ impl ApiConfig {
                     .is_some_and(|it| !it.is_empty() && it.bytes().all(|at| at.is_ascii_graphic() && at != b'/'))
         };
         if let Some(wrong) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
-            return Err(format!("api.cors_origins has `{wrong}`, but must have origins as https://shop.example, or *"));
+            return Err(format!(
+                "api.cors_origins has `{wrong}`, but each entry must be * or an origin such as https://shop.example"
+            ));
         }
         for (key, value) in [
             ("connections_max", self.connections_max),

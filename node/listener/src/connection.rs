@@ -1,4 +1,4 @@
-//! One HTTP/2 connection: accepts its requests and cares for it until it ends.
+//! Serves one HTTP/2 connection: accepts its requests and enforces its timeouts and limits.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -29,21 +29,21 @@ const FAREWELL: Duration = Duration::from_secs(1);
 type Accepted = Option<Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>>;
 
 /// Serves a connection whose client has sent its preface, until either side ends it.
-pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
+pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
     debug_assert_eq!(first.bytes(), PREFACE);
     let wire = MeteredIo::new(io).after(first.bytes()).of_http2_client();
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
-    let handshake = builder(&door.config, &share).handshake::<_, Bytes>(wire);
-    let connection = match tokio::time::timeout(door.config.handshake_timeout, handshake).await {
+    let handshake = builder(&listener.config, &share).handshake::<_, Bytes>(wire);
+    let connection = match tokio::time::timeout(listener.config.handshake_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "a client's HTTP/2 handshake failed"),
-        Err(_) => return door.metrics.refused(super::Refusal::Handshake),
+        Err(_) => return listener.metrics.refused(super::Refusal::Handshake),
     };
     let requests = Bundle::default();
-    let served = Served::new(door, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
-    requests.beside(pin!(Stage::Door.of(served)), &door.tasks).await;
+    let served = Served::new(listener, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
+    requests.beside(pin!(Stage::TestListener.of(served)), &listener.tasks).await;
     // The last answers are on their way.
     hang_up(&mut outbox).await;
 }
@@ -84,7 +84,7 @@ const GATHERED_REQUESTS_MIN: u32 = 4;
 
 /// A connection that is served.
 struct Served<'a> {
-    door: &'a Arc<Inner>,
+    listener: &'a Arc<Inner>,
     connection: server::Connection<MeteredIo, Bytes>,
     ping_pong: PingPong,
     stats: Arc<IoStats>,
@@ -116,7 +116,7 @@ enum Step {
 
 impl<'a> Served<'a> {
     fn new(
-        door: &'a Arc<Inner>,
+        listener: &'a Arc<Inner>,
         mut connection: server::Connection<MeteredIo, Bytes>,
         stats: Arc<IoStats>,
         outbox: WriteBuffer,
@@ -124,12 +124,12 @@ impl<'a> Served<'a> {
         peer: Peer,
     ) -> Served<'a> {
         let ping_pong = connection.ping_pong().expect("it is taken once");
-        let health = ConnectionHealth::new(&limits(&door.config), Instant::now().into_std());
+        let health = ConnectionHealth::new(&limits(&listener.config), Instant::now().into_std());
         let mut look = tokio::time::interval(health.period());
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (turn, resets, leaving, window_due, short) = (YieldOnce::default(), 0, false, false, false);
         Served {
-            door,
+            listener,
             connection,
             ping_pong,
             stats,
@@ -152,8 +152,8 @@ impl<'a> Served<'a> {
             let step = std::future::poll_fn(|cx| self.poll(cx, stopped.as_mut())).await;
             match step {
                 Step::Accepted(Some(Ok((request, respond)))) => {
-                    if !request::dispatch(self.door, request, respond, &self.peer, requests) {
-                        sleep_until(self.door.refusals.next(Instant::now())).await;
+                    if !request::dispatch(self.listener, request, respond, &self.peer, requests) {
+                        sleep_until(self.listener.refusals.next(Instant::now())).await;
                     }
                 }
                 Step::Accepted(Some(Err(error))) => return self.broken(&error),
@@ -170,7 +170,7 @@ impl<'a> Served<'a> {
                     Verdict::Well => {}
                     Verdict::Ping => drop(self.ping_pong.send_ping(Ping::opaque())),
                     Verdict::Idle => {
-                        self.door.metrics.ended(Ending::Idle);
+                        self.listener.metrics.ended(Ending::Idle);
                         self.leave();
                     }
                     Verdict::Silent => return self.end(Ending::Silent).await,
@@ -181,7 +181,7 @@ impl<'a> Served<'a> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>, stopped: Pin<&mut impl Future<Output = ()>>) -> Poll<Step> {
-        let busy = self.door.requests.load(Ordering::Relaxed) >= GATHERED_REQUESTS_MIN;
+        let busy = self.listener.requests.load(Ordering::Relaxed) >= GATHERED_REQUESTS_MIN;
         ready!(self.turn.poll(cx, busy));
         let step = self.poll_now(cx, stopped);
         if step.is_pending() {
@@ -259,7 +259,7 @@ impl<'a> Served<'a> {
             self.window_has_grown();
         } else {
             self.short = true;
-            self.door.metrics.windows_short.inc();
+            self.listener.metrics.windows_short.inc();
         }
     }
 
@@ -278,22 +278,22 @@ impl<'a> Served<'a> {
         if self.share.grow() {
             self.window_has_grown();
         } else {
-            self.door.metrics.windows_short.inc();
+            self.listener.metrics.windows_short.inc();
         }
     }
 
     /// Sends the streams' new window, unless one is under way: then it follows with the next look.
     fn follow_window(&mut self) {
         if self.window_due {
-            let window = self.share.stream_window(&self.door.config);
+            let window = self.share.stream_window(&self.listener.config);
             self.window_due = self.connection.set_initial_window_size(window).is_err();
         }
     }
 
     /// Ends it now, telling the client to behave, if it listens.
     async fn end(mut self, why: Ending) {
-        tracing::debug!(remote = %self.peer.remote, ?why, "a client's connection is ended");
-        self.door.metrics.ended(why);
+        tracing::debug!(remote = %self.peer.remote, ?why, "closing a client connection");
+        self.listener.metrics.ended(why);
         self.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         let said = std::future::poll_fn(|cx| self.connection.poll_closed(cx));
         let _ = tokio::time::timeout(FAREWELL, said).await;
@@ -301,8 +301,8 @@ impl<'a> Served<'a> {
 
     fn broken(&self, error: &h2::Error) {
         if error.is_library() {
-            self.door.metrics.ended(Ending::Protocol);
+            self.listener.metrics.ended(Ending::Protocol);
         }
-        tracing::debug!(remote = %self.peer.remote, %error, "a client's connection ended");
+        tracing::debug!(remote = %self.peer.remote, %error, "a client connection failed");
     }
 }

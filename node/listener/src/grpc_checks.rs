@@ -1,5 +1,5 @@
-//! What goes to a gRPC path and is no gRPC request at all is refused before anybody serves it, by HTTP's own status: a client that speaks
-//! something else does not look for gRPC's.
+//! Rejects requests to a gRPC path that are not gRPC. The error is an HTTP status, because such a client does not read gRPC
+//! statuses.
 //!
 //! Source: the gRPC over HTTP/2 specification, "Requests"; RFC 9110 §9.1 and §15.5.6.
 
@@ -50,18 +50,24 @@ pub(super) fn refusal<T>(request: &Request<T>) -> Option<Response<Bytes>> {
 fn wrong<T>(request: &Request<T>) -> Option<(StatusCode, String)> {
     let method = request.method();
     if method == Method::CONNECT {
-        return Some((StatusCode::NOT_IMPLEMENTED, "the method is CONNECT: a node is no tunnel".into()));
+        return Some((
+            StatusCode::NOT_IMPLEMENTED,
+            "the method is CONNECT, but a node does not support tunnels".into(),
+        ));
     }
     if method != Method::POST {
         let method = names::shown(method.as_str());
-        return Some((StatusCode::METHOD_NOT_ALLOWED, format!("the method is {method}: gRPC requests are POST")));
+        return Some((
+            StatusCode::METHOD_NOT_ALLOWED,
+            format!("the method is {method}, but gRPC requests must use POST"),
+        ));
     }
     let content_type = request.headers().get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     if is_grpc(content_type) {
         return None;
     }
     let content_type = names::shown(&String::from_utf8_lossy(content_type));
-    let message = format!("the content type is {content_type}: gRPC requests have application/grpc");
+    let message = format!("the content type is {content_type}, but gRPC requests must use application/grpc");
     Some((StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
 }
 

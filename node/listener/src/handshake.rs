@@ -1,4 +1,4 @@
-//! How a connection begins: what its client speaks, and TLS if it begins with that.
+//! The start of a connection: protocol detection and the optional TLS handshake.
 
 use std::io;
 use std::net::SocketAddr;
@@ -43,9 +43,9 @@ impl Peer {
 /// Why no client has begun to speak.
 #[derive(Debug)]
 pub(super) enum Silence {
-    /// It has gone.
+    /// The client disconnected.
     Gone(io::Error),
-    /// Its TLS handshake failed.
+    /// The TLS handshake failed.
     Tls(io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! HTTP/1.1 on the port: any number of requests on one connection, and upgrades.
+//! Serves one HTTP/1.1 connection, with keep-alive and upgrades.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -38,7 +38,7 @@ const BUFFER_BYTES_MIN: usize = 8 << 10;
 const LATE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// Serves a connection until either side ends it; one that was upgraded, until its handler has done so.
-pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
+pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, stop: CancellationToken) {
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
     let _grant = share.without_window();
@@ -46,12 +46,12 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
     let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
     let talk = Arc::new(Talk::default());
-    let (served, talked) = (door.clone(), talk.clone());
+    let (served, talked) = (listener.clone(), talk.clone());
     let service = service_fn(move |request| {
-        let (door, talk, peer) = (served.clone(), talked.clone(), peer.clone());
-        async move { Ok::<_, Infallible>(talk.answer(&door, request, peer).await) }
+        let (listener, talk, peer) = (served.clone(), talked.clone(), peer.clone());
+        async move { Ok::<_, Infallible>(talk.answer(&listener, request, peer).await) }
     });
-    let header_bytes_max = usize::try_from(door.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let serving = http1::Builder::new()
         // Its time would run between requests, too: `Watch` tells the two apart.
         .header_read_timeout(None)
@@ -59,7 +59,7 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
         .serve_connection(TokioIo::new(Explained::new(wire, talk.clone())), service)
         .with_upgrades();
     let mut serving = Box::pin(serving);
-    let mut watch = Watch::new(&door.config, Instant::now());
+    let mut watch = Watch::new(&listener.config, Instant::now());
     let mut looks = interval(watch.period());
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaving = false;
@@ -81,7 +81,7 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
                 match watch.look(Instant::now(), seen) {
                     Verdict::Well => {}
                     Verdict::Idle => {
-                        door.metrics.ended(Ending::Idle);
+                        listener.metrics.ended(Ending::Idle);
                         serving.as_mut().graceful_shutdown();
                     }
                     end => break end,
@@ -92,11 +92,11 @@ pub(super) async fn serve(door: &Arc<Inner>, client: Client, share: Share, stop:
     drop(serving);
     match verdict {
         Verdict::Late => {
-            door.metrics.refused(super::Refusal::Handshake);
+            listener.metrics.refused(super::Refusal::Handshake);
             // Who does not take so little has gone.
             let _ = tokio::time::timeout(Duration::from_secs(1), outbox.write_all(LATE)).await;
         }
-        Verdict::Stalled => return door.metrics.ended(Ending::Stalled),
+        Verdict::Stalled => return listener.metrics.ended(Ending::Stalled),
         // Somebody else has it now.
         _ if talk.upgraded.load(Ordering::Relaxed) => dropped.cancelled().await,
         _ => {}
@@ -117,7 +117,7 @@ pub(super) struct Talk {
 }
 
 impl Talk {
-    async fn answer(self: Arc<Self>, door: &Arc<Inner>, request: Request<Incoming>, peer: Peer) -> Response<Held> {
+    async fn answer(self: Arc<Self>, listener: &Arc<Inner>, request: Request<Incoming>, peer: Peer) -> Response<Held> {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.unread.store(false, Ordering::Relaxed);
@@ -127,9 +127,9 @@ impl Talk {
         // taken for it here, and what comes behind is not read as a request (RFC 9112 §6.1).
         let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
         let is_known = encoding.as_ref().is_none_or(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"chunked"));
-        let admitted = if is_known { http_requests::admit(door, &request) } else { Err(unknown_encoding()) };
+        let admitted = if is_known { http_requests::admit(listener, &request) } else { Err(unknown_encoding()) };
         let (mut response, open) = match admitted {
-            Ok(open) => (http_requests::answer(door, request, &peer).await, Some(open)),
+            Ok(open) => (http_requests::answer(listener, request, &peer).await, Some(open)),
             Err(refusal) => {
                 drop(request);
                 (refusal.into_response(), None)
@@ -164,7 +164,7 @@ impl Talk {
 
 /// Source: RFC 9112 §6.1.
 fn unknown_encoding() -> Problem {
-    let message = "the transfer encoding is not chunked: send a body as it is, with its length or in chunks";
+    let message = "the transfer encoding is not chunked: send the body with Content-Length or chunked encoding";
     Problem::of_http(StatusCode::NOT_IMPLEMENTED, message)
 }
 
@@ -248,9 +248,9 @@ struct ConnectionSnapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Well,
-    /// No request for long: let it go in order.
+    /// The connection is idle and is closed gracefully.
     Idle,
-    /// The head of a request has begun and does not end.
+    /// A request's headers did not arrive before the timeout.
     Late,
     /// The client does not read.
     Stalled,

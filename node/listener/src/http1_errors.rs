@@ -1,4 +1,4 @@
-//! Requests over HTTP/1.1 that cannot be read: hyper answers them by a bare status, and the client is to know what was wrong.
+//! Adds problem details to the bare status that hyper returns for a malformed HTTP/1.1 request.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -41,11 +41,11 @@ fn explained(written: &[u8]) -> Option<Bytes> {
     let status = written.get(START.len()..START.len() + 3).filter(|_| written.starts_with(START))?;
     let message = match (written.get(line + 1..)?.starts_with(BARE), status) {
         (true, b"400") => {
-            "the request is no HTTP/1.1: a URL has spaces and characters as < > { } in percent-encoding (%20), and a header has a name, \
-             a colon and a value"
+            "the request is not valid HTTP/1.1: URLs need percent-encoding (%20) for spaces and characters \
+             such as < > { }, and each header needs a name, a colon and a value"
         }
         (true, b"414") => "the request's URL is too long",
-        (true, b"431") => "the request's head has more bytes than api.header_bytes_max, or more than 100 headers",
+        (true, b"431") => "the request's headers exceed api.header_bytes_max, or there are more than 100 headers",
         _ => return None,
     };
     let status = StatusCode::from_bytes(status).ok()?;

@@ -1,4 +1,4 @@
-//! Requests that are no gRPC, over HTTP/1.1 and HTTP/2: the router answers them, within the limits of the port.
+//! Passes non-gRPC requests over HTTP/1.1 and HTTP/2 to the router, within the listener's limits.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -27,62 +27,68 @@ use super::request::{self, Open};
 use super::{Inner, budget};
 
 /// Takes what a request costs, or says why there is no room for it.
-pub(super) fn admit<B>(door: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
-    let (bytes, bytes_max) = (request_bytes(request.uri(), request.headers()), door.config.header_bytes_max.as_u64());
+pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
+    let (bytes, bytes_max) =
+        (request_bytes(request.uri(), request.headers()), listener.config.header_bytes_max.as_u64());
     if bytes as u64 > bytes_max {
         const LIMIT: &str = "api.header_bytes_max";
-        door.metrics.headers_refused.inc();
+        listener.metrics.headers_refused.inc();
         let message = format!("the request's headers have {bytes} bytes, more than {LIMIT} ({bytes_max})");
         let refusal = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
         return Err(refusal.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
-    let grant = budget::request(&door.budget, bytes, &door.config).ok_or_else(|| no_memory(door))?;
-    door.metrics.http_requests.inc();
-    Ok(Open::new(door.clone(), grant))
+    let grant = budget::request(&listener.budget, bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
+    listener.metrics.http_requests.inc();
+    Ok(Open::new(listener.clone(), grant))
 }
 
 /// Counts and says that there is no room for a request.
-pub(super) fn no_memory(door: &Inner) -> Problem {
+pub(super) fn no_memory(listener: &Inner) -> Problem {
     const LIMIT: &str = "api.memory_max";
-    door.metrics.requests_refused.inc();
+    listener.metrics.requests_refused.inc();
     let message = format!("this node has no memory for another request ({LIMIT})");
-    over(ErrorCode::Overloaded, LIMIT, door.config.memory_max.as_u64(), message).into()
+    over(ErrorCode::Overloaded, LIMIT, listener.config.memory_max.as_u64(), message).into()
 }
 
 /// What the router says to a request.
-pub(super) async fn answer<B>(door: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
+pub(super) async fn answer<B>(listener: &Arc<Inner>, mut request: Request<B>, peer: &Peer) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    let caller = match request::caller(door, request.headers_mut(), peer) {
+    let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
         Err(refusal) => return Problem::from(refusal).into_response(),
     };
-    let within = door.config.body_timeout;
+    let within = listener.config.body_timeout;
     let mut request = request.map(|body| Body::new(Paced { body, within, late: None }));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(peer.scheme());
-    let Ok(response) = door.http.clone().oneshot(request).await;
+    let Ok(response) = listener.http.clone().oneshot(request).await;
     response
 }
 
 /// Runs a request that came over HTTP/2 as a task of its own.
-pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, peer: Peer) {
-    let admitted = admit(door, &request);
-    let (door, timeout) = (door.clone(), door.config.stream_write_timeout);
-    let tasks = door.tasks.clone();
+pub(super) fn dispatch(
+    listener: &Arc<Inner>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    peer: Peer,
+) {
+    let admitted = admit(listener, &request);
+    let (listener, timeout) = (listener.clone(), listener.config.stream_write_timeout);
+    let tasks = listener.tasks.clone();
     let serving = async move {
         let (response, _open) = match admitted {
             Ok(open) => {
-                let answer = answer(&door, request.map(Received::of_http), &peer);
+                let answer = answer(&listener, request.map(Received::of_http), &peer);
                 let Some(response) = unless_gone(answer, &mut respond).await else { return };
                 (response, Some(open))
             }
             Err(refusal) => (refusal.into_response(), None),
         };
         if body::send(response, &mut respond, timeout).await == Err(BodySendError::Stalled) {
-            door.metrics.stalled.inc();
+            listener.metrics.stalled.inc();
             respond.send_reset(h2::Reason::CANCEL);
         }
     };
@@ -123,7 +129,7 @@ where
         let within = paced.within;
         let late = paced.late.get_or_insert_with(|| Box::pin(sleep(within)));
         late.as_mut().poll(cx).map(|()| {
-            let message = format!("nothing more of the request's body came for {within:?} (api.body_timeout)");
+            let message = format!("no part of the request body arrived for {within:?} (api.body_timeout)");
             Some(Err(io::Error::new(io::ErrorKind::TimedOut, message).into()))
         })
     }

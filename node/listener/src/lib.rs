@@ -1,8 +1,8 @@
-//! The door for clients: gRPC, and the port that other HTTP requests come to as well.
+//! The client listener: the port that gRPC and HTTP share.
 //!
-//! gRPC requests to Weft's own services go to `events`, `topics`, `services` and `cluster`; every other gRPC path is a call of a
-//! user's service and goes to `CallHandler`. What is no gRPC goes to a router. The door owns the connections: their limits, their
-//! memory and their end.
+//! [`ClientListener`] owns the connections: TLS, protocol detection, limits, memory and graceful shutdown. It dispatches each
+//! request through [`ClientRoutes`]: to Weft's own gRPC services, to the [`CallHandler`] for any other gRPC path, or to the HTTP
+//! router.
 
 mod body;
 mod budget;
@@ -52,25 +52,24 @@ use metrics::Refusal;
 use sniff::Protocol;
 use throttle::Refusals;
 
-/// Serves one call of a user's service, from the request's head to the end of its answer. Dropping the future resets
-/// the stream.
+/// Serves one call to a user's service, from the request headers to the end of the response. Dropping the future resets the stream.
 pub type CallHandler =
     Arc<dyn Fn(Request<RecvStream>, SendResponse<Bytes>, Caller) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Whether an HTTP service of a user takes a request.
+/// Whether a request matches the route of a user's HTTP service.
 pub type HttpRouteMatcher = Arc<dyn Fn(&Uri, &HeaderMap) -> bool + Send + Sync>;
 
-/// What requests go to.
+/// The handlers that the listener dispatches requests to.
 pub struct ClientRoutes {
-    /// Those to Weft's own services.
+    /// Weft's own gRPC services.
     pub routes: Routes,
-    /// Those to users' services.
+    /// The proxy for users' gRPC services.
     pub calls: CallHandler,
-    /// Those that are no gRPC. Each has its `Caller` in the extensions.
+    /// The router for non-gRPC requests. Each request has its `Caller` in its extensions.
     pub http: axum::Router,
-    /// Which of these have paths as gRPC has them.
+    /// Identifies requests for HTTP services among those whose paths look like gRPC paths.
     pub takes: HttpRouteMatcher,
-    /// Who makes them.
+    /// Authenticates callers.
     pub access: Authenticator,
 }
 
@@ -82,10 +81,10 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What TLS keeps of a connection: a record each way (RFC 8446 §5.1).
 const RECORDS_BYTES: u64 = 32 << 10;
 
-/// Connections that are told at one time that there is no room for them. More wait in the system's backlog.
+/// Maximum number of connections that are being sent a rejection at one time. Further connections wait in the kernel's backlog.
 pub const REFUSALS_MAX: u32 = 64;
 
-/// The door. Cheap to clone.
+/// The listener for gRPC and HTTP clients. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientListener {
     inner: Arc<Inner>,
@@ -114,7 +113,7 @@ struct Inner {
 }
 
 impl ClientListener {
-    /// A door that has requests served by `serves`. `budget`: `api.memory_max`; `tls`: what `api.tls` names.
+    /// Creates a listener that dispatches to `serves`. `budget` enforces `api.memory_max`, and `tls` is loaded from `api.tls`.
     pub fn new(
         serves: ClientRoutes,
         budget: MemoryBudget,
@@ -143,7 +142,7 @@ impl ClientListener {
         ClientListener { inner: Arc::new(inner) }
     }
 
-    /// Makes what it counts visible under `weft_api_*`.
+    /// Registers the `weft_api_*` metrics.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         self.inner.accept_metrics.register(registry, "api");
         self.inner.metrics.register(registry);
@@ -152,7 +151,7 @@ impl ClientListener {
         }
     }
 
-    /// Keeps the port's certificate up to date. Returns at once.
+    /// Starts a task that reloads the port's certificate.
     pub fn watch_certificate(&self, look: Arc<Notify>) {
         if let Some(tls) = self.inner.tls.clone() {
             let metrics = self.inner.metrics.certificate.clone();
@@ -160,29 +159,29 @@ impl ClientListener {
         }
     }
 
-    /// Serves until `stop`; then connections are told to go elsewhere, and end when their calls have ended. Returns at
-    /// once.
-    pub fn serve(&self, mut listener: Box<dyn Listener>, stop: CancellationToken) {
-        let door = self.clone();
+    /// Starts a task that accepts connections. After `stop`, clients are asked to reconnect elsewhere, and each connection closes
+    /// once its calls have finished.
+    pub fn serve(&self, mut socket: Box<dyn Listener>, stop: CancellationToken) {
+        let listener = self.clone();
         let ApiConfig { connections_max, handshakes_max, .. } = self.inner.config;
-        listener.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
+        socket.keep_alive(self.inner.config.keepalive_interval, self.inner.config.keepalive_timeout);
         let limits = ConnectionLimits { connections_max: connections_max + REFUSALS_MAX, handshakes_max };
-        let acceptor = Acceptor::new("api", listener, limits, self.inner.accept_metrics.clone(), stop);
+        let acceptor = Acceptor::new("api", socket, limits, self.inner.accept_metrics.clone(), stop);
         let tasks = &self.inner.tasks;
         let serving = acceptor.serve(tasks.clone(), "api connection", move |connection, permit, stop| {
-            let listener = door.clone();
+            let listener = listener.clone();
             async move { listener.converse(connection, &permit, stop).await }
         });
         tasks.spawn("api accept", serving);
     }
 
-    /// Connections that are served now.
+    /// The number of open connections.
     pub fn connections(&self) -> u32 {
         self.inner.open.load(Ordering::Relaxed)
     }
 
-    /// Waits, after the door was told to stop, until all clients have hung up, or until `deadline`: before, requests may be on
-    /// their way here, and answers to them. Returns how many requests and calls have not ended.
+    /// After the stop, waits until all clients have disconnected or until `deadline`, because requests and responses can be in
+    /// transit until then. Returns the number of unfinished requests and calls.
     pub async fn finished(&self, deadline: Instant) -> u32 {
         let requests = || self.inner.requests.load(Ordering::Relaxed);
         let mut busy_at = Instant::now();
@@ -200,10 +199,10 @@ impl ClientListener {
     }
 
     async fn converse(&self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
-        let (door, remote) = (&self.inner, connection.remote);
+        let (listener, remote) = (&self.inner, connection.remote);
         // Without room for them it is served all the same: the next one is refused.
-        let records = door.budget.take(RECORDS_BYTES);
-        let greeting = place.handshake(door.config.handshake_timeout, greet(connection, door.tls.as_deref()));
+        let records = listener.budget.take(RECORDS_BYTES);
+        let greeting = place.handshake(listener.config.handshake_timeout, greet(connection, listener.tls.as_deref()));
         let greeted = tokio::select! {
             biased;
             greeted = greeting => greeted,
@@ -211,23 +210,25 @@ impl ClientListener {
         };
         let client = match greeted {
             Some(Ok(client)) => client,
-            Some(Err(Silence::Gone(error))) => return tracing::debug!(%remote, %error, "a connection ended at once"),
+            Some(Err(Silence::Gone(error))) => {
+                return tracing::debug!(%remote, %error, "a connection closed before its handshake");
+            }
             Some(Err(Silence::Tls(error))) => {
-                door.metrics.refused(Refusal::Tls);
+                listener.metrics.refused(Refusal::Tls);
                 return tracing::debug!(%remote, %error, "a client's TLS handshake failed");
             }
-            None => return door.metrics.refused(Refusal::Handshake),
+            None => return listener.metrics.refused(Refusal::Handshake),
         };
         let _records = client.peer.is_encrypted.then_some(records);
-        let wants_tls = !client.peer.is_encrypted && door.tls.as_ref().is_some_and(|tls| !tls.takes_plain());
+        let wants_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.takes_plain());
         match client.protocol {
             Protocol::Http2 | Protocol::Http1 if wants_tls => self.refuse_plain(client).await,
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.refuse_tls(client).await,
             Protocol::Unknown => {
                 let (mut io, first) = (client.io, client.first);
-                tracing::debug!(%remote, ?first, "a client speaks neither HTTP/2 nor HTTP/1.1");
-                door.metrics.refused(Refusal::Protocol);
+                tracing::debug!(%remote, ?first, "a client uses neither HTTP/2 nor HTTP/1.1");
+                listener.metrics.refused(Refusal::Protocol);
                 hang_up(&mut io).await;
             }
         }
@@ -235,28 +236,28 @@ impl ClientListener {
 
     /// Serves a client that speaks HTTP, if there is room for it.
     async fn serve_client(&self, mut client: Client, stop: CancellationToken) {
-        let door = &self.inner;
-        let Some(_open) = Open::take(door) else {
+        let listener = &self.inner;
+        let Some(_open) = Open::take(listener) else {
             let message = format!("this node has {} connections already (api.connections_max)", self.connections());
             return self.refuse(client, Refusal::Connections, &message).await;
         };
-        let Some(share) = Share::new(&door.budget, &door.config) else {
+        let Some(share) = Share::new(&listener.budget, &listener.config) else {
             let message = "this node is out of memory for connections (api.memory_max)";
             return self.refuse(client, Refusal::Memory, message).await;
         };
-        let connected = door.access.connected();
+        let connected = listener.access.connected();
         client.peer.via = connected.via();
         if client.protocol == Protocol::Http2 {
-            return connection::serve(door, client, share, stop).await;
+            return connection::serve(listener, client, share, stop).await;
         }
-        door.metrics.http1_connections.inc();
-        http1::serve(door, client, share, stop).await;
+        listener.metrics.http1_connections.inc();
+        http1::serve(listener, client, share, stop).await;
     }
 
     async fn refuse_plain(&self, client: Client) {
-        const MESSAGE: &str = "this port speaks TLS (api.tls): use https://";
+        const MESSAGE: &str = "this port requires TLS (api.tls): use https://";
         self.inner.metrics.refused(Refusal::Plain);
-        tracing::debug!(remote = %client.peer.remote, "a client speaks without TLS, and is refused");
+        tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
         match client.protocol {
             Protocol::Http2 => reject::refuse(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
             _ => reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, MESSAGE).await,
@@ -267,15 +268,15 @@ impl ClientListener {
         let remote = client.peer.remote;
         self.inner.metrics.refused(Refusal::Tls);
         if !self.inner.tls_told.swap(true, Ordering::Relaxed) {
-            tracing::warn!(%remote, "a client begins with TLS, and this port has none (api.tls); this is logged once");
+            tracing::warn!(%remote, "a client started a TLS handshake, but TLS is disabled on this port (api.tls); this is logged once");
         }
-        let message = "this port speaks no TLS (api.tls): use http://";
+        let message = "this port does not use TLS (api.tls): use http://";
         reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, message).await;
     }
 
     async fn refuse(&self, client: Client, why: Refusal, message: &str) {
         self.inner.metrics.refused(why);
-        tracing::debug!(remote = %client.peer.remote, message, "a connection is refused");
+        tracing::debug!(remote = %client.peer.remote, message, "rejected a connection");
         match client.protocol {
             Protocol::Http2 => reject::refuse(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
             _ => reject::refuse_http1(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
@@ -287,9 +288,9 @@ impl ClientListener {
 struct Open(Arc<Inner>);
 
 impl Open {
-    fn take(door: &Arc<Inner>) -> Option<Open> {
-        let more = |open: u32| (open < door.config.connections_max).then_some(open + 1);
-        door.open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Open(door.clone()))
+    fn take(listener: &Arc<Inner>) -> Option<Open> {
+        let more = |open: u32| (open < listener.config.connections_max).then_some(open + 1);
+        listener.open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Open(listener.clone()))
     }
 }
 

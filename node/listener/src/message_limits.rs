@@ -1,5 +1,7 @@
-//! The messages of a request of Weft's own, looked at as their bytes pass by. What is too large is refused before it is
-//! kept, and what would grow a hundredfold when it is decoded before that is done: an entry of two bytes becomes an event.
+//! Enforces limits on messages to Weft's own API while their bytes stream in.
+//!
+//! An oversized message is rejected before it is buffered. Entries are counted before decoding, because two bytes can decode to an
+//! event.
 
 use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
@@ -56,7 +58,7 @@ pub(super) struct Messages {
     /// Bytes of the message that are to come.
     left: usize,
     entries: Entries,
-    /// Room for the bytes of a large message, until the next one begins: then it is out of the door's hands.
+    /// Memory reserved for a large message. It is released when the next message starts.
     held: Option<MemoryGrant>,
 }
 
@@ -125,7 +127,7 @@ impl Messages {
                     ErrorCode::Overloaded,
                     "api.memory_max",
                     self.budget.bytes_max().unsigned_abs(),
-                    "this node has no memory for a large request: send it again later, or to another node",
+                    "this node has no memory for a large request: retry later, or on another node",
                 )));
             }
             if counted {
@@ -141,11 +143,12 @@ impl Messages {
         let [compressed, length @ ..] = self.head;
         let length = u32::from_be_bytes(length);
         if u64::from(length) > self.bytes_max {
-            let message = format!("a message of {length} bytes; at most {} are taken ({})", self.bytes_max, self.limit);
+            let message =
+                format!("the message has {length} bytes; at most {} are allowed ({})", self.bytes_max, self.limit);
             return Err(status(over(ErrorCode::TooLarge, self.limit, self.bytes_max, message)));
         }
         if compressed != 0 {
-            let message = "a message of the request is compressed: Weft's own API takes none";
+            let message = "the request message is compressed, but Weft's own API does not support gRPC compression";
             return Err(status(error(ErrorCode::InvalidArgument, message)));
         }
         (self.head_bytes, self.left) = (0, length as usize);
@@ -156,7 +159,7 @@ impl Messages {
 }
 
 fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {
-    let message = format!("a message of the request has more entries than {limit} allows: {max}");
+    let message = format!("the request message has more entries than {limit} allows: {max}");
     status(over(ErrorCode::TooLarge, *limit, *max as u64, message))
 }
 

@@ -1,4 +1,4 @@
-//! What the door for clients counts.
+//! Metrics of the client listener.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::EncodeLabelValue;
@@ -18,9 +18,9 @@ pub(super) enum Refusal {
     Memory,
     /// `api.handshake_timeout` or `api.handshakes_max`.
     Handshake,
-    /// A TLS handshake that failed, or where the port has no TLS.
+    /// The TLS handshake failed, or the port has no TLS.
     Tls,
-    /// It speaks without TLS, and the port has it.
+    /// The client sent plaintext to a TLS port.
     Plain,
     /// Neither HTTP/2 nor HTTP/1.1.
     Protocol,
@@ -37,7 +37,7 @@ pub(super) enum Ending {
     Stalled,
     /// `api.resets_burst` and `api.resets_per_second`.
     Resets,
-    /// It broke HTTP/2.
+    /// The client violated HTTP/2.
     Protocol,
 }
 
@@ -51,41 +51,41 @@ struct Ended {
     reason: Ending,
 }
 
-/// Metrics of the door. Cheap to clone.
+/// Metrics of the client listener. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct ListenerMetrics {
     refused: Family<Refused, Counter>,
     ended: Family<Ended, Counter>,
-    /// Requests of Weft's own services.
+    /// Requests to Weft's own services.
     pub requests: Counter,
-    /// Calls of users' services.
+    /// Calls to users' services.
     pub calls: Counter,
-    /// Requests and calls that are open.
+    /// Requests and calls in flight.
     pub open: Gauge,
-    /// Requests and calls refused for lack of memory.
+    /// Requests and calls rejected for lack of memory.
     pub requests_refused: Counter,
-    /// Requests and calls refused for the size of their headers.
+    /// Requests and calls rejected for the size of their headers.
     pub headers_refused: Counter,
-    /// Messages of Weft's own requests refused for their size, their entries or lack of memory.
+    /// Messages to Weft's own services rejected for their size, their entry count or lack of memory.
     pub messages_refused: Counter,
-    /// Answers given up because their client took none of them.
+    /// Responses aborted because the client stopped reading.
     pub stalled: Counter,
     /// Subscriptions that were closed because their client did not read.
     pub slow_consumers: Counter,
     /// HTTP/1.1 connections.
     pub http1_connections: Counter,
-    /// Requests that are no gRPC.
+    /// Non-gRPC requests.
     pub http_requests: Counter,
-    /// Windows that could not grow for lack of memory.
+    /// Flow-control windows that could not grow for lack of memory.
     pub windows_short: Counter,
-    /// Bytes taken from `api.memory_max`.
+    /// Bytes in use out of `api.memory_max`.
     pub memory_bytes: Gauge,
-    /// Those of the port's certificate.
+    /// Metrics of the port's certificate.
     pub certificate: CertificateMetrics,
 }
 
 impl ListenerMetrics {
-    /// Those of a door with this memory.
+    /// Metrics that report the use of `budget`.
     pub(super) fn over(budget: &MemoryBudget) -> ListenerMetrics {
         ListenerMetrics { memory_bytes: budget.shown(), ..ListenerMetrics::default() }
     }
@@ -108,50 +108,66 @@ impl ListenerMetrics {
         self.ended.get_or_create(&Ended { reason }).get()
     }
 
-    /// Makes them visible under `weft_api_*`.
+    /// Registers the `weft_api_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_api_refused", "Connections not served, by reason", self.refused.clone());
-        registry.register("weft_api_ended", "Connections ended by the node, by reason", self.ended.clone());
-        registry.register("weft_api_requests", "Requests of Weft's own services", self.requests.clone());
-        registry.register("weft_api_calls", "Calls of users' services", self.calls.clone());
-        registry.register("weft_api_open", "Requests and calls open now", self.open.clone());
+        registry.register("weft_api_refused", "Number of client connections rejected, by reason", self.refused.clone());
+        registry.register(
+            "weft_api_ended",
+            "Number of client connections closed by the node, by reason",
+            self.ended.clone(),
+        );
+        registry.register("weft_api_requests", "Number of requests to Weft's own gRPC services", self.requests.clone());
+        registry.register("weft_api_calls", "Number of gRPC calls received for users' services", self.calls.clone());
+        registry.register(
+            "weft_api_open",
+            "Number of requests and calls in flight on the client port",
+            self.open.clone(),
+        );
         registry.register(
             "weft_api_requests_refused",
-            "Requests and calls refused for lack of memory (api.memory_max)",
+            "Number of requests and calls rejected for lack of memory (api.memory_max)",
             self.requests_refused.clone(),
         );
         registry.register(
             "weft_api_headers_refused",
-            "Requests and calls whose metadata is larger than api.header_bytes_max",
+            "Number of requests and calls rejected because their headers exceed api.header_bytes_max",
             self.headers_refused.clone(),
         );
         registry.register(
             "weft_api_messages_refused",
-            "Messages refused for their size, their entries or lack of memory",
+            "Number of request messages rejected for their size, their entry count or lack of memory",
             self.messages_refused.clone(),
         );
         registry.register(
             "weft_api_stalled",
-            "Answers given up because their client took none of them (api.stream_write_timeout)",
+            "Number of responses aborted because the client read nothing for api.stream_write_timeout",
             self.stalled.clone(),
         );
-        registry.register("weft_api_http1_connections", "HTTP/1.1 connections", self.http1_connections.clone());
+        registry.register(
+            "weft_api_http1_connections",
+            "Number of HTTP/1.1 client connections accepted",
+            self.http1_connections.clone(),
+        );
         registry.register(
             "weft_api_pages",
-            "HTTP/1.1 connections (deprecated: use weft_api_http1_connections_total)",
+            "Number of HTTP/1.1 client connections accepted (deprecated: use weft_api_http1_connections_total)",
             self.http1_connections.clone(),
         );
         registry.register(
             "weft_shard_slow_consumers",
-            "gRPC subscriptions closed because the client read nothing for api.stream_write_timeout",
+            "Number of gRPC subscriptions closed because the client read nothing for api.stream_write_timeout",
             self.slow_consumers.clone(),
         );
-        registry.register("weft_api_http_requests", "HTTP requests that are no gRPC", self.http_requests.clone());
+        registry.register(
+            "weft_api_http_requests",
+            "Number of non-gRPC requests on the client port",
+            self.http_requests.clone(),
+        );
         registry.register(
             "weft_api_windows_short",
-            "Windows that could not grow for lack of memory",
+            "Number of times a flow-control window could not grow for lack of memory (api.memory_max)",
             self.windows_short.clone(),
         );
-        registry.register("weft_api_memory_bytes", "Bytes taken from api.memory_max", self.memory_bytes.clone());
+        registry.register("weft_api_memory_bytes", "Bytes in use out of api.memory_max", self.memory_bytes.clone());
     }
 }

@@ -1,4 +1,4 @@
-//! Tells a client why it is not served, in its protocol, at next to no cost.
+//! Sends a rejected client the reason, in its own protocol and at minimal cost.
 //!
 //! Source: RFC 9113 §7.
 

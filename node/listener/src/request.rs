@@ -1,4 +1,4 @@
-//! Where a request goes: Weft's own services, or a user's.
+//! Dispatches a request to Weft's own services or to a user's service.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,24 +20,24 @@ use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
 /// Runs a call or a publish stream `beside` its connection: they do little else than hand it what they get. Any other request is a task of
 /// its own. False: there was no memory for it.
 pub(super) fn dispatch(
-    door: &Arc<Inner>,
+    listener: &Arc<Inner>,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
     beside: &Bundle,
 ) -> bool {
     if websocket::is_asked(&request) {
-        websocket::dispatch(door, request, respond, peer.clone());
+        websocket::dispatch(listener, request, respond, peer.clone());
         return true;
     }
-    if !grpc_checks::is_for_grpc(&request, |request| (door.takes)(request.uri(), request.headers())) {
-        http_requests::dispatch(door, request, respond, peer.clone());
+    if !grpc_checks::is_for_grpc(&request, |request| (listener.takes)(request.uri(), request.headers())) {
+        http_requests::dispatch(listener, request, respond, peer.clone());
         return true;
     }
     let headers_bytes = request_bytes(request.uri(), request.headers());
-    if headers_bytes as u64 > door.config.header_bytes_max.as_u64() {
-        door.metrics.headers_refused.inc();
-        too_large(headers_bytes, door.config.header_bytes_max.as_u64(), &mut respond);
+    if headers_bytes as u64 > listener.config.header_bytes_max.as_u64() {
+        listener.metrics.headers_refused.inc();
+        too_large(headers_bytes, listener.config.header_bytes_max.as_u64(), &mut respond);
         return true;
     }
     if let Some(refusal) = grpc_checks::refusal(&request) {
@@ -50,18 +50,18 @@ pub(super) fn dispatch(
         }
         return true;
     }
-    let Some(grant) = budget::request(&door.budget, headers_bytes, &door.config) else {
-        door.metrics.requests_refused.inc();
+    let Some(grant) = budget::request(&listener.budget, headers_bytes, &listener.config) else {
+        listener.metrics.requests_refused.inc();
         // Says that nothing was looked at: the client may send it again, here or elsewhere.
         respond.send_reset(Reason::REFUSED_STREAM);
         return false;
     };
-    let open = Open::new(door.clone(), grant);
+    let open = Open::new(listener.clone(), grant);
     let is_own = builtin::is_own(request.uri().path());
-    let caller = caller(door, request.headers_mut(), peer);
+    let caller = caller(listener, request.headers_mut(), peer);
     // Only Weft's own paths are looked at there.
     let caller = caller.and_then(|caller| {
-        builtin::check_known(&door.access, &caller, request.uri().path())?;
+        builtin::check_known(&listener.access, &caller, request.uri().path())?;
         Ok(caller)
     });
     let caller = match caller {
@@ -72,31 +72,37 @@ pub(super) fn dispatch(
         }
     };
     if is_own {
-        door.metrics.requests.inc();
+        listener.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
-        let serving = Stage::Door.of(open.during(builtin::serve(door.clone(), request, respond, caller, peer.remote)));
+        let serving = Stage::TestListener.of(open.during(builtin::serve(
+            listener.clone(),
+            request,
+            respond,
+            caller,
+            peer.remote,
+        )));
         match is_publish_stream {
             true => beside.spawn(serving),
-            false => door.tasks.spawn("api request", serving),
+            false => listener.tasks.spawn("api request", serving),
         }
     } else {
-        door.metrics.calls.inc();
-        beside.spawn(Stage::Call.of(open.during((door.calls)(request, respond, caller))));
+        listener.metrics.calls.inc();
+        beside.spawn(Stage::Call.of(open.during((listener.calls)(request, respond, caller))));
     }
     true
 }
 
 /// Held while a request is open.
 pub(super) struct Open {
-    door: Arc<Inner>,
+    listener: Arc<Inner>,
     _counted: GaugeGuard,
     _grant: MemoryGrant,
 }
 
 impl Open {
-    pub(super) fn new(door: Arc<Inner>, grant: MemoryGrant) -> Open {
-        door.requests.fetch_add(1, Ordering::Relaxed);
-        Open { _counted: GaugeGuard::new(door.metrics.open.clone()), _grant: grant, door }
+    pub(super) fn new(listener: Arc<Inner>, grant: MemoryGrant) -> Open {
+        listener.requests.fetch_add(1, Ordering::Relaxed);
+        Open { _counted: GaugeGuard::new(listener.metrics.open.clone()), _grant: grant, listener }
     }
 
     async fn during(self, work: impl Future<Output = ()>) {
@@ -106,7 +112,7 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.door.requests.fetch_sub(1, Ordering::Relaxed);
+        self.listener.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -126,8 +132,8 @@ fn refuse(refusal: Error, respond: &mut SendResponse<Bytes>) {
 ///
 /// # Errors
 /// As of `Access::of_request`.
-pub(super) fn caller(door: &Inner, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
-    let caller = door.access.of_request(headers, peer.certified.as_ref(), peer.remote)?;
+pub(super) fn caller(listener: &Inner, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
+    let caller = listener.access.of_request(headers, peer.certified.as_ref(), peer.remote)?;
     let caller = Caller { via: peer.via.clone(), ..caller };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };

@@ -1,4 +1,4 @@
-//! What a client speaks, by the first bytes that it sends.
+//! Detects a client's protocol from its first bytes.
 
 use std::io;
 
@@ -30,7 +30,7 @@ impl std::fmt::Debug for First {
 pub(super) enum Protocol {
     Http2,
     Http1,
-    /// A handshake, which this port does not take.
+    /// A TLS handshake.
     Tls,
     Unknown,
 }

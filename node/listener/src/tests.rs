@@ -54,9 +54,9 @@ impl Listener for Streams {
     }
 }
 
-/// A door with a health service of its own; calls are echoed (`ECHO`), answered without end (`POUR`), or not read (`DEAF`).
+/// A listener with a health service of its own; calls are echoed (`ECHO`), answered without end (`POUR`), or not read (`DEAF`).
 struct House {
-    door: ClientListener,
+    listener: ClientListener,
     connect: mpsc::Sender<DuplexStream>,
     stop: CancellationToken,
     /// Closes the connections of all clients.
@@ -89,16 +89,16 @@ impl House {
             );
         let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
         let serves = ClientRoutes { routes: Routes::new(health), calls, http, takes: Arc::new(|_, _| false), access };
-        let door = ClientListener::new(serves, budget, config, tls, tasks.clone());
+        let listener = ClientListener::new(serves, budget, config, tls, tasks.clone());
         let (connect, streams) = mpsc::channel(1);
         let stop = CancellationToken::new();
-        door.serve(Box::new(Streams(streams)), stop.clone());
-        House { door, connect, stop, hang_up: CancellationToken::new(), tasks }
+        listener.serve(Box::new(Streams(streams)), stop.clone());
+        House { listener, connect, stop, hang_up: CancellationToken::new(), tasks }
     }
 
     async fn connect(&self) -> DuplexStream {
         let (near, far) = tokio::io::duplex(1 << 16);
-        self.connect.send(far).await.expect("the door accepts");
+        self.connect.send(far).await.expect("the listener accepts");
         near
     }
 
@@ -112,10 +112,10 @@ impl House {
     }
 
     fn metrics(&self) -> &ListenerMetrics {
-        &self.door.inner.metrics
+        &self.listener.inner.metrics
     }
 
-    /// Clients hang up; waits until nothing is held of any connection: what is left is the door's own task.
+    /// Clients hang up; waits until nothing is held of any connection: what is left is the listener's own task.
     async fn becomes_clean(&self) {
         self.hang_up.cancel();
         self.becomes(|house| house.held() == (0, 0, 0, 1)).await;
@@ -124,7 +124,7 @@ impl House {
     /// Connections, requests, bytes and tasks.
     fn held(&self) -> (u32, i64, i64, usize) {
         let metrics = self.metrics();
-        (self.door.connections(), metrics.open.get(), metrics.memory_bytes.get(), self.tasks.count())
+        (self.listener.connections(), metrics.open.get(), metrics.memory_bytes.get(), self.tasks.count())
     }
 
     async fn becomes(&self, wanted: impl Fn(&House) -> bool) {
@@ -176,7 +176,7 @@ async fn call(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, ca
     let _ = out.data(Bytes::new(), true).await;
 }
 
-/// Sends bytes and returns all that comes until the door closes.
+/// Sends bytes and returns all that comes until the listener closes.
 async fn say_to(house: &House, bytes: &[u8]) -> String {
     let mut stream = house.connect().await;
     stream.write_all(bytes).await.expect("it is read");
@@ -311,9 +311,9 @@ async fn other_protocols_get_a_page_or_nothing() {
     assert!(unread.starts_with("HTTP/1.1 405") && unread.contains("connection: close"), "{unread}");
     let unreadable = say(b"GET /a>b HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(unreadable.starts_with("HTTP/1.1 400") && unreadable.contains("percent-encoding"), "{unreadable}");
-    // More than the door has to read to know: the connection ends in order all the same.
+    // More than the listener has to read to know: the connection ends in order all the same.
     let encrypted = say(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;
-    assert!(encrypted.starts_with("HTTP/1.1 400") && encrypted.contains("no TLS"), "{encrypted}");
+    assert!(encrypted.starts_with("HTTP/1.1 400") && encrypted.contains("does not use TLS"), "{encrypted}");
     assert_eq!(say(b"INVALID CONNECTION PREFACE\r\n\r\n").await, "");
     let refused = [Refusal::Tls, Refusal::Protocol].map(|reason| house.metrics().refused_count(reason));
     assert_eq!(refused, [1, 1]);

@@ -1,4 +1,4 @@
-//! Slows clients whose requests are refused: many come again at once, and each refusal costs work that others need.
+//! Slows down clients whose requests are rejected, because immediate retries take CPU time from other clients.
 
 use parking_lot::Mutex;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! WebSockets over HTTP/2: within the node each is one over HTTP/1.1, so whatever serves those serves these.
+//! Translates WebSockets over HTTP/2 into HTTP/1.1 upgrades, so that the same handlers serve both.
 //!
 //! Source: RFC 8441.
 
@@ -48,21 +48,28 @@ pub(super) fn is_asked<T>(request: &Request<T>) -> bool {
 }
 
 /// Runs a WebSocket as a task of its own.
-pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, peer: Peer) {
-    let admitted = http_requests::admit(door, &request).and_then(|open| {
-        let room = door.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(door))?;
+pub(super) fn dispatch(
+    listener: &Arc<Inner>,
+    request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    peer: Peer,
+) {
+    let admitted = http_requests::admit(listener, &request).and_then(|open| {
+        let room = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
         // Behind it may be a connection to an instance: there are as many of those as clients have connections of their own.
-        let place = Open::take(door).ok_or_else(|| no_place(door))?;
+        let place = Open::take(listener).ok_or_else(|| no_place(listener))?;
         Ok((open, room, place))
     });
-    let (door, tasks) = (door.clone(), door.tasks.clone());
+    let (listener, tasks) = (listener.clone(), listener.tasks.clone());
     let serving = async move {
         let ended = match admitted {
-            Ok(_held) => serve(&door, request, &mut respond, peer).await,
-            Err(refusal) => body::send(refusal.into_response(), &mut respond, door.config.stream_write_timeout).await,
+            Ok(_held) => serve(&listener, request, &mut respond, peer).await,
+            Err(refusal) => {
+                body::send(refusal.into_response(), &mut respond, listener.config.stream_write_timeout).await
+            }
         };
         if ended == Err(BodySendError::Stalled) {
-            door.metrics.stalled.inc();
+            listener.metrics.stalled.inc();
             respond.send_reset(h2::Reason::CANCEL);
         }
     };
@@ -70,26 +77,26 @@ pub(super) fn dispatch(door: &Arc<Inner>, request: Request<RecvStream>, mut resp
 }
 
 /// Counts and says that there are as many connections as there may be.
-fn no_place(door: &Inner) -> Problem {
+fn no_place(listener: &Inner) -> Problem {
     const LIMIT: &str = "api.connections_max";
-    door.metrics.refused(Refusal::Connections);
-    let max = door.config.connections_max;
-    let message = format!("this node has {max} connections already, with WebSockets over HTTP/2 ({LIMIT})");
+    listener.metrics.refused(Refusal::Connections);
+    let max = listener.config.connections_max;
+    let message = format!("this node has {max} connections already, including WebSockets over HTTP/2 ({LIMIT})");
     over(ErrorCode::Overloaded, LIMIT, max.into(), message).into()
 }
 
 /// Brings a request to the router over a connection of memory, and what both say to each other.
 async fn serve(
-    door: &Arc<Inner>,
+    listener: &Arc<Inner>,
     request: Request<RecvStream>,
     respond: &mut SendResponse<Bytes>,
     peer: Peer,
 ) -> Result<(), BodySendError> {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
-    let (served, timeout) = (door.clone(), door.config.stream_write_timeout);
+    let (served, timeout) = (listener.clone(), listener.config.stream_write_timeout);
     let service = service_fn(move |request: Request<Incoming>| {
-        let (door, peer) = (served.clone(), peer.clone());
-        async move { Ok::<_, Infallible>(http_requests::answer(&door, request, &peer).await) }
+        let (listener, peer) = (served.clone(), peer.clone());
+        async move { Ok::<_, Infallible>(http_requests::answer(&listener, request, &peer).await) }
     });
     let server = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
     let client = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
@@ -105,7 +112,7 @@ async fn serve(
         match http_requests::unless_gone(asked, respond).await.ok_or(BodySendError::Gone)? {
             Ok(answer) => talk(answer, said, respond, timeout).await,
             Err(error) => {
-                let message = format!("the request is not good: {error}");
+                let message = format!("the request is invalid: {error}");
                 let refusal = Problem::of_http(StatusCode::BAD_REQUEST, message).into_response();
                 body::send(refusal, respond, timeout).await
             }
@@ -153,7 +160,7 @@ async fn talk(
     let Some(opened) = opened else {
         if head.status.is_informational() || head.status.is_success() {
             // Over HTTP/2 that would say that it is open.
-            let refusal = Problem::of_http(StatusCode::BAD_REQUEST, "this path speaks no WebSocket: ask for it by GET");
+            let refusal = Problem::of_http(StatusCode::BAD_REQUEST, "this path does not support WebSocket: use GET");
             return body::send(refusal.into_response(), respond, timeout).await;
         }
         // It is refused, and the client told why.

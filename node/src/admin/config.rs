@@ -1,4 +1,4 @@
-//! What operators can set: `[admin]` in weft.toml.
+//! The `[admin]` section of the configuration.
 
 use std::time::Duration;
 
@@ -6,32 +6,33 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_tls::ServerTlsConfig;
 
-/// The door for operators.
+/// Settings of the admin listener.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdminConfig {
-    /// TLS of the port.
+    /// TLS on the admin port.
     pub tls: ServerTlsConfig,
-    /// Connections open at once; one more waits.
+    /// Maximum number of connections. Further connections wait.
     pub connections_max: u32,
-    /// Of these, clients that have said nothing or not made their TLS handshake; when one more comes, the oldest goes.
+    /// Maximum number of connections that have not sent their first bytes or completed the TLS handshake. A new one displaces the
+    /// oldest.
     pub handshakes_max: u32,
-    /// Bytes of a request's headers.
+    /// Maximum total size of a request's headers.
     pub headers_bytes_max: ByteSize,
-    /// A client that has not made its TLS handshake, or sent its request's headers, after this is cut off.
+    /// Time that a client has to complete the TLS handshake or to send a request's headers.
     #[serde(with = "humantime_serde")]
     pub headers_timeout: Duration,
-    /// A connection is closed in order after this, so that none is held for ever.
+    /// A connection is closed gracefully at this age, so that no client holds a slot permanently.
     #[serde(with = "humantime_serde")]
     pub connection_lifetime: Duration,
-    /// And cut off when it does not end within this: a client that never reads.
+    /// A connection is aborted if its graceful close takes longer than this.
     #[serde(with = "humantime_serde")]
     pub close_timeout: Duration,
-    /// Whether the console is there, at /console. Unless access is enforced, whoever reaches this port sees events, can publish some
-    /// and call services.
+    /// Whether to serve the web console at `/console`. Unless access control is enforced, anyone who can reach the port can then
+    /// read and publish events and call services.
     pub console: bool,
-    /// Domain names under which browsers may open it. Addresses and names without a dot need not be listed; any other name may be
-    /// that of a web site that was made to lead here.
+    /// Domain names under which browsers can open the console. IP addresses and names without a dot are always allowed. Other names
+    /// are rejected to prevent DNS rebinding.
     pub console_hosts: Vec<String>,
 }
 
@@ -77,9 +78,10 @@ impl AdminConfig {
             }
         }
         match self.console_hosts.iter().find(|name| name.is_empty() || name.contains([':', '/'])) {
-            Some(name) => {
-                Err(format!("admin.console_hosts has {name:?}, but must have names alone, as \"weft.example.com\""))
-            }
+            Some(name) => Err(format!(
+                "admin.console_hosts has {name:?}, but each entry must be a host name such as \
+                 \"weft.example.com\""
+            )),
             None => Ok(()),
         }
     }

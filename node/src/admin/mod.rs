@@ -1,4 +1,4 @@
-//! The door for operators: HTTP/1.1 with /livez, /readyz, /metrics and /debug/view, and the way to the console.
+//! The admin listener: `/livez`, `/readyz`, `/metrics`, `/debug/view` and the console, over HTTP/1.1.
 
 mod config;
 mod pages;
@@ -56,7 +56,7 @@ impl LocalReplicas for ReplicaManager {
     }
 }
 
-/// The door. Cheap to clone.
+/// The listener. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AdminListener {
     host: Arc<dyn Host>,
@@ -75,7 +75,7 @@ pub(crate) struct AdminListener {
 }
 
 impl AdminListener {
-    /// A door over a node's handles; registers the process's metrics. Once `draining` is cancelled, the node is
+    /// A listener over a node's handles; registers the process's metrics. Once `draining` is cancelled, the node is
     /// not ready. Requests below /console go to `console`.
     pub(crate) fn new(
         host: Arc<dyn Host>,
@@ -139,7 +139,9 @@ impl AdminListener {
         };
         let (io, is_encrypted) = match opened {
             Some(Ok(opened)) => opened,
-            Some(Err(error)) => return tracing::debug!(%remote, %error, "an operator's connection did not come up"),
+            Some(Err(error)) => {
+                return tracing::debug!(%remote, %error, "an admin connection failed during its handshake");
+            }
             None => return self.secure.late(),
         };
         let headers_bytes_max = usize::try_from(config.headers_bytes_max.as_u64()).unwrap_or(usize::MAX);
@@ -170,7 +172,7 @@ impl AdminListener {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%remote, %error, "an operator's connection ended");
+            tracing::debug!(%remote, %error, "an admin connection failed");
         }
     }
 
@@ -208,7 +210,7 @@ impl AdminListener {
                 let view = self.view.borrow().clone();
                 page(StatusCode::OK, "application/json", pages::view(&view).to_string())
             }
-            _ => text(StatusCode::NOT_FOUND, "there are /livez, /readyz, /metrics, /debug/view and /console\n"),
+            _ => text(StatusCode::NOT_FOUND, "not found; use /livez, /readyz, /metrics, /debug/view or /console\n"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The view as JSON, for people who look for a fault. Ids are hex strings: JSON's numbers lose their last digits.
+//! The cluster view as JSON, for debugging. IDs are hex strings, because JSON numbers would lose their last digits.
 
 use serde_json::{Value, json};
 use weft_cluster::ids::{InstanceId, NodeId, ShardId};

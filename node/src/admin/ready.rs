@@ -1,4 +1,4 @@
-//! When a node is ready for clients.
+//! The readiness check behind `/readyz`.
 
 use weft_cluster::ids::{NodeId, ShardId};
 use weft_cluster::operate::Leader;
@@ -19,7 +19,11 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
         return Err(reason);
     }
     if view.registry.cluster_id() == 0 {
-        return Err("the registry is not known here yet: the cluster is not founded, or no node of it was met".into());
+        return Err(
+            "the registry is not known here yet: the cluster is not bootstrapped, or this node has not reached a \
+         member"
+                .into(),
+        );
     }
     if view.registry.node(view.me).is_none() {
         return Err(format!("node {} is not registered in the cluster yet", view.name_of(view.me)));
@@ -31,8 +35,8 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<
         let shard = ShardId(row.shard);
         match replicas.leader(shard) {
             Leader::Known(_) => {}
-            Leader::Unknown => return Err(format!("shard {} has no leader that this node knows", shard.0)),
-            Leader::NotHere => return Err(format!("the replica of shard {} has not started here", shard.0)),
+            Leader::Unknown => return Err(format!("shard {} has no known leader", shard.0)),
+            Leader::NotHere => return Err(format!("the replica of shard {} has not started on this node", shard.0)),
         }
     }
     links(view, replicas)

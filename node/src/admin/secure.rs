@@ -1,4 +1,4 @@
-//! How a connection of an operator begins: within TLS, or without.
+//! The start of an admin connection, with or without TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ const PROBED: [&str; 2] = ["/livez", "/readyz"];
 enum Refusal {
     /// Its TLS handshake failed, or the port has no TLS.
     Tls,
-    /// It speaks without TLS, and the port has it.
+    /// The client sent plaintext to a TLS port.
     Plain,
-    /// `admin.headers_timeout` or `admin.handshakes_max`, before it has begun to speak.
+    /// `admin.headers_timeout` or `admin.handshakes_max`, before the first request.
     Handshake,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Secure {
 }
 
 impl AdminListener {
-    /// The door with TLS, whose certificate is kept up to date. `tasks`: where clients' work is done.
+    /// The listener with TLS, whose certificate is kept up to date. `tasks`: where clients' work is done.
     pub(crate) fn behind(mut self, tls: Option<Arc<ServerTls>>, look: Arc<Notify>, tasks: Tasks) -> AdminListener {
         if let Some(tls) = tls {
             let metrics = self.secure.certificate.clone();
@@ -62,7 +62,11 @@ impl AdminListener {
 
 impl Secure {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_admin_refused", "Clients not served, by reason", self.refused.clone());
+        registry.register(
+            "weft_admin_refused",
+            "Number of admin connections rejected, by reason",
+            self.refused.clone(),
+        );
     }
 
     /// Makes the TLS handshake if a client begins with one. Returns its bytes, and whether they are encrypted.
@@ -91,7 +95,8 @@ impl Secure {
             (true, None) => {
                 self.count(Refusal::Tls);
                 if !self.told.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(%remote, "a client of the admin port begins with TLS, and it has none (admin.tls); this is logged once");
+                    tracing::warn!(%remote, "a client started a TLS handshake, but TLS is disabled on the admin port (admin.tls); \
+                     this is logged once");
                 }
                 // It gets the answer of HTTP to what is none, by which every client knows.
                 Ok((Box::new(Ahead::new(read, io)), false))
@@ -107,7 +112,7 @@ impl Secure {
             return None;
         }
         self.count(Refusal::Plain);
-        Some(text(StatusCode::BAD_REQUEST, "this port speaks TLS (admin.tls): use https://\n"))
+        Some(text(StatusCode::BAD_REQUEST, "this port requires TLS (admin.tls): use https://\n"))
     }
 
     /// A client is not waited for any more.

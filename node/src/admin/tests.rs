@@ -63,7 +63,7 @@ impl Listener for Streams {
     }
 }
 
-struct Door {
+struct TestListener {
     connect: mpsc::Sender<DuplexStream>,
     view: watch::Sender<Arc<ClusterView>>,
     replicas: Arc<Fake>,
@@ -71,12 +71,12 @@ struct Door {
     tasks: Tasks,
 }
 
-impl Door {
-    fn open(state: RegistryState, leaders: &[(u32, Option<u64>)]) -> Door {
-        Door::behind(None, state, leaders)
+impl TestListener {
+    fn open(state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
+        TestListener::behind(None, state, leaders)
     }
 
-    fn behind(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> Door {
+    fn behind(tls: Option<Arc<ServerTls>>, state: RegistryState, leaders: &[(u32, Option<u64>)]) -> TestListener {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let tasks = Tasks::new(host.clone());
         let (view, receiver) = watch::channel(Arc::new(view(state)));
@@ -96,19 +96,19 @@ impl Door {
         let admin = admin.behind(tls, Arc::default(), tasks.for_clients());
         let (connect, streams) = mpsc::channel(1);
         admin.serve(Box::new(Streams(streams)), &tasks, CancellationToken::new());
-        Door { connect, view, replicas, draining, tasks }
+        TestListener { connect, view, replicas, draining, tasks }
     }
 
     async fn connect(&self) -> DuplexStream {
         let (near, far) = tokio::io::duplex(1 << 16);
-        self.connect.send(far).await.expect("the door accepts");
+        self.connect.send(far).await.expect("the listener accepts");
         near
     }
 
-    /// Sends raw bytes and returns all that comes until the door closes.
+    /// Sends raw bytes and returns all that comes until the listener closes.
     async fn send(&self, request: &str) -> String {
         let mut stream = self.connect().await;
-        stream.write_all(request.as_bytes()).await.expect("the door reads");
+        stream.write_all(request.as_bytes()).await.expect("the listener reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("an answer");
         answer
@@ -165,32 +165,33 @@ fn founded() -> RegistryState {
 
 #[tokio::test]
 async fn pages_are_served() {
-    let door = Door::open(founded(), &[(0, Some(2)), (1, Some(1))]);
-    assert_eq!(door.get("/livez").await, (200, "ok\n".into()));
-    assert_eq!(door.get("/readyz").await, (200, "ready\n".into()));
-    let (status, page) = door.get("/metrics").await;
+    let listener = TestListener::open(founded(), &[(0, Some(2)), (1, Some(1))]);
+    assert_eq!(listener.get("/livez").await, (200, "ok\n".into()));
+    assert_eq!(listener.get("/readyz").await, (200, "ready\n".into()));
+    let (status, page) = listener.get("/metrics").await;
     assert!(status == 200 && page.contains("weft_build_info{") && page.contains("weft_node_open_files"), "{page}");
-    let (status, page) = door.get("/debug/view").await;
+    let (status, page) = listener.get("/debug/view").await;
     let page: serde_json::Value = serde_json::from_str(&page).expect("JSON");
     assert_eq!(status, 200);
     assert_eq!(page["registry"]["leader"], "n2");
     assert_eq!(page["members"][0]["state"], "alive");
     assert_eq!(page["shards"][1]["replicas"][0]["node"], "n1");
-    assert_eq!(door.get("/other").await.0, 404);
-    let posted = door.send("POST /livez HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
+    assert_eq!(listener.get("/other").await.0, 404);
+    let posted =
+        listener.send("POST /livez HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
     assert!(posted.starts_with("HTTP/1.1 405"), "{posted}");
-    door.tasks.stop(Duration::from_secs(1)).await;
+    listener.tasks.stop(Duration::from_secs(1)).await;
 }
 
 #[tokio::test]
 async fn without_tls_a_port_that_has_it_answers_probes_alone() {
     let port = Port::new(TestHost::new(MemoryDisk::default(), 2));
-    let door = Door::behind(Some(port.tls(&[HTTP1])), founded(), &[(0, Some(2)), (1, Some(1))]);
-    assert_eq!(door.get("/livez").await.0, 200);
-    assert_eq!(door.get("/readyz").await.0, 200);
-    let (status, told) = door.get("/metrics").await;
+    let listener = TestListener::behind(Some(port.tls(&[HTTP1])), founded(), &[(0, Some(2)), (1, Some(1))]);
+    assert_eq!(listener.get("/livez").await.0, 200);
+    assert_eq!(listener.get("/readyz").await.0, 200);
+    let (status, told) = listener.get("/metrics").await;
     assert!(status == 400 && told.contains("use https://"), "{status} {told}");
-    let mut io = port.connect(door.connect().await, &[HTTP1]).await.expect("a handshake");
+    let mut io = port.connect(listener.connect().await, &[HTTP1]).await.expect("a handshake");
     io.write_all(b"GET /metrics HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").await.expect("it is read");
     let mut page = String::new();
     io.read_to_string(&mut page).await.expect("closed in order");
@@ -201,43 +202,43 @@ async fn without_tls_a_port_that_has_it_answers_probes_alone() {
 
 #[tokio::test]
 async fn readiness_says_what_is_missing() {
-    let door = Door::open(RegistryState::default(), &[(0, Some(2)), (1, None)]);
+    let listener = TestListener::open(RegistryState::default(), &[(0, Some(2)), (1, None)]);
     let becomes = async |state, status, part: &str| {
-        door.view.send_replace(Arc::new(view(state)));
-        let (got, reason) = door.get("/readyz").await;
+        listener.view.send_replace(Arc::new(view(state)));
+        let (got, reason) = listener.get("/readyz").await;
         assert!(got == status && reason.contains(part), "{got} {reason:?} lacks {part:?}");
         assert_eq!(reason.lines().count(), 1);
     };
     becomes(RegistryState::default(), 503, "registry is not known").await;
     becomes(RegistryState { nodes: vec![], ..founded() }, 503, "not registered").await;
     becomes(RegistryState { shards: vec![], ..founded() }, 503, "not placed").await;
-    becomes(founded(), 503, "shard 1 has no leader").await;
+    becomes(founded(), 503, "shard 1 has no known leader").await;
     let mut moving = founded();
     moving.shards[1].target = vec![ReplicaRecord { replica_id: 2, node: 2 }];
     becomes(moving, 200, "ready").await;
     let mut elsewhere = founded();
     elsewhere.shards[1].replicas.remove(0);
     becomes(elsewhere, 200, "ready").await;
-    door.draining.cancel();
+    listener.draining.cancel();
     becomes(founded(), 503, "stopping").await;
 
-    let door = Door::open(founded(), &[(0, Some(2))]);
-    assert!(door.get("/readyz").await.1.contains("replica of shard 1 has not started"));
+    let listener = TestListener::open(founded(), &[(0, Some(2))]);
+    assert!(listener.get("/readyz").await.1.contains("replica of shard 1 has not started"));
 }
 
 #[tokio::test]
 async fn readiness_counts_lost_links_and_says_why() {
-    let door = Door::open(founded(), &[(0, Some(1)), (1, Some(1))]);
+    let listener = TestListener::open(founded(), &[(0, Some(1)), (1, Some(1))]);
     let lost = |node, why: &str| (NodeId(node), why.to_owned());
     let mut of_three = view(founded());
     let third = Member { id: NodeId(3), name: "n3".into(), ..of_three.members[&NodeId(2)].clone() };
     of_three.members.insert(NodeId(3), third);
-    door.view.send_replace(Arc::new(of_three.clone()));
-    *door.replicas.missing.lock() = vec![lost(2, "certificate expired")];
-    assert_eq!(door.get("/readyz").await, (200, "ready\nwithout a link with n2: certificate expired\n".into()));
-    *door.replicas.missing.lock() = vec![lost(2, "certificate expired"), lost(3, "no answer")];
+    listener.view.send_replace(Arc::new(of_three.clone()));
+    *listener.replicas.missing.lock() = vec![lost(2, "certificate expired")];
+    assert_eq!(listener.get("/readyz").await, (200, "ready\nwithout a link with n2: certificate expired\n".into()));
+    *listener.replicas.missing.lock() = vec![lost(2, "certificate expired"), lost(3, "no answer")];
     let all = "this node has no link with 2 of 2 other nodes that are alive: n2: certificate expired; n3: no answer\n";
-    assert_eq!(door.get("/readyz").await, (503, all.into()));
+    assert_eq!(listener.get("/readyz").await, (503, all.into()));
     // Edge nodes do not make up for them.
     let edge = |id| NodeRecord { id, name: format!("n{id}"), edge: true, follows: 2, ..Default::default() };
     let with_edges = RegistryState { nodes: [founded().nodes, (4..9).map(edge).collect()].concat(), ..founded() };
@@ -245,39 +246,39 @@ async fn readiness_counts_lost_links_and_says_why() {
     for id in 4..9 {
         of_three.members.insert(NodeId(id), Member { id: NodeId(id), ..of_three.members[&NodeId(2)].clone() });
     }
-    door.view.send_replace(Arc::new(of_three.clone()));
-    assert_eq!(door.get("/readyz").await, (503, all.into()));
+    listener.view.send_replace(Arc::new(of_three.clone()));
+    assert_eq!(listener.get("/readyz").await, (503, all.into()));
     // Held for down by this node alone: others reach it.
     of_three.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
     of_three.cut_off.insert(NodeId(2));
-    door.view.send_replace(Arc::new(of_three.clone()));
-    assert_eq!(door.get("/readyz").await, (503, all.into()));
+    listener.view.send_replace(Arc::new(of_three.clone()));
+    assert_eq!(listener.get("/readyz").await, (503, all.into()));
     // Down for all: its own absence is no fault of this node.
     of_three.cut_off.clear();
-    door.view.send_replace(Arc::new(of_three));
-    *door.replicas.missing.lock() = vec![lost(2, "no answer")];
-    assert_eq!(door.get("/readyz").await, (200, "ready\n".into()));
-    *door.replicas.cut_off.lock() = Some("this node's certificate has expired".into());
-    assert_eq!(door.get("/readyz").await, (503, "this node's certificate has expired\n".into()));
+    listener.view.send_replace(Arc::new(of_three));
+    *listener.replicas.missing.lock() = vec![lost(2, "no answer")];
+    assert_eq!(listener.get("/readyz").await, (200, "ready\n".into()));
+    *listener.replicas.cut_off.lock() = Some("this node's certificate has expired".into());
+    assert_eq!(listener.get("/readyz").await, (503, "this node's certificate has expired\n".into()));
 }
 
 #[tokio::test]
 async fn slow_and_hostile_clients_are_cut_off() {
-    let door = Door::open(founded(), &[]);
+    let listener = TestListener::open(founded(), &[]);
     let mut silent = Vec::new();
     for _ in 0..AdminConfig::default().connections_max {
-        let mut stream = door.connect().await;
-        stream.write_all(b"GET /livez HT").await.expect("the door reads");
+        let mut stream = listener.connect().await;
+        stream.write_all(b"GET /livez HT").await.expect("the listener reads");
         silent.push(stream);
     }
-    // The door is full, but the silent ones run out of time.
-    assert_eq!(door.get("/livez").await.0, 200);
+    // The listener is full, but the silent ones run out of time.
+    assert_eq!(listener.get("/livez").await.0, 200);
     for mut stream in silent {
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await.expect("closed");
     }
-    let long = door.send(&format!("GET /livez HTTP/1.1\r\nx: {}\r\n\r\n", "y".repeat(32 << 10))).await;
+    let long = listener.send(&format!("GET /livez HTTP/1.1\r\nx: {}\r\n\r\n", "y".repeat(32 << 10))).await;
     assert!(long.starts_with("HTTP/1.1 431"), "{long}");
-    let garbage = door.send("\0\u{1}\u{2} nonsense\r\n\r\n").await;
+    let garbage = listener.send("\0\u{1}\u{2} nonsense\r\n\r\n").await;
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
 }

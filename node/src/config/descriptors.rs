@@ -1,4 +1,4 @@
-//! How a process's descriptors are shared: what the node itself needs comes first, clients get the rest.
+//! Divides the process's file descriptors. The node's own needs come first, and clients get the rest.
 
 use super::{Config, ConfigError};
 use weft_listener::REFUSALS_MAX;
@@ -6,28 +6,28 @@ use weft_listener::REFUSALS_MAX;
 /// With fewer descriptors no node starts.
 const LIMIT_MIN: u64 = 256;
 
-/// Who may have how many of a process's descriptors.
+/// The number of file descriptors allotted to each use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
-    /// All of them: `ulimit -n`.
+    /// The total: `ulimit -n`.
     pub limit: u64,
-    /// Connections of clients.
+    /// Client connections.
     pub api: u32,
     /// Connections to instances.
     pub calls: u32,
-    /// Connections of Thrift clients, on each of their ports.
+    /// Thrift client connections, per port.
     pub thrift: u32,
-    /// Connections of operators.
+    /// Admin connections.
     pub admin: u32,
     /// Segment files kept open.
     pub files: u32,
 }
 
 impl Shares {
-    /// Shares out `limit` descriptors: no part is larger than it is configured to be.
+    /// Divides `limit` descriptors. No share exceeds its configured maximum.
     ///
     /// # Errors
-    /// There are too few to run a node at all.
+    /// Fails if there are too few to run a node.
     pub fn of(config: &Config, limit: u64) -> Result<Shares, ConfigError> {
         if limit < LIMIT_MIN {
             let reason = format!("the open file limit is {limit}, but must be at least {LIMIT_MIN}; raise `ulimit -n`");
@@ -48,7 +48,7 @@ impl Shares {
         Ok(Shares { limit, api, calls, thrift, admin, files })
     }
 
-    /// What clients and instances get less than they were to have; `None` if nothing.
+    /// Describes the client and instance limits that were reduced; `None` if none was.
     pub fn cut(&self, config: &Config) -> Option<String> {
         let limit = self.limit;
         let parts = [
@@ -65,7 +65,7 @@ impl Shares {
         (!cut.is_empty()).then(|| cut.join("; "))
     }
 
-    /// Bounds the doors and the open files of `config`.
+    /// Applies the shares to the connection and open-file limits in `config`.
     pub fn bound(&self, config: &mut Config) {
         config.api.connections_max = self.api;
         config.calls.connections_total_max = self.calls;

@@ -1,4 +1,4 @@
-//! The keys of `[kubernetes]` in weft.toml.
+//! The `[kubernetes]` section of the configuration.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,23 +7,23 @@ use super::sections::list_or_commas;
 /// The most namespaces that can be named: each is watched by itself.
 const NAMESPACES_MAX: usize = 100;
 
-/// What a node takes from the Kubernetes cluster that it is in.
+/// Settings of Kubernetes service discovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// Services that are annotated with `weft.dev/service` become services of Weft, and their endpoints its instances. The
-    /// node that leads the registry sees to it: set it on all nodes.
+    /// Whether to register Services annotated with `weft.dev/service`, with their endpoints as instances. The registry leader does
+    /// this, so set it on all nodes.
     pub services: bool,
-    /// Those of these namespaces of Kubernetes only; empty: of all. A list, or one string with commas.
+    /// Kubernetes namespaces to watch, as a list or a comma-separated string. If empty, all are watched.
     #[serde(deserialize_with = "list_or_commas")]
     pub namespaces: Vec<String>,
 }
 
 impl KubernetesConfig {
-    /// Checks that this binary can do what is asked, and the names.
+    /// Checks the namespace names, and that this binary supports Kubernetes if it is enabled.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         if self.services && !cfg!(feature = "kubernetes") {
             return Err(

@@ -1,4 +1,4 @@
-//! The sections that belong to no room.
+//! The configuration sections that belong to no other crate.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -12,64 +12,61 @@ use weft_host::threads::Threads;
 /// The zone of nodes that name none.
 const ZONE_DEFAULT: &str = "default";
 
-/// `[node]`: who this node is and where it listens.
+/// `[node]`: the node's identity and listen addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeConfig {
-    /// This node's name in the cluster; empty: the name in its certificate. It must be that name.
+    /// The node's name, which must match its certificate. If empty, the certificate's name is used.
     pub name: String,
-    /// The data folder. One process at a time holds it.
+    /// The data directory. Only one process can use it at a time.
     pub dir: PathBuf,
-    /// Where the node is: replicas are spread over zones. Empty: `default`.
+    /// The node's zone. Replicas are spread across zones. Empty means `default`.
     #[serde(deserialize_with = "zone_or_default")]
     pub zone: String,
-    /// Its capacity beside that of others: a node with twice the weight gets twice the replicas, as far as zones allow.
+    /// Relative capacity: a node with twice the weight gets twice the replicas, as far as zones allow.
     pub weight: u32,
-    /// `core`: a node that serves clients and instances, holds replicas and may vote. `edge`: one that only serves, so
-    /// that nothing is lost with it.
+    /// A `core` node serves clients and instances, holds replicas and can vote. An `edge` node only serves, and stores no data.
     pub role: Role,
-    /// Where clients connect, by gRPC or HTTP.
+    /// Listen address for gRPC and HTTP clients.
     pub listen: SocketAddr,
-    /// Where links connect: QUIC over UDP, and the tripwire over TCP, on one port number.
+    /// Listen address for peers: QUIC over UDP and the TCP liveness connection, on one port number.
     pub peer_listen: SocketAddr,
-    /// Where operators connect: /livez, /readyz, /metrics, /debug/view, /console, for all who can connect; so only this machine
-    /// unless told otherwise.
+    /// Listen address for `/livez`, `/readyz`, `/metrics`, `/debug/view` and `/console`. Defaults to loopback, because anyone who
+    /// can connect can use them.
     pub admin_listen: SocketAddr,
-    /// The `host:port` told to clients; empty: `listen`.
+    /// The `host:port` advertised to clients. If empty, `listen` is used.
     pub advertise: String,
-    /// The `host:port` told to other nodes; empty: `peer_listen`, and where that is all addresses, the one that leads to the
+    /// The `host:port` advertised to peers. If empty, `peer_listen` is used; if that is a wildcard, the address that routes to the
     /// seeds.
     pub peer_advertise: String,
-    /// `host:port` of the links of nodes to join through. A list, or one string with commas.
+    /// Peer addresses (`host:port`) of nodes to join through, as a list or a comma-separated string.
     #[serde(deserialize_with = "list_or_commas")]
     pub seeds: Vec<String>,
-    /// Descriptors (of `ulimit -n`) that connections of clients leave to the journal, the links and the connections to
-    /// instances; at most a quarter of all.
+    /// File descriptors reserved for the journal, links and connections to instances. At most a quarter of `ulimit -n` is reserved.
     pub descriptors_reserved: u32,
-    /// Threads for Raft and the owners of shards, which are spread over them; the first also has the links and the storage. 0: one for
-    /// every two processors.
+    /// Number of Raft threads, which run replicas and shard leaders. The first also runs links and storage. 0 means one per two
+    /// CPUs.
     pub lanes: u16,
-    /// Threads for clients: their connections, requests and calls. 0: one for each processor.
+    /// Number of threads for client connections, requests and calls. 0 means one per CPU.
     pub workers: u16,
-    /// How long a stop may take: hand over leadership, finish what is in flight, take a last checkpoint.
+    /// Time limit for a graceful shutdown: transferring leadership, finishing requests and writing a checkpoint.
     #[serde(with = "humantime_serde")]
     pub stop_timeout: Duration,
-    /// Delete what is in the data folder once this node was removed from its cluster and all that it held is with others, so that
-    /// a new node may start with it. Where something starts it again, it joins as a new node.
+    /// Whether to empty the data directory once the node is removed from its cluster and its data has moved. If it is then
+    /// restarted, it joins as a new node.
     pub erase_when_removed: bool,
-    /// The highest feature level that this node says it knows. No key: tests of clusters whose nodes are of several versions
-    /// set it.
+    /// The highest feature level that the node advertises. Not a configuration key: mixed-version tests set it.
     #[serde(skip, default = "feature_level")]
     pub feature_level_max: u32,
 }
 
-/// What a node is there for.
+/// A node's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Everything.
+    /// Serves clients and instances, holds replicas and can vote.
     Core,
-    /// Clients and instances of services, but no replicas.
+    /// Serves clients and instances, but holds no replicas.
     Edge,
 }
 
@@ -103,17 +100,17 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// The threads that its host is to have.
+    /// The thread counts for the node's host.
     pub fn threads(&self) -> Threads {
         Threads { lanes: self.lanes.into(), workers: self.workers.into() }
     }
 
-    /// The `host:port` told to clients.
+    /// The `host:port` advertised to clients.
     pub fn client_address(&self) -> String {
         if self.advertise.is_empty() { self.listen.to_string() } else { self.advertise.clone() }
     }
 
-    /// The `host:port` told to other nodes.
+    /// The `host:port` advertised to peers.
     pub fn peer_address(&self) -> String {
         if self.peer_advertise.is_empty() { self.peer_listen.to_string() } else { self.peer_advertise.clone() }
     }

@@ -1,4 +1,4 @@
-//! `[[services]]`: instances that this node registers when it starts, as their home.
+//! `[[services]]`: instances that this node registers at startup, as their home node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,43 +19,42 @@ pub struct ServiceConfig {
     /// A full gRPC service name, or an alias when `grpc_services` names some; "thrift:NAME" for a Thrift service, "http:NAME" for an
     /// HTTP service.
     pub name: String,
-    /// Empty: "default".
+    /// The service's namespace. Empty means `default`.
     pub namespace: String,
     /// With an alias: the full gRPC service names that the instance serves.
     pub grpc_services: Vec<String>,
-    /// host:port, as the nodes reach it.
+    /// The `host:port` at which nodes reach the instance.
     pub address: String,
-    /// Calls go over TLS.
+    /// Whether calls use TLS.
     pub tls: bool,
-    /// With TLS: PEM file of the certificates that may sign its own; empty: as for all instances.
+    /// With TLS: PEM file of the CAs to trust. If empty, the default for all instances applies.
     pub tls_ca: PathBuf,
-    /// With TLS: the name in its certificate; empty: the host of `address`.
+    /// With TLS: the name in the instance's certificate. If empty, the host of `address` is used.
     pub tls_name: String,
-    /// Relative share of calls; 0: 100.
+    /// Relative share of calls. 0 means 100.
     pub weight: u32,
-    /// Where it runs; empty: this node's zone.
+    /// The instance's zone. If empty, this node's zone is used.
     pub zone: String,
-    /// Shown, not interpreted.
+    /// Metadata that Weft displays but does not interpret.
     pub metadata: BTreeMap<String, String>,
-    /// tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD; empty: tcp.
+    /// The health check: `tcp`, `grpc`, `grpc:NAME`, `http:/PATH` or `thrift:METHOD`. Empty means `tcp`.
     pub check: String,
-    /// What a Thrift instance speaks: words with commas between, as `weft service register --thrift` takes them. Empty: this
-    /// node finds out.
+    /// A Thrift instance's protocol and transport, as for `weft service register --thrift`. If empty, the node detects them.
     pub thrift: String,
-    /// Of an HTTP service: the host whose requests it takes; empty: any.
+    /// For an HTTP service: the host to match. If empty, any host matches.
     pub host: String,
-    /// Of an HTTP service: what the path of its requests begins with. Without a host and a path it is the service's name.
+    /// For an HTTP service: the path prefix to match. If neither host nor path is set, it is the service's name.
     pub path: String,
-    /// Between two checks; 0: 2 s.
+    /// Interval between health checks. 0 means 2 s.
     #[serde(with = "humantime_serde")]
     pub check_interval: Duration,
 }
 
 impl ServiceConfig {
-    /// The registration. The file of `tls_ca` is left to the caller: it goes into the instance's `tls_ca_pem`.
+    /// Builds the registration. The caller must load the `tls_ca` file into the instance's `tls_ca_pem`.
     ///
     /// # Errors
-    /// One sentence: what is wrong, and what would be right.
+    /// Returns a message that names the invalid setting and its valid values.
     pub fn registration(&self) -> Result<PutInstance, String> {
         let needs_tls = !self.tls_ca.as_os_str().is_empty() || !self.tls_name.is_empty();
         if needs_tls && !self.tls {

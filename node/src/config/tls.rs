@@ -1,5 +1,4 @@
-//! TLS of the ports for clients: what `[api.tls]`, `[admin.tls]` and `[thrift.tls]` name, read together, so that all that is
-//! wrong is told at once.
+//! Loads `[api.tls]`, `[admin.tls]` and `[thrift.tls]` together, so that all their errors are reported at once.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ impl Config {
         tables.into_iter().filter(|(_, files)| files.is_on())
     }
 
-    /// All that keeps files from being used: of the ports' certificates, and of who signs those of configured instances.
+    /// Returns the errors in the ports' certificate files and in the CA files of configured instances.
     pub fn tls_faults(&self, host: &dyn Host) -> Vec<String> {
         let disk = host.disk();
         let faults = |(table, files)| {
@@ -52,7 +51,7 @@ impl Config {
         self.tls_tables().flat_map(faults).chain(of_services).collect()
     }
 
-    /// The certificates of ports that have expired. They keep no node from its start: it has more to do than to serve clients.
+    /// Reports expired port certificates. They do not prevent startup, because a node has other work than serving clients.
     pub fn tls_expired(&self, host: &dyn Host) -> Vec<String> {
         let (disk, now) = (host.disk(), host.wall());
         let is_over = |files: &ServerTlsConfig| {
@@ -62,14 +61,14 @@ impl Config {
         expired.map(|(table, files)| format!("{table}: certificate {} has expired", files.cert.display())).collect()
     }
 
-    /// What is wrong with the doors for clients that other machines reach: without TLS others on the way read and change all, and
-    /// without access control anybody may do everything. Nothing if that is meant (`api.insecure`).
+    /// Returns an error message for each client port that other machines can reach without TLS or access control. Returns none if
+    /// `api.insecure` is set.
     pub fn open_doors(&self) -> Vec<String> {
         let is_guarded = self.access.mode == AccessMode::Enforce;
         let thrift = self.thrift.listening().unwrap_or_default().into_iter();
         let thrift = thrift.map(|(address, _)| ("thrift.listen", address, "thrift.tls", &self.thrift.tls));
-        let doors = [("node.listen", self.node.listen, "api.tls", &self.api.tls)].into_iter().chain(thrift);
-        let open = doors.filter(|(_, address, _, tls)| !(address.ip().is_loopback() || tls.is_on() && is_guarded));
+        let ports = [("node.listen", self.node.listen, "api.tls", &self.api.tls)].into_iter().chain(thrift);
+        let open = ports.filter(|(_, address, _, tls)| !(address.ip().is_loopback() || tls.is_on() && is_guarded));
         let open = open.filter(|_| !self.api.insecure).map(|(key, address, table, tls)| {
             let lacks = match (tls.is_on(), is_guarded) {
                 (false, false) => format!("TLS ({table}) and access control (access.mode)"),
@@ -84,7 +83,7 @@ impl Config {
         open.collect()
     }
 
-    /// What to say of ports that other machines reach without TLS.
+    /// Returns warnings for ports that other machines can reach without TLS.
     pub fn bare_ports(&self) -> Vec<String> {
         // What cannot be read was refused before.
         let thrift = self.thrift.listening().unwrap_or_default().into_iter();

@@ -1,4 +1,4 @@
-//! Looking at stored events: an observer that goes as soon as it has seen enough.
+//! Reads stored events for the console with a short-lived observer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

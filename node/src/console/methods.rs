@@ -1,4 +1,4 @@
-//! What a gRPC service can be asked, from the descriptors that its instances tell.
+//! Lists a gRPC service's methods for the console, from its descriptors.
 
 use prost_reflect::MethodDescriptor;
 use tonic::metadata::MetadataMap;
@@ -24,7 +24,7 @@ pub(super) async fn methods(
 ) -> Result<Vec<Method>, Error> {
     let mut metadata = MetadataMap::new();
     if !namespace.is_empty() {
-        let wrong = |_| error(ErrorCode::InvalidArgument, format!("the namespace {namespace:?} is no name"));
+        let wrong = |_| error(ErrorCode::InvalidArgument, format!("the namespace {namespace:?} is not a valid name"));
         metadata.insert(NAMESPACE, namespace.parse().map_err(wrong)?);
     }
     let service = described.service(caller, grpc, namespace, grpc_service, &metadata).await;

@@ -1,4 +1,4 @@
-//! What the console shows and changes, from the rooms that do it. Its pages are the crate `weft-console`.
+//! The backend of the web console. The pages are in `weft-console`.
 
 mod browse;
 mod methods;
@@ -34,7 +34,7 @@ use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
 use weft_replicas::ReplicaManager;
 use weft_telemetry::MetricsRegistry;
 
-/// The rooms of a node that a person looks into. Cheap to clone.
+/// The components that the console reads and changes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ConsoleBackend {
     /// Who that person is: nobody in particular until they have signed in.

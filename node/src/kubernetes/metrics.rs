@@ -1,4 +1,4 @@
-//! What the node counts that follows Services of Kubernetes.
+//! Metrics of Kubernetes service discovery.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,17 +17,17 @@ impl Metrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_kubernetes_instances",
-            "Instances that Services of Kubernetes want, at the node that follows them",
+            "Number of instances that annotated Kubernetes Services define, on the node that watches them",
             self.instances.clone(),
         );
         registry.register(
             "weft_kubernetes_faults",
-            "Services of Kubernetes and their instances that cannot be taken over; the log says why",
+            "Number of Kubernetes Services and instances that cannot be registered; see the log for the reason",
             self.faults.clone(),
         );
         registry.register(
             "weft_kubernetes_errors",
-            "Answers of Kubernetes' API that were errors, and connections to it that were lost",
+            "Number of error responses from, and lost connections to, the Kubernetes API",
             self.errors.clone(),
         );
     }

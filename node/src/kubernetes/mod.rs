@@ -1,7 +1,6 @@
-//! Weft in a Kubernetes cluster: Services there become services here, and a pod learns whether it goes for good.
+//! Kubernetes integration: service discovery, and detection of a StatefulSet's scale-down.
 //!
-//! All that speaks to Kubernetes' API is built with the Cargo feature `kubernetes`. It goes around the Host: simulated nodes are
-//! in no such cluster.
+//! The API client needs the Cargo feature `kubernetes`. It bypasses `Host`, because simulated nodes do not use it.
 
 #[cfg(feature = "kubernetes")]
 mod metrics;
@@ -29,7 +28,7 @@ pub use without::Set;
 #[cfg(feature = "kubernetes")]
 fn client() -> Result<kube::Client, String> {
     let missing =
-        |error: String| format!("this process is in no Kubernetes cluster, or has no service account: {error}");
+        |error: String| format!("this process is not in a Kubernetes cluster, or has no service account: {error}");
     let config = kube::Config::incluster().map_err(|error| missing(error.to_string()))?;
     kube::Client::try_from(config).map_err(|error| missing(error.to_string()))
 }

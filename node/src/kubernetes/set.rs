@@ -1,4 +1,4 @@
-//! The StatefulSet that a pod is of.
+//! Queries the StatefulSet that a pod belongs to.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The status of an answer to a service account that is not, or no more, known.
 const UNAUTHORIZED: u16 = 401;
 
-/// A pod's place in its StatefulSet.
+/// A pod's position in its StatefulSet.
 pub struct Set {
     api: Api<StatefulSet>,
     name: String,
@@ -19,25 +19,26 @@ pub struct Set {
 }
 
 impl Set {
-    /// Of the pod of this name, in the namespace of this process.
+    /// Identifies the StatefulSet of `pod`, in this process's namespace.
     ///
     /// # Errors
-    /// One sentence: the name is none that a StatefulSet gives, or this process is no pod.
+    /// Fails if the name is not that of a StatefulSet's pod, or if this process does not run in a pod.
     pub fn of(pod: &str) -> Result<Set, String> {
-        let (name, ordinal) =
-            split(pod).ok_or_else(|| format!("`{pod}` is no pod of a StatefulSet: it has no name like weft-0"))?;
+        let (name, ordinal) = split(pod)
+            .ok_or_else(|| format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))?;
         Ok(Set { api: Api::default_namespaced(super::client()?), name: name.to_owned(), ordinal })
     }
 
-    /// Whether the StatefulSet was made smaller, so that neither this pod nor another of its name comes again. Not so where it
-    /// is deleted or scaled to 0, or the service account is gone: then all of them end, and their volumes wait for the next
-    /// installation.
+    /// Whether the StatefulSet was scaled down so that this pod will not be recreated.
+    ///
+    /// Returns false if the StatefulSet is deleted or scaled to 0, or if the service account is gone. All pods exit then, and their
+    /// volumes are kept for the next installation.
     ///
     /// # Errors
-    /// One sentence: the API does not answer, or not to this service account.
+    /// Fails if the Kubernetes API does not respond, or denies the request.
     pub async fn is_beyond(&self) -> Result<bool, String> {
         let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.api.get_opt(&self.name)).await;
-        let found = asked.map_err(|_| format!("Kubernetes' API does not answer in {ANSWER_TIMEOUT:?}"))?;
+        let found = asked.map_err(|_| format!("the Kubernetes API did not respond within {ANSWER_TIMEOUT:?}"))?;
         // With `helm uninstall` the service account may go before the pods.
         if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
             return Ok(false);
@@ -48,7 +49,7 @@ impl Set {
         Ok(replicas.is_some_and(|replicas| replicas > 0 && self.ordinal >= replicas))
     }
 
-    /// Whether a node's name is that of a pod of the same StatefulSet that comes with or after this one.
+    /// Whether `node` names a pod of the same StatefulSet whose ordinal is at least this pod's.
     pub fn goes_with(&self, node: &str) -> bool {
         split(node).is_some_and(|(set, ordinal)| set == self.name && ordinal >= self.ordinal)
     }

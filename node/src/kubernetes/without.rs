@@ -1,22 +1,24 @@
-//! What a build without the feature `kubernetes` has in place of what asks Kubernetes.
+//! Stubs for builds without the `kubernetes` feature.
 
-/// A pod's place in its StatefulSet: here nobody can tell it.
+/// A pod's position in its StatefulSet. This build cannot create one.
 pub enum Set {}
 
 impl Set {
     /// # Errors
-    /// Always: this build asks no Kubernetes.
+    /// Always fails, because this build has no Kubernetes client.
     pub fn of(_pod: &str) -> Result<Set, String> {
-        Err("this weft is built without Kubernetes: use a released one, or build it with --features kubernetes".into())
+        Err("this weft is built without Kubernetes support: use a release binary, or build it with --features \
+         kubernetes"
+            .into())
     }
 
     /// # Errors
-    /// Never: there is no such set.
+    /// Never fails, because no `Set` exists.
     pub async fn is_beyond(&self) -> Result<bool, String> {
         match *self {}
     }
 
-    /// Never: there is no such set.
+    /// Unreachable, because no `Set` exists.
     pub fn goes_with(&self, _node: &str) -> bool {
         match *self {}
     }

@@ -1,4 +1,4 @@
-//! Calls of other nodes: each goes to those who carry its protocol.
+//! Dispatches calls from other nodes to the proxy for their protocol.
 
 use bytes::Bytes;
 use prost::Message;
@@ -46,7 +46,7 @@ impl CallProxies {
             Ok((CallProtocol::Http, Ok(head))) => self.http.serve_stream(head, stream).await,
             // Calls of all protocols wait in one place.
             Ok((_, Err(id))) => self.grpc.go_on(from, id, stream),
-            Err(reason) => tracing::warn!(%from, reason, "a peer broke the rules of calls"),
+            Err(reason) => tracing::warn!(%from, reason, "a peer violated the call protocol"),
         }
     }
 }
@@ -54,5 +54,5 @@ impl CallProxies {
 /// What a call is carried in. A newer node may know more.
 fn protocol(head: &CallHead) -> Result<CallProtocol, String> {
     CallProtocol::try_from(head.protocol)
-        .map_err(|_| format!("this node does not know calls of protocol {}", head.protocol))
+        .map_err(|_| format!("this node does not support calls of protocol {}", head.protocol))
 }

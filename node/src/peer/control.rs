@@ -1,4 +1,4 @@
-//! Control requests: each kind goes to the room that it is for, here and nowhere else.
+//! Dispatches each kind of control request to the component that handles it.
 
 use bytes::Bytes;
 use prost::Message;
@@ -20,18 +20,18 @@ use super::{PeerDispatcher, unreadable};
 ///
 /// # Errors
 /// The frame is none of ours.
-pub(super) async fn serve(rooms: PeerDispatcher, from: NodeId, body: Bytes) -> Result<Parts, String> {
+pub(super) async fn serve(dispatcher: PeerDispatcher, from: NodeId, body: Bytes) -> Result<Parts, String> {
     let request = ControlRequest::decode(body).map_err(|error| unreadable("control request", &error))?;
     let response = match request.request {
-        Some(request) => answer(&rooms, from, request).await.unwrap_or_else(Response::Error),
+        Some(request) => answer(&dispatcher, from, request).await.unwrap_or_else(Response::Error),
         // A newer node may ask what this one does not know.
         None => Response::Error(error(ErrorCode::InvalidArgument, "an empty or unknown control request")),
     };
     Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()])
 }
 
-async fn answer(rooms: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
-    let PeerDispatcher { replicas, shards, instances, links, handlers, forward, .. } = rooms;
+async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> Result<Response, v1::Error> {
+    let PeerDispatcher { replicas, shards, instances, links, handlers, forward, .. } = dispatcher;
     let done = Response::Done(Done {});
     Ok(match request {
         Request::Probe(_) => Response::Probe(replicas.probe()),

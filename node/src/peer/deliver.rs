@@ -1,4 +1,4 @@
-//! Streams on which a node reads a topic's partitions from their owner.
+//! Serves the streams on which other nodes read partitions that this node leads.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;

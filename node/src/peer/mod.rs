@@ -1,4 +1,4 @@
-//! The door for peers: what comes in over links goes to the room that it is for.
+//! Dispatches requests and streams that arrive over links from other nodes.
 
 mod calls;
 mod control;
@@ -26,26 +26,26 @@ use weft_shard::ShardManager;
 
 pub(crate) use calls::CallProxies;
 
-/// The rooms that peers reach.
+/// The components that serve peers.
 #[derive(Clone)]
 pub(crate) struct PeerDispatcher {
     /// The registry and the Raft groups.
     pub replicas: ReplicaManager,
     /// Partitions that this node owns.
     pub shards: ShardManager,
-    /// Who is there.
+    /// Cluster membership.
     pub gossip: Gossip,
     /// Instances whose home this node is.
     pub instances: InstanceManager,
-    /// Calls of those.
+    /// The proxies for calls to those instances.
     pub calls: CallProxies,
-    /// What is held of other peers.
+    /// Connections to peers, and their status.
     pub links: Links,
-    /// Where replies are waited for.
+    /// Pending request-reply requests.
     pub inboxes: ReplyInboxes,
     /// Feeds that the observers here share.
     pub forward: Forwarder,
-    /// Services that events are pushed to from here.
+    /// Push subscriptions that this node runs.
     pub handlers: HandlerDispatcher,
 }
 
@@ -107,17 +107,17 @@ impl Inbound for PeerDispatcher {
     }
 
     fn stream(&self, from: NodeId, lane: Lane, mut stream: LinkStream) -> BoxFuture<'static, ()> {
-        let door = self.clone();
+        let dispatcher = self.clone();
         Box::pin(async move {
             let first = match stream.receive.next().await {
                 Ok(Some(first)) => first,
                 Ok(None) | Err(_) => return,
             };
             match lane {
-                Lane::Deliver => deliver::serve(door.shards, from, first, stream).await,
-                Lane::Control => door.replicas.watch(from, first, stream).await,
-                Lane::Bulk => door.replicas.fetch(from, first, stream).await,
-                Lane::Call => door.calls.stream(from, first, stream).await,
+                Lane::Deliver => deliver::serve(dispatcher.shards, from, first, stream).await,
+                Lane::Control => dispatcher.replicas.watch(from, first, stream).await,
+                Lane::Bulk => dispatcher.replicas.fetch(from, first, stream).await,
+                Lane::Call => dispatcher.calls.stream(from, first, stream).await,
                 // Dropped, the stream is reset.
                 _ => tracing::debug!(%from, ?lane, "a lane that takes no streams"),
             }

@@ -1,4 +1,4 @@
-//! The fifth step: Weft's own API, in no protocol. Doors translate to it.
+//! Startup step 5: the protocol-independent admin API that the frontends translate to.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use weft_control::metadata::topics::TopicAdmin;
 use weft_control::metadata::{self, MetadataStore};
 use weft_proto::internal::v1::TokenRecord;
 
-use super::Given;
+use super::NodeContext;
 use super::auth::Callers;
 use super::peers::Peers;
 use super::planes::Planes;
@@ -40,30 +40,30 @@ pub(super) struct Api {
 }
 
 impl Api {
-    /// All that changes the registry goes through one catalogue, whose audit notes it.
+    /// All registry changes go through one metadata store, which records them in the audit log.
     pub(super) fn new(
-        given: Given<'_>,
+        context: NodeContext<'_>,
         peers: &Peers,
         planes: &Planes,
         callers: Callers,
         admin_token: Option<TokenRecord>,
     ) -> Api {
-        let Given { config, host, tasks, name, .. } = given;
+        let NodeContext { config, host, tasks, name, .. } = context;
         let Planes { instances, handlers, forward, sessions, .. } = planes;
         let Callers { access, audit, notes } = callers;
-        let catalogue = MetadataStore::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
+        let store = MetadataStore::new(Arc::new(peers.registry.clone()), peers.view.clone()).audited(audit.clone());
         if let Some(notes) = notes {
-            publish(given, notes, &audit, sessions.clone(), catalogue.clone());
+            publish(context, notes, &audit, sessions.clone(), store.clone());
         }
-        let rights = metadata::access::AccessAdmin::new(catalogue.clone(), host.clone());
+        let rights = metadata::access::AccessAdmin::new(store.clone(), host.clone());
         let admin_told = admin_token.map(|token| {
             let told = CancellationToken::new();
             tasks.spawn("administrator's token", rights.clone().keep_admin(Caller::node(name), token, told.clone()));
             told
         });
-        let topics = TopicAdmin::new(catalogue.clone(), Arc::new(forward.clone()));
+        let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let schedules = ScheduleAdmin::new(
-            catalogue.clone(),
+            store.clone(),
             forward.clone(),
             sessions.clone(),
             host.clone(),
@@ -73,11 +73,11 @@ impl Api {
             access,
             rights,
             admin_told,
-            schemas: SchemaAdmin::new(catalogue.clone(), host.clone()),
+            schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
-            bindings: HandlerAdmin::new(catalogue.clone(), handlers.clone()),
-            services: ServiceAdmin::new(catalogue.clone(), Arc::new(instances.clone())),
-            cluster: ClusterAdmin::new(catalogue, Arc::new(peers.replicas.clone()), topics.clone()),
+            bindings: HandlerAdmin::new(store.clone(), handlers.clone()),
+            services: ServiceAdmin::new(store.clone(), Arc::new(instances.clone())),
+            cluster: ClusterAdmin::new(store, Arc::new(peers.replicas.clone()), topics.clone()),
             topics,
         }
     }
@@ -85,23 +85,23 @@ impl Api {
 
 /// Publishes what the audit notes to its topic.
 fn publish(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     notes: Receiver<AuditRecord>,
     audit: &AuditLog,
     sessions: SessionManager,
-    catalogue: MetadataStore,
+    store: MetadataStore,
 ) {
     let publisher = AuditPublisher {
         sessions,
-        catalogue,
-        topic: given.config.access.audit_topic.clone(),
-        caller: Caller::node(given.name),
+        store,
+        topic: context.config.access.audit_topic.clone(),
+        caller: Caller::node(context.name),
         published: Counter::default(),
         refused: Counter::default(),
     };
-    given.metrics.register(|registry| {
+    context.metrics.register(|registry| {
         publisher.register(registry);
         audit.register(registry);
     });
-    given.tasks.for_clients().spawn("audit", publisher.run(notes));
+    context.tasks.for_clients().spawn("audit", publisher.run(notes));
 }

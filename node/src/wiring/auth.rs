@@ -1,4 +1,4 @@
-//! The third step: who asks, and what is noted of them.
+//! Startup step 3: authentication and the audit log.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use anyhow::Result;
 use tokio::sync::mpsc::Receiver;
 use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProvider};
 
-use super::Given;
+use super::NodeContext;
 use super::peers::Peers;
 
 /// How callers are known.
@@ -22,8 +22,8 @@ impl Callers {
     ///
     /// # Errors
     /// The file with these keys cannot be used.
-    pub(super) async fn know(given: Given<'_>, peers: &Peers) -> Result<Callers> {
-        let Given { config, host, tasks, reload, metrics, .. } = given;
+    pub(super) async fn know(context: NodeContext<'_>, peers: &Peers) -> Result<Callers> {
+        let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let audited = (!config.access.audit_topic.is_empty()).then(|| AuditLog::new(host.clone()));
         let (audit, notes) = audited.unzip();
         let audit = audit.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The last step: the doors, and what each translates to.
+//! The last startup step: the listeners and their frontends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use weft_net::budget::MemoryBudget;
 use weft_proto::v1::events_server::EventsServer;
 use weft_tls::ServerTls;
 
-use super::Given;
+use super::NodeContext;
 use super::api::Api;
 use super::local::Ports;
 use super::peers::Peers;
@@ -34,46 +34,46 @@ use crate::console::ConsoleBackend;
 /// How long an instance may take to describe itself.
 const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Opens the doors for clients, for Thrift clients and for operators. The first two are waited for when the node stops.
+/// Starts the client, Thrift and admin listeners. Shutdown waits for the first two.
 ///
 /// # Errors
 /// What this binary knows of its own API cannot be read.
 pub(super) fn open(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     ports: Ports,
     peers: &Peers,
     planes: &Planes,
     api: Api,
 ) -> Result<(weft_listener::ClientListener, weft_frontend_thrift::ThriftListener)> {
-    let Given { config, host, tasks, reload, stopping, metrics, .. } = given;
+    let NodeContext { config, host, tasks, reload, stopping, metrics, .. } = context;
     let Ports { addresses, tls } = ports;
-    let routes = own_services(given, peers, planes, &api)?;
-    let state = http_state(given, peers, planes, &api, routes.clone())?;
-    let console = config.admin.console.then(|| open_console(given, peers, planes, &api, &state));
+    let routes = own_services(context, peers, planes, &api)?;
+    let state = http_state(context, peers, planes, &api, routes.clone())?;
+    let console = config.admin.console.then(|| open_console(context, peers, planes, &api, &state));
 
     let (json, admin_told) = (weft_frontend_http::calling(state.clone()), api.admin_told.clone());
-    let door = client_door(given, planes, &api, routes, state, tls.api);
-    door.serve(addresses.client, stopping.doors.clone());
-    let thrift = thrift_door(given, planes, api, json, tls.thrift);
+    let frontend = client_listener(context, planes, &api, routes, state, tls.api);
+    frontend.serve(addresses.client, stopping.listeners.clone());
+    let thrift = thrift_listener(context, planes, api, json, tls.thrift);
     for (listener, service) in addresses.thrift {
-        thrift.serve(listener, service, stopping.doors.clone());
+        thrift.serve(listener, service, stopping.listeners.clone());
     }
     let (view, replicas, draining) = (peers.view.clone(), Arc::new(peers.replicas.clone()), stopping.draining.clone());
     let admin =
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
     let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
-    admin.serve(addresses.admin, tasks, stopping.doors.clone());
-    Ok((door, thrift))
+    admin.serve(addresses.admin, tasks, stopping.listeners.clone());
+    Ok((frontend, thrift))
 }
 
 /// Weft's own gRPC services.
-fn own_services(given: Given<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Result<Routes> {
-    let Given { config, tasks, stopping, .. } = given;
+fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Result<Routes> {
+    let NodeContext { config, tasks, stopping, .. } = context;
     let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(message_bytes_max);
-    let (view, stop) = (&peers.view, &stopping.doors);
+    let (view, stop) = (&peers.view, &stopping.listeners);
     let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
     let reflection = ReflectionService::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
     let (reflection, reflection_alpha) = reflection.context("read the API's descriptors")?.services();
@@ -103,13 +103,13 @@ fn asking(calls: CallProxy<Http2Pool>) -> weft_frontend_grpc::reflection::Reflec
 
 /// What requests over HTTP are translated to: sessions, calls, and gRPC within this node.
 fn http_state(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     peers: &Peers,
     planes: &Planes,
     api: &Api,
     routes: Routes,
 ) -> Result<weft_frontend_http::HttpState> {
-    let Given { config, tasks, stopping, metrics, .. } = given;
+    let NodeContext { config, tasks, stopping, metrics, .. } = context;
     let described = DescriptorCache::new(peers.view.clone());
     metrics.register(|registry| described.register(registry));
     let table = weft_frontend_http::JsonApi::new().map_err(anyhow::Error::msg).context("read the JSON API's table")?;
@@ -126,19 +126,19 @@ fn http_state(
         tasks: tasks.for_clients(),
         memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
         body_bytes_max: config.api.message_bytes_max.as_u64(),
-        stop: stopping.doors.clone(),
+        stop: stopping.listeners.clone(),
     })
 }
 
 fn open_console(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     peers: &Peers,
     planes: &Planes,
     api: &Api,
     state: &weft_frontend_http::HttpState,
 ) -> Console {
-    let Given { config, host, tasks, metrics, .. } = given;
-    let rooms = ConsoleBackend {
+    let NodeContext { config, host, tasks, metrics, .. } = context;
+    let backends = ConsoleBackend {
         caller: Caller::anonymous(),
         access: api.access.clone(),
         host: host.clone(),
@@ -156,21 +156,21 @@ fn open_console(
         grpc: state.grpc.clone(),
         json: weft_frontend_http::calling(state.clone()),
     };
-    let console = Console::new(Arc::new(rooms), config.admin.console_hosts.clone());
+    let console = Console::new(Arc::new(backends), config.admin.console_hosts.clone());
     metrics.register(|registry| console.register(registry));
     console
 }
 
-/// The door for gRPC and for all else that speaks HTTP.
-fn client_door(
-    given: Given<'_>,
+/// The listener for gRPC and HTTP.
+fn client_listener(
+    context: NodeContext<'_>,
     planes: &Planes,
     api: &Api,
     routes: Routes,
     state: weft_frontend_http::HttpState,
     tls: Option<Arc<ServerTls>>,
 ) -> weft_listener::ClientListener {
-    let Given { config, tasks, reload, metrics, .. } = given;
+    let NodeContext { config, tasks, reload, metrics, .. } = context;
     let (proxy, memory) = (GrpcProxy::new(planes.calls.grpc.clone()), state.memory.clone());
     let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
         let serving = proxy.clone().serve(request, respond, caller);
@@ -180,21 +180,21 @@ fn client_door(
     let takes: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| of_http.find(uri, headers).is_some());
     let http = weft_frontend_http::router(state, &config.api.cors_origins);
     let serves = weft_listener::ClientRoutes { routes, calls, http, takes, access: api.access.clone() };
-    let door = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
-    door.watch_certificate(reload.clone());
-    metrics.register(|registry| door.register(registry));
-    door
+    let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
+    frontend.watch_certificate(reload.clone());
+    metrics.register(|registry| frontend.register(registry));
+    frontend
 }
 
-fn thrift_door(
-    given: Given<'_>,
+fn thrift_listener(
+    context: NodeContext<'_>,
     planes: &Planes,
     api: Api,
     json: axum::Router,
     tls: Option<Arc<ServerTls>>,
 ) -> weft_frontend_thrift::ThriftListener {
-    let Given { config, tasks, reload, name, metrics, .. } = given;
-    let rooms = weft_frontend_thrift::ThriftApi {
+    let NodeContext { config, tasks, reload, name, metrics, .. } = context;
+    let backends = weft_frontend_thrift::ThriftApi {
         sessions: planes.sessions.clone(),
         topics: api.topics,
         services: api.services,
@@ -204,10 +204,10 @@ fn thrift_door(
         json,
         tasks: tasks.for_clients(),
     };
-    let (calls, serves) = (planes.calls.thrift.clone(), (Some(rooms), api.access));
-    let door =
+    let (calls, serves) = (planes.calls.thrift.clone(), (Some(backends), api.access));
+    let frontend =
         weft_frontend_thrift::ThriftListener::new(name, calls, serves, config.thrift.clone(), tls, tasks.for_clients());
-    door.watch_certificate(reload.clone());
-    metrics.register(|registry| door.register(registry));
-    door
+    frontend.watch_certificate(reload.clone());
+    metrics.register(|registry| frontend.register(registry));
+    frontend
 }

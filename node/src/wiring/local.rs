@@ -1,4 +1,4 @@
-//! The first step: what a node is and has before it knows any other. Its certificates, its ports, its data folder.
+//! Startup step 1: the node's certificates, ports and data directory.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) struct Me {
     pub(super) credentials: Credentials,
 }
 
-/// Where the doors will be; that of links is not among them.
+/// The bound sockets of all listeners, except that of links.
 pub(super) struct Ports {
     pub(super) addresses: Addresses,
     pub(super) tls: PortsTls,
@@ -65,7 +65,7 @@ impl Local {
         let dir = &config.node.dir;
         let (storage, recovered) = Storage::open(host.clone(), dir.clone(), config.storage.clone(), tasks)
             .await
-            .with_context(|| format!("open the data folder {}", dir.display()))?;
+            .with_context(|| format!("open the data directory {}", dir.display()))?;
         let identity = storage.identity();
         let record = record(config, &name, &identity, &addresses);
         tracing::info!(node = %identity.node, name, version = VERSION, clients = addresses.client_address, "starting");

@@ -1,4 +1,4 @@
-//! How a node starts: in steps, each of which makes some rooms and hands them to the next. Nobody else knows all rooms.
+//! Starts a node in steps. Each step creates components and passes them to the next. No other module knows all components.
 
 mod api;
 mod auth;
@@ -24,7 +24,7 @@ use planes::Planes;
 
 /// What all steps but the first are given.
 #[derive(Clone, Copy)]
-struct Given<'a> {
+struct NodeContext<'a> {
     config: &'a Config,
     host: &'a Arc<dyn Host>,
     tasks: &'a Tasks,
@@ -33,7 +33,7 @@ struct Given<'a> {
     stopping: &'a Stopping,
     /// This node's.
     name: &'a str,
-    /// Where each step makes visible what its rooms count.
+    /// Where each step registers its components' metrics.
     metrics: &'a MetricsRegistry,
 }
 
@@ -46,15 +46,15 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let (name, stopping) = (me.record.name.clone(), Stopping::default());
     let metrics = MetricsRegistry::new(&name);
     metrics.register(|registry| storage.metrics().register(registry));
-    let given = Given { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
+    let context = NodeContext { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
 
     let listening = ports.addresses.listening(config.node.peer_listen);
-    let peers = Peers::meet(given, me, &storage, recovered).await?;
-    let callers = Callers::know(given, &peers).await?;
-    let planes = Planes::start(given, &storage, &peers, &callers.audit, listening).await?;
-    let api = Api::new(given, &peers, &planes, callers, admin_token);
-    let (door, thrift) = listeners::open(given, ports, &peers, &planes, api)?;
+    let peers = Peers::meet(context, me, &storage, recovered).await?;
+    let callers = Callers::know(context, &peers).await?;
+    let planes = Planes::start(context, &storage, &peers, &callers.audit, listening).await?;
+    let api = Api::new(context, &peers, &planes, callers, admin_token);
+    let (frontend, thrift) = listeners::open(context, ports, &peers, &planes, api)?;
 
     let (Peers { links, gossip, replicas, .. }, Planes { instances, .. }) = (peers, planes);
-    Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, door, thrift, stopping })
+    Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, frontend, thrift, stopping })
 }

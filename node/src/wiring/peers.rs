@@ -1,4 +1,4 @@
-//! The second step: links to other nodes, gossip about who is there, and the replicas that this node shares with them.
+//! Startup step 2: links to other nodes, gossip and replicas.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use weft_replicas::gossip::Gossip;
 use weft_storage::{RecoveredGroup, Storage};
 use weft_telemetry::decisions::DecisionLog;
 
-use super::Given;
+use super::NodeContext;
 use super::local::Me;
 
 /// What a node has with others.
@@ -34,12 +34,12 @@ impl Peers {
     /// # Errors
     /// The links' address cannot be had, or a setting or a certificate does not fit.
     pub(super) async fn meet(
-        given: Given<'_>,
+        context: NodeContext<'_>,
         me: Me,
         storage: &Storage,
         recovered: Vec<RecoveredGroup>,
     ) -> Result<Peers> {
-        let Given { config, host, tasks, reload, metrics, .. } = given;
+        let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let Me { record, hello, credentials } = me;
         let bind = config.node.peer_listen;
         let links = Links::start(host.clone(), config.link.clone(), bind, hello, credentials, tasks)

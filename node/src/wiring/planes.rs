@@ -1,5 +1,5 @@
-//! The fourth step: the rooms that do what clients ask for. Events go through sessions and forward to shards, and from
-//! there to subscribers and handlers; calls go to instances.
+//! Startup step 4: the broker and the mesh. Events pass through sessions and the forwarder to shards, then to subscribers and
+//! handlers. Calls go to instances.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use weft_shard::ShardManager;
 use weft_storage::Storage;
 use weft_telemetry::{Telemetry, start_tracer};
 
-use super::Given;
+use super::NodeContext;
 use super::peers::Peers;
 use crate::peer::{CallProxies, PeerDispatcher};
 
@@ -41,13 +41,13 @@ impl Planes {
     /// # Errors
     /// What the configuration says of instances cannot be used.
     pub(super) async fn start(
-        given: Given<'_>,
+        context: NodeContext<'_>,
         storage: &Storage,
         peers: &Peers,
         audit: &AuditLog,
         listening: Vec<SocketAddr>,
     ) -> Result<Planes> {
-        let Given { config, host, tasks, name, .. } = given;
+        let NodeContext { config, host, tasks, name, .. } = context;
         let Peers { links, replicas, registry, view, .. } = peers;
         let tracer = start_tracer(&config.telemetry, name, host, tasks);
         let telemetry = Telemetry { label_sets_max: config.telemetry.label_sets_max, tracer };
@@ -63,8 +63,8 @@ impl Planes {
         replicas.serve(shards.clone()).await.context("start the shards")?;
         let (dials, tls_ca) = (host.clone(), config.calls.tls_ca.clone());
         let dialer = host.run_blocking(move || Dialer::new(dials, &tls_ca)).await.map_err(anyhow::Error::msg)?;
-        let instances = start_instances(given, peers, dialer.clone(), listening)?;
-        let calls = start_calls(given, peers, &instances, dialer, telemetry, audit.clone());
+        let instances = start_instances(context, peers, dialer.clone(), listening)?;
+        let calls = start_calls(context, peers, &instances, dialer, telemetry, audit.clone());
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
         let (of_forward, for_clients) = (config.forward.clone(), tasks.for_clients());
         let forward =
@@ -81,7 +81,7 @@ impl Planes {
             forward: forward.clone(),
             handlers: handlers.clone(),
         }));
-        let (of_events, stop) = (config.events.clone(), given.stopping.doors.clone());
+        let (of_events, stop) = (config.events.clone(), context.stopping.listeners.clone());
         let sessions = SessionManager::new(
             forward.clone(),
             registry.clone(),
@@ -94,14 +94,14 @@ impl Planes {
         for_clients.spawn("named observers", sessions.clone().keep_names());
         for_clients.spawn("stored bytes", sessions.clone().keep_stored());
         let planes = Planes { shards, instances, calls, handlers, forward, sessions };
-        planes.push(given, registry);
-        planes.register(given);
+        planes.push(context, registry);
+        planes.register(context);
         Ok(planes)
     }
 
     /// Begins to bring events on from the shards: those of outboxes to their topics, those of groups to their handlers.
-    fn push(&self, given: Given<'_>, registry: &RegistryHandle) {
-        let Given { config, host, tasks, name, metrics, .. } = given;
+    fn push(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
+        let NodeContext { config, host, tasks, name, metrics, .. } = context;
         let Planes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let (for_clients, caller) = (tasks.for_clients(), Caller::node(name));
@@ -133,8 +133,8 @@ impl Planes {
     }
 
     /// Makes visible what they count.
-    fn register(&self, given: Given<'_>) {
-        given.metrics.register(|registry| {
+    fn register(&self, context: NodeContext<'_>) {
+        context.metrics.register(|registry| {
             self.shards.metrics().register(registry);
             self.shards.tracer().register(registry);
             self.instances.metrics().register(registry);
@@ -143,7 +143,7 @@ impl Planes {
             self.sessions.metrics().register(registry);
         });
         let looked_at = self.shards.clone();
-        given.metrics.sample_with(Arc::new(move || {
+        context.metrics.sample_with(Arc::new(move || {
             let shards = looked_at.clone();
             Box::pin(async move { shards.look_at_groups().await })
         }));
@@ -152,12 +152,12 @@ impl Planes {
 
 /// Instances of users' services: those that register, those of the configuration, and those of Kubernetes.
 fn start_instances(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     peers: &Peers,
     dialer: Dialer,
     listening: Vec<SocketAddr>,
 ) -> Result<InstanceManager> {
-    let Given { config, host, tasks, .. } = given;
+    let NodeContext { config, host, tasks, .. } = context;
     let (registry, links, of_instances) = (peers.registry.clone(), peers.links.clone(), config.instances.clone());
     let instances =
         InstanceManager::start(host.clone(), tasks.clone(), registry, links, dialer, listening, of_instances);
@@ -168,7 +168,7 @@ fn start_instances(
     #[cfg(feature = "kubernetes")]
     {
         let counted = crate::kubernetes::Metrics::default();
-        given.metrics.register(|registry| counted.register(registry));
+        context.metrics.register(|registry| counted.register(registry));
         if config.kubernetes.services {
             let (instances, registry) = (instances.clone(), peers.registry.clone());
             let following = crate::kubernetes::follow(instances, registry, config.kubernetes.clone(), counted);
@@ -180,14 +180,14 @@ fn start_instances(
 
 /// Calls to instances: one router decides for all protocols.
 fn start_calls(
-    given: Given<'_>,
+    context: NodeContext<'_>,
     peers: &Peers,
     instances: &InstanceManager,
     dialer: Dialer,
     telemetry: Telemetry,
     audit: AuditLog,
 ) -> CallProxies {
-    let Given { config, host, tasks, .. } = given;
+    let NodeContext { config, host, tasks, .. } = context;
     let told = instances.clone();
     let router = CallRouter::new(weft_mesh::MeshParts {
         host: host.clone(),

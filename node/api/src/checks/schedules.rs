@@ -1,4 +1,4 @@
-//! Schedules.
+//! Validation of schedules.
 
 use weft_cluster::ids::Millis;
 use weft_cluster::schedule::{self, Plan, When};
@@ -7,20 +7,20 @@ use weft_proto::v1::{Error, Schedule};
 
 use super::{event, invalid, name, topic};
 
-/// A schedule that is to be made at `now`, for a topic whose events have at most `event_bytes_max` bytes: it fires, each tick can be
-/// published, and they are at least `interval_ms_min` apart.
+/// Checks a schedule that is created at `now`: it must fire, its event must fit `event_bytes_max`, and its ticks must be at least
+/// `interval_ms_min` apart.
 pub fn schedule(schedule: &Schedule, now: Millis, interval_ms_min: i64, event_bytes_max: u32) -> Result<(), Error> {
     name("schedule", &schedule.name)?;
     topic(&schedule.namespace, &schedule.topic)?;
     let when = When::of(schedule.when.as_ref(), now).map_err(|error| invalid(error.to_string()))?;
     when.check(now, interval_ms_min).map_err(|error| invalid(error.to_string()))?;
     if schedule.event.as_ref().is_some_and(|event| event.deliver_at_ms != 0) {
-        return Err(invalid("event.deliver_at_ms is set: the schedule says when its event is published"));
+        return Err(invalid("event.deliver_at_ms is set, but the schedule determines when its event is published: omit it"));
     }
     event(&schedule::event(schedule, u64::MAX, Millis(i64::MAX)), event_bytes_max)
 }
 
-/// What a record says of its times.
+/// Parses the timing of a stored schedule.
 pub fn plan(record: &ScheduleRecord) -> Result<Plan, Error> {
     Plan::of(record).map_err(|error| invalid(error.to_string()))
 }

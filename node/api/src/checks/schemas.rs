@@ -1,4 +1,4 @@
-//! Schemas, and the events that must fit them.
+//! Validation of schemas, and of events against them.
 
 use weft_proto::internal::v1::SchemaVersion;
 use weft_proto::v1::schema_definition::Kind;
@@ -7,28 +7,28 @@ use weft_schemas::{Fault, Schema};
 
 use super::{error, invalid};
 
-/// A schema as it is in its message, ready to check events.
+/// Compiles a schema definition for validating events.
 pub fn schema(definition: &SchemaDefinition) -> Result<Schema, Fault> {
     match &definition.kind {
         Some(Kind::JsonSchema(text)) => Schema::json(text.as_bytes()),
         Some(Kind::Protobuf(ProtobufSchema { descriptors, message })) => Schema::protobuf(descriptors, message),
         Some(Kind::Thrift(ThriftSchema { description, name })) => Schema::thrift(description.as_bytes(), name),
         None => {
-            let reason = "it has no JSON Schema, no protobuf message and no Thrift struct".to_owned();
+            let reason = "it has no JSON Schema, protobuf message or Thrift struct".to_owned();
             Err(Fault { path: String::new(), reason })
         }
     }
 }
 
-/// An event of a topic whose schema is this one.
+/// Validates an event against its topic's schema.
 pub fn fits(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
     schema.check(&event.datacontenttype, &event.data).map_err(|fault| {
-        let message = format!("the event does not fit its topic's schema (version {version}): {fault}");
+        let message = format!("the event does not match its topic's schema (version {version}): {fault}");
         error(ErrorCode::SchemaMismatch, message)
     })
 }
 
-/// A schema that is to come after `newest`, if the topic has one. `rule` is never UNSPECIFIED.
+/// Checks a new schema, and its compatibility with the topic's `newest` one if there is one. `rule` is never `UNSPECIFIED`.
 pub fn next_schema(
     definition: &SchemaDefinition,
     newest: Option<&SchemaVersion>,

@@ -1,4 +1,4 @@
-//! The checks of what is said about services and their instances.
+//! Validation of requests about services and instances.
 
 use weft_cluster::registry::{check_put, limits, names};
 use weft_proto::internal::v1::{InstanceRecord, PutInstance};
@@ -8,24 +8,24 @@ use weft_proto::v1::{
 
 use super::invalid;
 
-/// A service reference of a request: both names. An empty namespace stands for "default".
+/// Checks the names of a namespace and a service. An empty namespace means `default`.
 pub fn service(namespace: &str, service: &str) -> Result<(), Error> {
     names::check_service("service", service).map_err(invalid)?;
     super::name("namespace", names::namespace_or_default(namespace))
 }
 
-/// A registration as a registry command, with the defaults filled in; its home is left open.
+/// Converts a registration into a registry command with defaults filled in. The home node is not chosen yet.
 pub fn register_instance(request: RegisterInstanceRequest) -> Result<PutInstance, Error> {
     let needs_tls = !request.tls_ca_pem.is_empty() || !request.tls_name.is_empty();
     if needs_tls && !request.tls {
-        return Err(invalid("tls_ca_pem and tls_name are set, but tls is not: set tls too, or leave them out"));
+        return Err(invalid("tls_ca_pem and tls_name are set, but tls is not: set tls too, or omit them"));
     }
     if request.service == names::THRIFT_OWN {
-        let message = format!("the service name {:?} is not allowed: it is Weft's own API", request.service);
+        let message = format!("the service name {:?} is not allowed: it is reserved for Weft's own API", request.service);
         return Err(invalid(message));
     }
     if let Some(Kind::Tcp(false)) = request.check.as_ref().and_then(|check| check.kind.as_ref()) {
-        return Err(invalid("check.tcp is false: use true, or another kind; every instance is checked"));
+        return Err(invalid("check.tcp is false, but every instance needs a health check: use true, or another kind"));
     }
     check_put(PutInstance {
         namespace: request.namespace,
@@ -47,10 +47,10 @@ pub fn register_instance(request: RegisterInstanceRequest) -> Result<PutInstance
     })
 }
 
-/// How an instance is checked, as people write it: `tcp`, `grpc`, `grpc:NAME`, `http:/PATH` or `thrift:METHOD`.
+/// Parses a health check: `tcp`, `grpc`, `grpc:NAME`, `http:/PATH` or `thrift:METHOD`.
 ///
 /// # Errors
-/// One sentence that says what would be right.
+/// Returns a message that lists the valid forms.
 pub fn check_kind(text: &str) -> Result<Kind, String> {
     match text.split_once(':') {
         None if text == "tcp" => Ok(Kind::Tcp(true)),
@@ -58,15 +58,15 @@ pub fn check_kind(text: &str) -> Result<Kind, String> {
         Some(("grpc", name)) => Ok(Kind::GrpcService(name.to_owned())),
         Some(("http", path)) if path.starts_with('/') => Ok(Kind::HttpPath(path.to_owned())),
         Some(("thrift", method)) if !method.is_empty() => Ok(Kind::ThriftMethod(method.to_owned())),
-        _ => Err(format!("the check {text:?} is not known: write tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD")),
+        _ => Err(format!("the check {text:?} is unknown: use tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD")),
     }
 }
 
-/// What names an instance: its id, or its service and address.
+/// Checks that a request identifies an instance either by ID, or by service and address.
 pub fn deregister_instance(request: &DeregisterInstanceRequest) -> Result<(), Error> {
     let named = !request.service.is_empty() || !request.address.is_empty();
     match (request.instance != 0, named) {
-        (true, true) => Err(invalid("both an instance and a service or an address are named: use one of the two ways")),
+        (true, true) => Err(invalid("both an instance and a service or an address are set: use the instance alone, or the service and address")),
         (true, false) => Ok(()),
         (false, _) => {
             service(&request.namespace, &request.service)?;
@@ -75,11 +75,11 @@ pub fn deregister_instance(request: &DeregisterInstanceRequest) -> Result<(), Er
     }
 }
 
-/// A change of a service's settings.
+/// Checks a change to a service's settings.
 pub fn configure_service(request: ConfigureServiceRequest) -> Result<ConfigureServiceRequest, Error> {
     service(&request.namespace, &request.service)?;
     if Balance::try_from(request.balance).is_err() {
-        return Err(invalid(format!("balance is {}: use 1 to 5, or 0 to leave it as it is", request.balance)));
+        return Err(invalid(format!("balance is {}: use 1 to 5, or 0 to leave it unchanged", request.balance)));
     }
     if !request.set_idempotent_methods && !request.idempotent_methods.is_empty() {
         return Err(invalid("idempotent_methods is given, but set_idempotent_methods is not: set it too"));

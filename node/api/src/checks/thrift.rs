@@ -1,12 +1,12 @@
-//! What a Thrift instance speaks, as people write it.
+//! The text form of a Thrift instance's protocol and transport.
 
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 
-/// Reads words with commas, in any order: `compact,framed`, `binary,http:/calls,multiplexed`. What is left out is found out
-/// when the instance is registered.
+/// Parses comma-separated options in any order, such as `compact,framed` or `binary,http:/calls,multiplexed`. Omitted options are
+/// detected when the instance is registered.
 ///
 /// # Errors
-/// One sentence that says what would be right.
+/// Returns a message that lists the valid options.
 pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
     let mut speaks = ThriftInstance::default();
     for word in text.split(',').map(str::trim) {
@@ -26,8 +26,8 @@ pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
             "detect" | "" => {}
             _ => {
                 return Err(format!(
-                    "{word:?} is no word for what Thrift speaks: write binary, compact or json, and framed, unframed, header \
-                     or http:/PATH, with a comma between; multiplexed beside them"
+                    "{word:?} is not a Thrift protocol or transport: use binary, compact or json; framed, \
+                     unframed, header or http:/PATH; and optionally multiplexed, separated by commas"
                 ));
             }
         }
@@ -35,7 +35,7 @@ pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
     Ok(speaks)
 }
 
-/// The same as text.
+/// Formats the options in the form that [`thrift`] parses.
 pub fn thrift_text(speaks: &ThriftInstance) -> String {
     let protocol = match speaks.protocol() {
         ThriftProtocol::Unspecified => None,

@@ -1,5 +1,4 @@
-//! Descriptors that were asked for lately: a service is asked again when its instances are other ones, or what it
-//! was registered with.
+//! Caches the descriptors of users' services. An entry is refreshed when the service's instances or registered descriptors change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +25,7 @@ const DESCRIPTORS_BYTES_MAX: usize = 16 << 20;
 /// An instance may restart with other descriptors, so fast that its checks see nothing.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// What services say of themselves. Cheap to clone.
+/// A cache of gRPC service descriptors. Cheap to clone.
 #[derive(Clone)]
 pub struct DescriptorCache {
     view: watch::Receiver<Arc<ClusterView>>,
@@ -49,25 +48,26 @@ struct Sources {
 }
 
 impl DescriptorCache {
-    /// Nothing yet; `view` says which instances there are.
+    /// Creates an empty cache that learns of instance changes from `view`.
     pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> DescriptorCache {
         DescriptorCache { view, services: Arc::default(), bytes: Gauge::default() }
     }
 
-    /// Makes visible how much is kept.
+    /// Registers the metric for the cache's size.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_reflection_kept_bytes",
-            "Bytes of the descriptors that are kept of users' services",
+            "Bytes of cached descriptors of users' gRPC services",
             self.bytes.clone(),
         );
     }
 
-    /// The descriptor of a gRPC service, which `grpc` is asked for if it is not here. What others were told is kept from a `caller` who
-    /// may not call the service: `grpc` says why.
+    /// Returns a service's descriptor, and fetches it through `grpc` on a cache miss.
+    ///
+    /// If `caller` may not call the service, the cache is bypassed so that `grpc` returns the authorization error.
     ///
     /// # Errors
-    /// As of `describe`.
+    /// Returns the errors of `describe`.
     pub async fn service(
         &self,
         caller: &Caller,

@@ -1,18 +1,18 @@
-//! Messages that are known only when the program runs, as gRPC bodies.
+//! A gRPC codec for message types that are known only at run time.
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Encodes any message, decodes those of one method's answer.
+/// Encodes any message, and decodes the responses of one method.
 #[derive(Clone)]
 pub struct DynamicCodec {
     answer: MessageDescriptor,
 }
 
 impl DynamicCodec {
-    /// For calls of `method`.
+    /// Creates a codec for calls to `method`.
     pub fn new(method: &MethodDescriptor) -> DynamicCodec {
         DynamicCodec { answer: method.output() }
     }
@@ -38,7 +38,7 @@ impl Encoder for DynamicCodec {
     type Error = Status;
 
     fn encode(&mut self, message: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode(buffer).map_err(|error| Status::internal(format!("encode the message: {error}")))
+        message.encode(buffer).map_err(|error| Status::internal(format!("cannot encode the message: {error}")))
     }
 }
 
@@ -48,6 +48,6 @@ impl Decoder for DynamicCodec {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
         let message = DynamicMessage::decode(self.answer.clone(), buffer);
-        message.map(Some).map_err(|error| Status::internal(format!("the answer is not readable: {error}")))
+        message.map(Some).map_err(|error| Status::internal(format!("cannot decode the response: {error}")))
     }
 }

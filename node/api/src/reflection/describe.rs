@@ -1,4 +1,4 @@
-//! What a service says of itself: its descriptors, by gRPC reflection.
+//! Fetches a service's descriptors by gRPC reflection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,25 +22,25 @@ use crate::{error, from_status, from_told};
 const FILES_MAX: usize = 1_000;
 const FILES_BYTES_MAX: usize = 16 << 20;
 
-/// Why a service has no descriptor.
+/// The reason that a service's descriptor is unavailable.
 #[derive(Debug)]
 pub enum DescribeError {
-    /// What came in place of an answer.
+    /// The reflection call failed with this status.
     Refused(Status),
-    /// What reflection says itself: a gRPC code and a sentence.
+    /// Reflection returned an error response with this gRPC code and message.
     Told(i32, String),
-    /// There is no such service; what there is instead.
+    /// The service does not exist. The message lists the services that do.
     Unknown(String),
-    /// It is registered, and its instances know of no service of its name.
+    /// The service is registered, but its instances report no service of that name.
     Silent(String),
-    /// The name is not that of a service.
+    /// The name refers to something other than a service.
     Misnamed(String),
-    /// What was answered is of no use.
+    /// The response is invalid or incomplete.
     Unusable(String),
 }
 
 impl DescribeError {
-    /// As all doors say it.
+    /// Converts this into the error that clients receive.
     pub fn error(self) -> Error {
         match self {
             DescribeError::Refused(status) => from_status(&status),
@@ -57,10 +57,10 @@ impl DescribeError {
     }
 }
 
-/// The descriptor of `service`, with all it refers to, and the bytes of its files.
+/// Returns the descriptor of `service` with all its dependencies, and the size of its files in bytes.
 ///
 /// # Errors
-/// There is none, or nobody tells it.
+/// Fails if the service does not exist, or if reflection does not return usable descriptors.
 pub async fn describe(
     grpc: GrpcChannel,
     service: &str,
@@ -97,11 +97,11 @@ pub async fn describe(
     }
     let pool = weft_schemas::pool(files.into_values().collect());
     let pool =
-        pool.map_err(|error| DescribeError::Unusable(format!("its descriptors do not fit together: {error}")))?;
+        pool.map_err(|error| DescribeError::Unusable(format!("its descriptors are inconsistent: {error}")))?;
     let described = pool.get_service_by_name(service).ok_or_else(|| {
         let slash = with_slash(service, pool.services().map(|service| service.full_name().to_owned()));
         let hint = slash.map_or_else(String::new, |path| format!(": write {path}"));
-        DescribeError::Misnamed(format!("{service} is the name of something, but of no service{hint}"))
+        DescribeError::Misnamed(format!("{service} exists, but is not a service{hint}"))
     })?;
     Ok((described, bytes))
 }
@@ -141,7 +141,7 @@ impl Asking {
 
     async fn response(&mut self, question: MessageRequest) -> Result<Option<MessageResponse>, Status> {
         let question = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
-        let ended = || Status::unavailable("reflection ended before it answered");
+        let ended = || Status::unavailable("the reflection stream ended without a response");
         self.questions.send(question).await.map_err(|_| ended())?;
         Ok(self.answers.message().await?.ok_or_else(ended)?.message_response)
     }
@@ -157,7 +157,7 @@ impl Asking {
             Some(MessageResponse::FileDescriptorResponse(response)) => {
                 let decode = |bytes: &Vec<u8>| FileDescriptorProto::decode(bytes.as_slice());
                 let files: Result<Vec<_>, _> = response.file_descriptor_proto.iter().map(decode).collect();
-                let wrong = |error| DescribeError::Unusable(format!("a descriptor is not readable: {error}"));
+                let wrong = |error| DescribeError::Unusable(format!("cannot decode a descriptor: {error}"));
                 Ok(Found::Files(files.map_err(wrong)?))
             }
             Some(MessageResponse::ErrorResponse(error)) if error.error_code == Code::NotFound as i32 => {
@@ -166,7 +166,7 @@ impl Asking {
             Some(MessageResponse::ErrorResponse(error)) => {
                 Err(DescribeError::Told(error.error_code, error.error_message))
             }
-            _ => Err(DescribeError::Unusable("reflection gave another answer than was asked for".into())),
+            _ => Err(DescribeError::Unusable("reflection returned an unexpected response".into())),
         }
     }
 }
@@ -182,12 +182,12 @@ async fn not_found(grpc: GrpcChannel, metadata: &MetadataMap, service: &str) -> 
     }
     if names.iter().any(|name| name == service) {
         return DescribeError::Silent(format!(
-            "{service} is registered, but its instances tell of no gRPC service of that name by reflection: if it is an \
-             alias, register it with --grpc-service NAME"
+            "{service} is registered, but its instances report no gRPC service of that name by reflection: if \
+             it is an alias, register it with --grpc-service NAME"
         ));
     }
     let hint = match with_slash(service, names.iter().cloned()) {
-        Some(path) => format!("a method follows a slash: write {path}"),
+        Some(path) => format!("put a slash before the method: write {path}"),
         None if names.is_empty() => "none is registered".to_owned(),
         None => format!("there are {}", names.join(", ")),
     };

@@ -1,4 +1,4 @@
-//! gRPC services that are known only when the program runs: what they say of themselves by reflection, and their messages.
+//! A client for gRPC services that are known only at run time: reflection, a descriptor cache and a dynamic codec.
 
 mod cache;
 mod codec;
@@ -13,5 +13,5 @@ pub use cache::DescriptorCache;
 pub use codec::DynamicCodec;
 pub use describe::{DescribeError, describe};
 
-/// Whatever answers gRPC requests: a connection to a server, or this node itself.
+/// A channel for gRPC requests: a connection to a server, or this node itself.
 pub type GrpcChannel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;

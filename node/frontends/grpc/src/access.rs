@@ -1,20 +1,20 @@
-//! The door `weft.v1.Access`.
+//! The `weft.v1.Access` service: tokens and roles.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_control::metadata::access as room;
+use weft_control::metadata::access as backend;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Access`. Cheap to clone.
 #[derive(Clone)]
-pub struct AccessService(room::AccessAdmin);
+pub struct AccessService(backend::AccessAdmin);
 
 impl AccessService {
-    /// The service over this room.
-    pub fn new(access: room::AccessAdmin) -> AccessService {
+    /// Creates the service over its backend.
+    pub fn new(access: backend::AccessAdmin) -> AccessService {
         AccessService(access)
     }
 

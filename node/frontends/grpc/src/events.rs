@@ -1,4 +1,4 @@
-//! `weft.v1.Events` over gRPC: its frames are those of sessions.
+//! The `weft.v1.Events` service, which passes frames to and from the broker's sessions.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,7 +17,7 @@ use weft_proto::v1::{
     events_server,
 };
 
-/// The service; wrap it in an `EventsServer`.
+/// Implements `weft.v1.Events`. Wrap it in an `EventsServer`.
 #[derive(Clone)]
 pub struct EventsService {
     sessions: SessionManager,
@@ -25,7 +25,7 @@ pub struct EventsService {
 }
 
 impl EventsService {
-    /// The service over these sessions, whose streams run in `tasks`.
+    /// Creates the service. Its streams run in `tasks`.
     pub fn new(sessions: SessionManager, tasks: Tasks) -> EventsService {
         EventsService { sessions, tasks }
     }
@@ -90,7 +90,7 @@ impl events_server::Events for EventsService {
     }
 }
 
-/// What a session answers. It is worked on by whoever reads this: no task, and so no wake-up, lies between it and its client.
+/// A session's responses. The reader of this stream drives the session, which saves a task and a wake-up per response.
 pub struct ResponseStream<T> {
     /// `None` once it has ended.
     session: Option<BoxFuture<'static, ()>>,

@@ -1,20 +1,20 @@
-//! The door `weft.v1.Handlers`: which services the events of groups are pushed to.
+//! The `weft.v1.Handlers` service: push subscriptions.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_control::metadata::handlers as room;
+use weft_control::metadata::handlers as backend;
 use weft_proto::v1;
 use weft_proto::v1::handlers_server::{self, HandlersServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Handlers`. Cheap to clone.
 #[derive(Clone)]
-pub struct HandlersService(room::HandlerAdmin);
+pub struct HandlersService(backend::HandlerAdmin);
 
 impl HandlersService {
-    /// The service over this room.
-    pub fn new(bindings: room::HandlerAdmin) -> HandlersService {
+    /// Creates the service over its backend.
+    pub fn new(bindings: backend::HandlerAdmin) -> HandlersService {
         HandlersService(bindings)
     }
 

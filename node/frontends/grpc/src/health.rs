@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`: of this node's own API, and of users' services as the cluster sees them.
+//! The `grpc.health.v1.Health` service, for the node's own API and for users' services.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) const NAMESPACE: &str = "weft-namespace";
 
 type Changes = (watch::Receiver<Arc<ClusterView>>, Option<ServingStatus>);
 
-/// The service. Cheap to clone.
+/// Implements `grpc.health.v1.Health`. Cheap to clone.
 #[derive(Clone)]
 pub struct HealthService {
     view: watch::Receiver<Arc<ClusterView>>,
@@ -28,7 +28,7 @@ pub struct HealthService {
 }
 
 impl HealthService {
-    /// Health as `view` has it. Once `draining` is cancelled nothing serves through this node; watches end at `stop`.
+    /// Reports health from `view`. Once `draining` is cancelled, every service is reported as not serving. Watches end at `stop`.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         draining: CancellationToken,

@@ -1,5 +1,4 @@
-//! gRPC requests that come from within this node: what other doors translate to gRPC is answered here as clients' requests are,
-//! without a connection.
+//! Serves gRPC requests from other frontends of this node like those of clients, but without a connection.
 
 use http::Request;
 use tonic::body::Body;
@@ -13,8 +12,8 @@ use weft_net::http2;
 
 use super::proxy::GrpcProxy;
 
-/// Answers requests to Weft's own services from `routes`, all others through `proxy`. Who asks is the `Caller` among a
-/// request's extensions.
+/// Returns a channel that serves Weft's own services from `routes` and all others through `proxy`. Each request carries its `Caller`
+/// in its extensions.
 pub fn answering(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
     let routes = routes.prepare();
     GrpcChannel::new(service_fn(move |request: Request<Body>| {

@@ -1,20 +1,20 @@
-//! The door `weft.v1.Schedules`: schedules, and the tickets of delayed events.
+//! The `weft.v1.Schedules` service: schedules and delayed events.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_control::metadata::schedules as room;
+use weft_control::metadata::schedules as backend;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Schedules`. Cheap to clone.
 #[derive(Clone)]
-pub struct SchedulesService(room::ScheduleAdmin);
+pub struct SchedulesService(backend::ScheduleAdmin);
 
 impl SchedulesService {
-    /// The service over this room.
-    pub fn new(schedules: room::ScheduleAdmin) -> SchedulesService {
+    /// Creates the service over its backend.
+    pub fn new(schedules: backend::ScheduleAdmin) -> SchedulesService {
         SchedulesService(schedules)
     }
 

@@ -1,20 +1,20 @@
-//! The door `weft.v1.Schemas`.
+//! The `weft.v1.Schemas` service: topic schemas and their versions.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_control::metadata::schemas as room;
+use weft_control::metadata::schemas as backend;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Schemas`. Cheap to clone.
 #[derive(Clone)]
-pub struct SchemasService(room::SchemaAdmin);
+pub struct SchemasService(backend::SchemaAdmin);
 
 impl SchemasService {
-    /// The service over this room.
-    pub fn new(schemas: room::SchemaAdmin) -> SchemasService {
+    /// Creates the service over its backend.
+    pub fn new(schemas: backend::SchemaAdmin) -> SchemasService {
         SchemasService(schemas)
     }
 

@@ -1,4 +1,4 @@
-//! Bodies of requests that are read whole.
+//! Reads a whole request body into memory.
 
 use std::error::Error as _;
 use std::io;
@@ -12,7 +12,7 @@ use weft_api::{Problem, over};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 
-/// A body, and what it holds of the node's memory.
+/// A request body and its memory reservation.
 pub struct BufferedBody {
     pub bytes: Bytes,
     _grant: MemoryGrant,

@@ -1,7 +1,7 @@
-//! Pages of browsers: those of other origins may do nothing here unless `api.cors_origins` has them.
+//! Cross-origin (CORS) protection: rejects browser requests from origins that are not in `api.cors_origins`.
 //!
-//! A page may send a request that changes something without asking first, if it looks like a form: it would not see the answer,
-//! but the request would have been served.
+//! A browser sends form-like requests without a preflight. The page cannot read the response, but the request would take effect, so
+//! omitting the CORS headers is not enough.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
     if !is_browser(text(USER_AGENT)) || text(SEC_FETCH_SITE) == "same-origin" {
         return Ok(());
     }
-    let message = "a page does this by POST: a GET may come from anywhere";
+    let message = "browsers must use POST for this request, because any site can trigger a GET";
     Err(Problem::of_http(StatusCode::FORBIDDEN, message))
 }
 
@@ -82,8 +82,8 @@ fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem>
     let by_origin = origin.as_deref().is_some_and(is_allowed);
     if is_browser && request.uri().path() != "/" && !is_local(&host) && !by_origin && !is_known() {
         let message = format!(
-            "browsers may not reach this node by the name {}, which may be anybody's: use its address, or list the page's origin in \
-             api.cors_origins",
+            "browsers may not reach this node by the untrusted name {}: use the node's address, or add the \
+             page's origin to api.cors_origins",
             shown(name_of(&host))
         );
         return Some(Problem::of_http(StatusCode::MISDIRECTED_REQUEST, message));
@@ -99,7 +99,7 @@ fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem>
     if own || by_origin {
         return None;
     }
-    let message = format!("pages of {} may not use this node: api.cors_origins has those that may", shown(&origin));
+    let message = format!("the origin {} may not use this node: add it to api.cors_origins", shown(&origin));
     Some(Problem::of_http(StatusCode::FORBIDDEN, message))
 }
 

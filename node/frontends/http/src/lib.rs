@@ -1,6 +1,7 @@
-//! The door for everything that speaks HTTP: one router for all requests on the client port that are no gRPC.
+//! The HTTP frontend: the JSON API, events, files, and the proxy for users' HTTP services.
 //!
-//! Connections, their limits and their memory are the port's. Each request has its `Caller` in the extensions.
+//! [`router`] serves all non-gRPC requests on the client port from an [`HttpState`]. Connections, their limits and their memory
+//! belong to `weft-listener`, which stores the `Caller` in each request's extensions.
 
 mod api;
 mod body;
@@ -29,33 +30,33 @@ use files::Transfers;
 
 pub use api::JsonApi;
 
-/// What requests are translated to. Cheap to clone.
+/// The backends and limits that HTTP handlers use. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpState {
     pub sessions: SessionManager,
-    /// Answers gRPC requests within this node.
+    /// Serves in-process gRPC requests.
     pub grpc: GrpcChannel,
-    /// What users' services say of themselves.
+    /// The descriptors of users' gRPC services.
     pub described: DescriptorCache,
-    /// Requests to users' HTTP services.
+    /// The proxy for users' HTTP services.
     pub calls: CallProxy<Http1Pool>,
-    /// The JSON API's table.
+    /// The JSON API's route table.
     pub api: Arc<JsonApi>,
-    /// Where subscriptions run.
+    /// Runs subscriptions.
     pub tasks: Tasks,
-    /// What bodies that are read whole take: `api.memory_max`.
+    /// The budget for buffered request bodies: `api.memory_max`.
     pub memory: MemoryBudget,
-    /// The largest of them: `api.message_bytes_max`.
+    /// Maximum size of a buffered request body: `api.message_bytes_max`.
     pub body_bytes_max: u64,
-    /// The node leaves.
+    /// Cancelled when the node shuts down.
     pub stop: CancellationToken,
 }
 
 impl HttpState {
-    /// Reads a body to its end.
+    /// Reads a whole body into memory.
     ///
     /// # Errors
-    /// 413 beyond `api.message_bytes_max`, 429 without memory, 408 when nothing more comes, 400 for a body that is broken.
+    /// Returns 413 above `api.message_bytes_max`, 429 without free memory, 408 on a timeout, and 400 for a malformed body.
     pub async fn read(&self, body: axum::body::Body) -> Result<body::BufferedBody, weft_api::Problem> {
         body::read(&self.memory, self.body_bytes_max, body).await
     }
@@ -77,12 +78,13 @@ impl HttpState {
     }
 }
 
-/// Calls of users' gRPC services with JSON, and nothing else: for rooms of this node that make some as its clients do.
+/// A router for JSON calls to users' gRPC services only, for other parts of the node that make such calls.
 pub fn calling<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> {
     Router::new().route("/v1/call/{service}/{method}", post(api::call)).with_state(state)
 }
 
-/// All that is served, users' HTTP services before Weft's own paths. What nothing serves gets problem details. `origins`: whose pages may use it (`api.cors_origins`).
+/// The router for all HTTP requests. Users' HTTP services take precedence over Weft's own paths, and unmatched requests get problem
+/// details. `origins` is `api.cors_origins`.
 pub fn router(state: HttpState, origins: &[String]) -> Router {
     let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
     let routes = Router::new()

@@ -1,4 +1,4 @@
-//! What a browser or curl sees at this port: a page that says what this is, and what it says to requests for nothing.
+//! The client port's index page, and the errors for unmatched paths and methods.
 
 use axum::Extension;
 use axum::response::{IntoResponse, Response};
@@ -25,7 +25,7 @@ pub(super) async fn nothing(uri: Uri, headers: HeaderMap) -> Problem {
     if kind.starts_with("application/grpc-web") {
         return Problem::of_http(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "gRPC-Web is not served here: use gRPC over HTTP/2",
+            "gRPC-Web is not supported at this path: use gRPC over HTTP/2",
         );
     }
     if kind.starts_with("application/grpc") {
@@ -34,7 +34,7 @@ pub(super) async fn nothing(uri: Uri, headers: HeaderMap) -> Problem {
     }
     Problem::of_http(
         StatusCode::NOT_FOUND,
-        format!("there is nothing at {}, and no HTTP service takes it: GET / says what there is", shown(uri.path())),
+        format!("there is nothing at {}: no route or HTTP service matches; see GET / for the paths", shown(uri.path())),
     )
 }
 
@@ -43,8 +43,11 @@ pub(super) async fn other_method(method: Method, uri: Uri) -> Response {
     if method == Method::OPTIONS {
         return StatusCode::NO_CONTENT.into_response();
     }
-    let message =
-        format!("{} does not take {}: the header Allow has what it takes", shown(uri.path()), shown(method.as_str()));
+    let message = format!(
+        "{} does not support {}: see the Allow header for the supported methods",
+        shown(uri.path()),
+        shown(method.as_str())
+    );
     Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response()
 }
 
@@ -55,14 +58,14 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 fn plain(is_encrypted: bool) -> String {
     let flags = if is_encrypted { "-cacert FILE" } else { "-plaintext" };
     format!(
-        "This is Weft {VERSION}: the port for clients of a node.\n\n\
-         It speaks gRPC and HTTP. Through it, and through every other node of the cluster,\n\
+        "This is Weft {VERSION}: a node's client port.\n\n\
+         It serves gRPC and HTTP. On this node, as on every node of the cluster:\n\
          \x20 - applications publish and handle events          weft publish TOPIC --data hello\n\
          \x20 - applications call each other's gRPC services    weft service list\n\
-         \x20 - Weft's own API answers (package weft.v1), with gRPC reflection and health:\n\
+         \x20 - Weft's own API (package weft.v1) supports gRPC reflection and health:\n\
          \x20     grpcurl {flags} HOST:PORT list\n\
-         \x20 - so does HTTP: /v1/topics, /v1/services, /v1/topics/TOPIC/events and files, and the rest of /v1/openapi.json\n\n\
-         Operators look at the admin port (7403 unless configured): /console /livez /readyz /metrics /debug/view\n"
+         \x20 - the HTTP API is at /v1/topics, /v1/services, /v1/topics/TOPIC/events and files, and more: see /v1/openapi.json\n\n\
+         The admin port (7403 by default) serves /console /livez /readyz /metrics /debug/view\n"
     )
 }
 

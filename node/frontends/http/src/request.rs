@@ -1,4 +1,4 @@
-//! What a request says beside its body: who asks, the names in its path, its query.
+//! Extracts a request's caller, path names and query parameters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
         let mut query = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
             if query.insert(name.to_string(), value.into_owned()).is_some() {
-                return Err(invalid(format!("the parameter {} is there twice", shown(&name))));
+                return Err(invalid(format!("the parameter {} appears twice", shown(&name))));
             }
         }
         let caller = parts.extensions.get().cloned().unwrap_or_else(Caller::anonymous);
@@ -43,7 +43,9 @@ impl RequestContext {
     pub(super) fn takes(&self, names: &[&str]) -> Result<(), Problem> {
         match self.query.keys().find(|name| !names.contains(&name.as_str())) {
             None => Ok(()),
-            Some(name) => Err(invalid(format!("{} is no parameter here: there are {}", shown(name), names.join(", ")))),
+            Some(name) => {
+                Err(invalid(format!("{} is not a parameter of this request: use {}", shown(name), names.join(", "))))
+            }
         }
     }
 
@@ -60,7 +62,7 @@ impl RequestContext {
             Some(time) => Ok(Some(time)),
             None => {
                 let max = humantime::format_duration(max);
-                Err(invalid(format!("{name} is {}: give a time as 30s or 500ms, at most {max}", shown(text))))
+                Err(invalid(format!("{name} is {}: use a duration such as 30s or 500ms, at most {max}", shown(text))))
             }
         }
     }
@@ -83,7 +85,10 @@ impl RequestContext {
         match self.header(CONTENT_ENCODING) {
             "" | "identity" => Ok(()),
             encoding => {
-                let message = format!("the content encoding is {}: bodies are taken as they are", shown(encoding));
+                let message = format!(
+                    "the content encoding is {}, which is not supported: send the body unencoded",
+                    shown(encoding)
+                );
                 Err(Problem::of_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
             }
         }

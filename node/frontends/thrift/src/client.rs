@@ -1,4 +1,4 @@
-//! The client of one call: its answer is gathered, and its connection watched meanwhile.
+//! The client side of one call: buffers the response and watches the connection meanwhile.
 
 use std::future::pending;
 
@@ -60,11 +60,11 @@ impl BodySink<ThriftPool> for Waiting<'_> {
         let BodyPart::Data(data, _) = part else { return Ok(()) };
         let bytes = self.result.len() + data.len();
         if bytes > self.bytes_max {
-            return Err(self.refuse("thrift.message_bytes_max", self.bytes_max as u64, "its answer is too large"));
+            return Err(self.refuse("thrift.message_bytes_max", self.bytes_max as u64, "its response is too large"));
         }
         if !self.grant.resize(self.grant.bytes() + data.len() as u64) {
             let max = self.grant.budget().bytes_max().unsigned_abs();
-            return Err(self.refuse("thrift.memory_max", max, "there is no room for its answer"));
+            return Err(self.refuse("thrift.memory_max", max, "there is no memory for its response"));
         }
         self.result.extend_from_slice(&data);
         Ok(())

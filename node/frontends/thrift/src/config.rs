@@ -8,54 +8,54 @@ use serde::{Deserialize, Serialize};
 use weft_cluster::registry::names;
 use weft_tls::ServerTlsConfig;
 
-/// The door for Thrift clients.
+/// Settings of the Thrift listeners.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ThriftConfig {
-    /// Where Thrift clients connect, whatever they speak, like 0.0.0.0:7402; empty: nowhere.
+    /// Address of the Thrift listener, such as `0.0.0.0:7402`. If empty, the listener is disabled.
     pub listen: String,
-    /// The service of calls that name none; empty: Weft's own API.
+    /// Service for calls that do not name one. If empty, they go to Weft's own API.
     pub service: String,
-    /// TLS of all these ports.
+    /// TLS on all Thrift ports.
     pub tls: ServerTlsConfig,
-    /// Ports for one service each.
+    /// Additional listeners, each dedicated to one service.
     pub ports: Vec<ThriftPort>,
-    /// Connections open at once on each of these ports; one more waits.
+    /// Maximum number of connections per port. Further connections wait.
     pub connections_max: u32,
-    /// Of these, clients that have not made their TLS handshake where all have to; when one more comes, the oldest goes.
+    /// Maximum number of connections that have not completed a required TLS handshake. A new one displaces the oldest.
     pub handshakes_max: u32,
-    /// Bytes that connections and their calls may hold.
+    /// Memory limit for connections and their calls.
     pub memory_max: ByteSize,
-    /// The largest message of a client, and the largest answer.
+    /// Maximum size of a request or response.
     pub message_bytes_max: ByteSize,
-    /// How long a call may take whose client names no deadline, and whose service has no timeout.
+    /// Timeout of a call if the client sets no deadline and the service has no timeout.
     #[serde(with = "humantime_serde")]
     pub call_timeout: Duration,
-    /// A client that has not made its TLS handshake after this is cut off.
+    /// Time that a new connection has to complete the TLS handshake.
     #[serde(with = "humantime_serde")]
     pub handshake_timeout: Duration,
     /// A connection without a call for this long is closed.
     #[serde(with = "humantime_serde")]
     pub idle_timeout: Duration,
-    /// A client that has said nothing for this long is asked by TCP whether it is there.
+    /// A connection that is silent for this long is probed with TCP keepalive.
     #[serde(with = "humantime_serde")]
     pub keepalive_interval: Duration,
-    /// And cut off when it does not answer within this.
+    /// A connection is closed if TCP keepalive probes get no response within this time.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// A client that stops within a message for this long is cut off.
+    /// A connection is closed if the client pauses for this long in the middle of a message.
     #[serde(with = "humantime_serde")]
     pub read_timeout: Duration,
-    /// A client that takes nothing of its answer for this long is cut off.
+    /// A connection is closed if the client reads none of its response for this long.
     #[serde(with = "humantime_serde")]
     pub write_timeout: Duration,
 }
 
-/// A port for one service: its clients need not name it.
+/// A port dedicated to one service, so that clients need not name it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ThriftPort {
-    /// Where its clients connect, like 0.0.0.0:9090.
+    /// The listen address, such as `0.0.0.0:9090`.
     pub listen: String,
     /// The service, by its name in the IDL.
     pub service: String,
@@ -84,10 +84,10 @@ impl Default for ThriftConfig {
 }
 
 impl ThriftConfig {
-    /// Each address to listen on, with the service of calls that name none.
+    /// Returns each listen address with its default service.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the key with an invalid address.
     pub fn listening(&self) -> Result<Vec<(SocketAddr, String)>, String> {
         let first = (!self.listen.is_empty()).then_some(("thrift.listen".to_owned(), &self.listen, &self.service));
         let ports = self.ports.iter().enumerate();
@@ -99,10 +99,10 @@ impl ThriftConfig {
         first.into_iter().chain(ports).map(address).collect()
     }
 
-    /// Checks the ranges.
+    /// Checks that all values are in range.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         self.listening()?;
         self.tls.check("thrift.tls")?;

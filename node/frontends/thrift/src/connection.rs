@@ -1,4 +1,4 @@
-//! One connection of a client: its messages are calls, made and answered one after the other.
+//! Serves one client connection, one call at a time.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ const READ_BYTES: usize = 8 << 10;
 
 /// Serves a connection until either side ends it.
 pub(super) async fn serve(
-    door: &Arc<Inner>,
+    frontend: &Arc<Inner>,
     connection: Connection,
     place: &ConnectionPermit,
     service: &str,
@@ -45,13 +45,13 @@ pub(super) async fn serve(
 ) {
     let Connection { mut io, remote } = connection;
     let mut fault = None;
-    let ended = match door.budget.take(CONNECTION_BYTES) {
+    let ended = match frontend.budget.take(CONNECTION_BYTES) {
         Some(grant) => {
             let buffer = BytesMut::new();
             let (is_encrypted, certified, own, leaving) = (false, None, None, stop.clone());
-            let connected = door.access.connected();
+            let connected = frontend.access.connected();
             let mut served = Served {
-                door,
+                frontend,
                 io,
                 is_encrypted,
                 certified,
@@ -71,9 +71,9 @@ pub(super) async fn serve(
         None => Err(Ending::Memory),
     };
     if let Err(why) = ended {
-        door.metrics.ended(why);
+        frontend.metrics.ended(why);
         let reason = fault.as_deref().unwrap_or(why.reason());
-        tracing::info!(%remote, service, reason, "a Thrift client's connection is ended");
+        tracing::info!(%remote, service, reason, "closing a Thrift client's connection");
         if why == Ending::Handshake {
             // Others wait for its place, and it has been told nothing that it must read.
             return;
@@ -85,7 +85,7 @@ pub(super) async fn serve(
 
 /// A connection that is served.
 pub(super) struct Served<'a> {
-    pub(super) door: &'a Inner,
+    pub(super) frontend: &'a Inner,
     pub(super) io: Box<dyn Io>,
     /// It speaks TLS.
     is_encrypted: bool,
@@ -110,16 +110,16 @@ pub(super) struct Served<'a> {
 /// What becomes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Then {
-    /// The next message is read.
+    /// Read the next message.
     GoOn,
-    /// It is over, in order.
+    /// Close the connection gracefully.
     End,
 }
 
 impl Served<'_> {
     async fn run(&mut self, place: &ConnectionPermit, stop: &CancellationToken) -> Result<(), Ending> {
         let Some(transport) = self.detect(place, stop).await? else { return Ok(()) };
-        let mut messages = Messages::new(transport, self.door.limits());
+        let mut messages = Messages::new(transport, self.frontend.limits());
         loop {
             let then = match messages.next(&mut self.buffer) {
                 Ok(message) => self.serve(message, transport).await?,
@@ -141,7 +141,7 @@ impl Served<'_> {
         stop: &CancellationToken,
     ) -> Result<Option<Transport>, Ending> {
         let opening = if self.wants_tls() {
-            let shaken = place.handshake(self.door.config.handshake_timeout, self.open(stop)).await;
+            let shaken = place.handshake(self.frontend.config.handshake_timeout, self.open(stop)).await;
             shaken.unwrap_or(Err(Ending::Handshake))?
         } else {
             // Clients open connections ahead, and say nothing on them until there is a call.
@@ -178,10 +178,10 @@ impl Served<'_> {
 
     /// Makes the handshake that the client has begun; what it says next is within TLS.
     async fn encrypt(&mut self) -> Result<(), Ending> {
-        let door = self.door;
-        let tls = door.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
+        let frontend = self.frontend;
+        let tls = frontend.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(Ending::Tls)?;
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
-        match timeout(door.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
+        match timeout(frontend.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
             Ok(Ok((io, certified))) => {
                 (self.io, self.is_encrypted, self.certified) = (io, true, certified);
                 Ok(())
@@ -196,7 +196,7 @@ impl Served<'_> {
 
     /// It is to begin with TLS, and has not.
     fn wants_tls(&self) -> bool {
-        !self.is_encrypted && self.door.tls.as_ref().is_some_and(|tls| !tls.takes_plain())
+        !self.is_encrypted && self.frontend.tls.as_ref().is_some_and(|tls| !tls.takes_plain())
     }
 
     /// What it takes between two calls.
@@ -207,7 +207,7 @@ impl Served<'_> {
 
     /// Why no call is taken on this connection.
     fn refusal(&self) -> Option<Error> {
-        let message = "this port takes calls within TLS only (thrift.tls)";
+        let message = "this port requires TLS (thrift.tls)";
         self.wants_tls().then(|| error(ErrorCode::FailedPrecondition, message))
     }
 
@@ -216,7 +216,7 @@ impl Served<'_> {
         if !self.grant.resize(self.bytes()) {
             return Err(Ending::Memory);
         }
-        let (config, begun) = (&self.door.config, !self.buffer.is_empty());
+        let (config, begun) = (&self.frontend.config, !self.buffer.is_empty());
         let (within, late) =
             if begun { (config.read_timeout, Ending::Slow) } else { (config.idle_timeout, Ending::Idle) };
         self.buffer.reserve(READ_BYTES);
@@ -241,15 +241,15 @@ impl Served<'_> {
             Err(wire::Error::Fbthrift) => return errors::answer_fbthrift(self, envelope, &payload).await,
             Err(reason) => return errors::answer(self, transport, reason).await,
         };
-        let door = self.door;
-        door.metrics.called(head.protocol, transport);
-        let _open = (door.open.subscribe(), GaugeGuard::new(&door.metrics.open));
+        let frontend = self.frontend;
+        frontend.metrics.called(head.protocol, transport);
+        let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
         let asked = match self.refusal() {
             Some(refusal) => Err(refusal),
-            None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), door.config.call_timeout),
+            None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
         };
         let ended = match &asked {
-            Ok(asked) => match (self.caller(asked), door.api.as_ref().filter(|_| asked.is_own())) {
+            Ok(asked) => match (self.caller(asked), frontend.api.as_ref().filter(|_| asked.is_own())) {
                 (Ok(caller), Some(api)) => self.own(api, caller, asked, &head, &arguments).await,
                 (Ok(caller), None) => self.call(caller, asked, arguments).await,
                 (Err(refusal), _) => Err(refusal.into()),
@@ -260,7 +260,7 @@ impl Served<'_> {
         let (answer, result) = match ended {
             Ok(answered) => answered,
             Err(CallError::Gone) => {
-                door.calls.metrics().cancelled.inc();
+                frontend.calls.metrics().cancelled.inc();
                 return Ok(Then::End);
             }
             Err(CallError::Reset(_)) => self.failed(service, &head, error(ErrorCode::Internal, "Thrift has no resets")),
@@ -271,15 +271,15 @@ impl Served<'_> {
 
     /// The hash of the argument that is the key of a call, where its service says one.
     fn key(&self, call: &CallSpec<'_>, protocol: Protocol, arguments: &Bytes) -> Option<u64> {
-        let fields = self.door.calls.key_fields(call)?;
+        let fields = self.frontend.calls.key_fields(call)?;
         // Arguments that cannot be read are the instance's to refuse.
-        let key = wire::field(protocol, arguments, &fields, self.door.limits()).ok()??;
+        let key = wire::field(protocol, arguments, &fields, self.frontend.limits()).ok()??;
         Some(route::key_hash(&key))
     }
 
     /// Who makes a call.
     fn caller(&self, asked: &RoutedCall) -> Result<Caller, Error> {
-        let access = &self.door.access;
+        let access = &self.frontend.access;
         let caller = access.caller(asked.token.as_deref(), self.certified.as_ref(), self.remote)?;
         if asked.is_own() {
             access.check_known(&caller)?;
@@ -295,13 +295,13 @@ impl Served<'_> {
         arguments: Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         let mut call = asked.call(caller);
-        let default = || self.door.calls.default_deadline(call.namespace, call.service);
+        let default = || self.frontend.calls.default_deadline(call.namespace, call.service);
         call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));
         let io = (!call.once).then_some(&mut self.io);
-        let bytes_max = self.door.limits().message_bytes_max;
+        let bytes_max = self.frontend.limits().message_bytes_max;
         let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let carried = self.door.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
+        let carried = self.frontend.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
         let deadline = call.deadline.unwrap_or_else(Instant::now);
         let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(CallError::late()));
         client.end(carried)
@@ -309,16 +309,16 @@ impl Served<'_> {
 
     /// Weft's own failure as an answer.
     pub(super) fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
-        let door = self.door;
-        door.calls.metrics().failed(failure.code());
+        let frontend = self.frontend;
+        frontend.calls.metrics().failed(failure.code());
         let (remote, method, is_oneway) = (self.remote, head.name, head.kind == MessageType::Oneway);
         let (service, code) = (shown(service), reason(failure.code()));
         tracing::info!(%remote, %service, method, is_oneway, code, reason = failure.message, "a Thrift call failed");
         if is_oneway {
-            door.metrics.oneway_failures.inc();
+            frontend.metrics.oneway_failures.inc();
         }
         let info = Vec::new();
-        let exception = errors::exception(&door.node, &failure).write(head.protocol);
+        let exception = errors::exception(&frontend.node, &failure).write(head.protocol);
         (ThriftAnswer { kind: MessageType::Exception, info }, exception)
     }
 
@@ -355,7 +355,7 @@ impl Served<'_> {
 
     /// Sends bytes, as long as the client takes some now and then.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Ending> {
-        let within = self.door.config.write_timeout;
+        let within = self.frontend.config.write_timeout;
         while !bytes.is_empty() {
             match timeout(within, self.io.write(bytes)).await {
                 Ok(Ok(written)) if written > 0 => bytes = &bytes[written..],

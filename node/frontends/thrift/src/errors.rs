@@ -1,4 +1,4 @@
-//! What is said to a client whose messages cannot be served, or whose calls fail here.
+//! Error responses for invalid messages and failed calls.
 
 use bytes::Buf;
 use tokio_util::sync::CancellationToken;
@@ -97,7 +97,7 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
         return served.answer(&head, envelope, told, &exception).await;
     }
     let told = ThriftAnswer { kind: MessageType::Exception, info: Vec::new() };
-    let exception = exception(&served.door.node, &failure).write(head.protocol);
+    let exception = exception(&served.frontend.node, &failure).write(head.protocol);
     served.answer(&head, envelope, told, &exception).await?;
     Err(Ending::Protocol)
 }
@@ -112,7 +112,7 @@ fn expects(buffer: &[u8]) -> bool {
 pub(super) async fn answer_fbthrift(served: &mut Served<'_>, envelope: Envelope, call: &[u8]) -> Result<Then, Ending> {
     served.fault = Some(wire::Error::Fbthrift.to_string());
     let failure = weft_api::error(ErrorCode::InvalidArgument, wire::Error::Fbthrift.to_string());
-    if let Some(answer) = Head::refuse_fbthrift(call, &exception(&served.door.node, &failure)) {
+    if let Some(answer) = Head::refuse_fbthrift(call, &exception(&served.frontend.node, &failure)) {
         let envelope = match envelope {
             Envelope::Header(asked) => Envelope::Header(Header { flags: 0, info: Vec::new(), ..asked }),
             other => other,

@@ -1,7 +1,7 @@
-//! The door for Thrift clients: whatever a client speaks is told from its first bytes, and each of its messages becomes a
-//! call of a user's service, or of Weft's own API.
+//! The Thrift frontend: the listener, Weft's own Thrift API, and the proxy for users' Thrift services.
 //!
-//! Thrift cannot tell answers apart, so the calls of a connection are made one after the other.
+//! [`ThriftListener`] detects each client's protocol and transport from its first bytes, and routes each message to a user's service
+//! or to Weft's own API. Thrift cannot match responses to concurrent requests, so a connection's calls run one at a time.
 
 mod api;
 mod client;
@@ -31,7 +31,7 @@ pub use config::ThriftConfig;
 
 use metrics::Metrics;
 
-/// The door. Cheap to clone.
+/// The listener for Thrift clients. Cheap to clone.
 #[derive(Clone)]
 pub struct ThriftListener {
     inner: Arc<Inner>,
@@ -63,7 +63,7 @@ impl Inner {
 }
 
 impl ThriftListener {
-    /// A door of the node `name` in front of `calls` and `api`. `tls`: what `thrift.tls` names.
+    /// Creates the listener of the node `name`, in front of `calls` and `api`. `tls` is loaded from `thrift.tls`.
     pub fn new(
         name: &str,
         calls: CallProxy<ThriftPool>,
@@ -92,7 +92,7 @@ impl ThriftListener {
         }
     }
 
-    /// Makes what it counts visible under `weft_thrift_*`.
+    /// Registers the `weft_thrift_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
         self.inner.accept_metrics.register(registry, "thrift");
         self.inner.metrics.register(registry);
@@ -101,7 +101,7 @@ impl ThriftListener {
         }
     }
 
-    /// Keeps the certificate of its ports up to date. Returns at once.
+    /// Starts a task that reloads the ports' certificate.
     pub fn watch_certificate(&self, look: Arc<Notify>) {
         if let Some(tls) = self.inner.tls.clone() {
             let metrics = self.inner.metrics.certificate.clone();
@@ -109,25 +109,26 @@ impl ThriftListener {
         }
     }
 
-    /// Serves until `stop`; then connections end behind their call. `service`: of calls that name none; empty: Weft's own API.
-    /// Returns at once.
+    /// Starts a task that accepts connections. After `stop`, each connection closes once its call has finished.
+    ///
+    /// Calls that name no service go to `service`, or to Weft's own API if it is empty.
     pub fn serve(&self, mut listener: Box<dyn Listener>, service: String, stop: CancellationToken) {
-        let (door, metrics) = (self.inner.clone(), self.inner.accept_metrics.clone());
-        let ThriftConfig { connections_max, handshakes_max, .. } = door.config;
-        listener.keep_alive(door.config.keepalive_interval, door.config.keepalive_timeout);
+        let (frontend, metrics) = (self.inner.clone(), self.inner.accept_metrics.clone());
+        let ThriftConfig { connections_max, handshakes_max, .. } = frontend.config;
+        listener.keep_alive(frontend.config.keepalive_interval, frontend.config.keepalive_timeout);
         let limits = ConnectionLimits { connections_max, handshakes_max };
         let acceptor = Acceptor::new("thrift", listener, limits, metrics, stop);
         let service: Arc<str> = service.into();
         let tasks = &self.inner.tasks;
         let serving = acceptor.serve(tasks.clone(), "thrift connection", move |connection, permit, stop| {
-            let shared = door.clone();
+            let shared = frontend.clone();
             let service = service.clone();
             async move { connection::serve(&shared, connection, &permit, &service, stop).await }
         });
         tasks.spawn("thrift accept", serving);
     }
 
-    /// Waits, after the door was told to stop, until all calls have ended, or until `deadline`. Returns how many have not.
+    /// After the stop, waits until all calls have finished or until `deadline`. Returns the number of unfinished calls.
     pub async fn finished(&self, deadline: Instant) -> u32 {
         let open = &self.inner.open;
         let _ = timeout_at(deadline, open.closed()).await;

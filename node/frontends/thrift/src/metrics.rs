@@ -1,4 +1,4 @@
-//! What the door for Thrift clients counts.
+//! Metrics of the Thrift listener.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -23,7 +23,7 @@ pub(super) enum Ending {
     Memory,
     /// A TLS handshake.
     Tls,
-    /// Bytes that are no Thrift.
+    /// The client sent invalid Thrift.
     Protocol,
 }
 
@@ -33,11 +33,13 @@ impl Ending {
         match self {
             Ending::Idle => "it had no call for thrift.idle_timeout",
             Ending::Handshake => "its TLS handshake took too long (thrift.handshake_timeout, thrift.handshakes_max)",
-            Ending::Slow => "its client stopped within a message for thrift.read_timeout",
-            Ending::Stalled => "its client took nothing of an answer for thrift.write_timeout",
-            Ending::Memory => "there is no room for it (thrift.memory_max)",
-            Ending::Tls => "its client begins with TLS, and this port has none (thrift.tls) or is within it already",
-            Ending::Protocol => "its client does not speak Thrift",
+            Ending::Slow => "the client paused within a message for thrift.read_timeout",
+            Ending::Stalled => "the client read none of a response for thrift.write_timeout",
+            Ending::Memory => "there is no memory for it (thrift.memory_max)",
+            Ending::Tls => {
+                "the client started a TLS handshake, but TLS is disabled (thrift.tls) or already established"
+            }
+            Ending::Protocol => "the client sent invalid Thrift",
         }
     }
 }
@@ -54,7 +56,7 @@ struct Spoken {
     transport: &'static str,
 }
 
-/// Metrics of the door. Cheap to clone.
+/// Metrics of the Thrift listener. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Metrics {
     ended: Family<Ended, Counter>,
@@ -91,14 +93,26 @@ impl Metrics {
 
     /// Makes them visible under `weft_thrift_*`.
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_thrift_ended", "Connections ended by the node, by reason", self.ended.clone());
-        registry.register("weft_thrift_calls", "Calls, by what their clients speak", self.calls.clone());
-        registry.register("weft_thrift_open", "Calls open now", self.open.clone());
+        registry.register(
+            "weft_thrift_ended",
+            "Number of Thrift connections closed by the node, by reason",
+            self.ended.clone(),
+        );
+        registry.register(
+            "weft_thrift_calls",
+            "Number of Thrift calls, by the client's protocol and transport",
+            self.calls.clone(),
+        );
+        registry.register("weft_thrift_open", "Number of Thrift calls in flight", self.open.clone());
         registry.register(
             "weft_thrift_oneway_failures",
-            "Oneway calls that failed, of which no client is told",
+            "Number of failed oneway Thrift calls, which are not reported to the client",
             self.oneway_failures.clone(),
         );
-        registry.register("weft_thrift_memory_bytes", "Bytes taken from thrift.memory_max", self.memory_bytes.clone());
+        registry.register(
+            "weft_thrift_memory_bytes",
+            "Bytes in use out of thrift.memory_max",
+            self.memory_bytes.clone(),
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What a message asks for: its service, its method, and what its client allows.
+//! Determines a message's service, method and call options.
 
 use std::num::ParseIntError;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl RoutedCall {
             MessageType::Reply | MessageType::Exception => {
                 return Err(error(
                     ErrorCode::InvalidArgument,
-                    "the message is an answer, and nobody has asked: send calls",
+                    "the message is a response, but this port accepts only calls",
                 ));
             }
         };
@@ -85,7 +85,7 @@ impl RoutedCall {
         let service = named.into_iter().find(|name| !name.is_empty()).unwrap_or(OWN);
         let number = |name: &str| header.get(name).map(|text| text.parse::<u32>()).transpose();
         let wrong = |name: &'static str| {
-            move |_: ParseIntError| error(ErrorCode::InvalidArgument, format!("the header {name} is no number"))
+            move |_: ParseIntError| error(ErrorCode::InvalidArgument, format!("the header {name} is not a number"))
         };
         let timeout_ms = number(TIMEOUT_MS).map_err(wrong(TIMEOUT_MS))?;
         let timeout = timeout_ms.map_or(timeout, |timeout_ms| Duration::from_millis(timeout_ms.into()));

@@ -1,4 +1,4 @@
-//! Thrift clients at the door, in front of real sockets.
+//! Thrift clients at the frontend, in front of real sockets.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -42,7 +42,7 @@ fn speaks(transport: ThriftTransport, protocol: ThriftProtocol) -> Option<Thrift
     Some(ThriftInstance { transport: transport.into(), protocol: protocol.into(), ..Default::default() })
 }
 
-fn door(node: &MeshTestNode<ThriftPool>, config: ThriftConfig) -> ThriftListener {
+fn frontend(node: &MeshTestNode<ThriftPool>, config: ThriftConfig) -> ThriftListener {
     let host = Arc::new(Production::new(Arc::new(OsDisk)));
     let tls = ServerTls::open_if_on(host, &config.tls, &[HTTP1]).expect("good files");
     ThriftListener::new("n1", node.calls.clone(), (None, Authenticator::off()), config, tls, node.tasks.clone())
@@ -66,7 +66,7 @@ impl Listener for Port {
     }
 }
 
-/// A client of the door: what it writes is read there, and what the door writes here.
+/// A client of the frontend: what it writes is read there, and what the frontend writes here.
 pub(super) struct Client {
     pub(super) io: DuplexStream,
     buffer: BytesMut,
@@ -74,19 +74,19 @@ pub(super) struct Client {
 }
 
 impl Client {
-    fn connect(door: &ThriftListener, transport: Transport) -> Client {
-        Client::connect_to(door, transport, "Echo", CancellationToken::new())
+    fn connect(frontend: &ThriftListener, transport: Transport) -> Client {
+        Client::connect_to(frontend, transport, "Echo", CancellationToken::new())
     }
 
     /// To a port of `service`.
     pub(super) fn connect_to(
-        door: &ThriftListener,
+        frontend: &ThriftListener,
         transport: Transport,
         service: &str,
         stop: CancellationToken,
     ) -> Client {
         let (near, far) = duplex(64 << 10);
-        door.serve(Box::new(Port(vec![far])), service.to_owned(), stop);
+        frontend.serve(Box::new(Port(vec![far])), service.to_owned(), stop);
         Client::over(near, transport)
     }
 
@@ -95,7 +95,7 @@ impl Client {
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) {
-        self.io.write_all(bytes).await.expect("the door reads");
+        self.io.write_all(bytes).await.expect("the frontend reads");
     }
 
     /// Makes a call in framed binary. An exception's message is the error.
@@ -185,7 +185,7 @@ fn string(bytes: usize) -> Vec<u8> {
 #[tokio::test]
 async fn every_client_reaches_every_instance_through_two_nodes() {
     let (net, near, far) = pair::<ThriftPool>(2).await;
-    let door = door(&near, ThriftConfig::default());
+    let frontend = frontend(&near, ThriftConfig::default());
     for (at, transport) in TRANSPORTS.into_iter().enumerate() {
         for protocol in [ThriftProtocol::Binary, ThriftProtocol::Compact] {
             let port = 80 + at as u16 * 2 + protocol as u16;
@@ -208,7 +208,7 @@ async fn every_client_reaches_every_instance_through_two_nodes() {
                     (Transport::Http, Http::request("h", "/Echo", &payload)),
                 ];
                 for (way, bytes) in ways {
-                    let mut connection = Client::connect(&door, way);
+                    let mut connection = Client::connect(&frontend, way);
                     connection.send(&bytes).await;
                     let answer = connection.next().await.expect("an answer");
                     let wanted = Head { protocol: client, kind: MessageType::Reply, name: "echo", seqid: 7 };
@@ -227,8 +227,9 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     let called = serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
-    let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
-    let mut client = Client::connect(&door, Transport::Framed);
+    let frontend =
+        frontend(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
+    let mut client = Client::connect(&frontend, Transport::Framed);
     let mut frames = Vec::new();
     for (seqid, name) in ["echo", "Nobody:echo", "vanish", "echo"].into_iter().enumerate() {
         frames.extend(Envelope::Framed.wrap(call(Protocol::Binary, name, seqid as i32, TEA)));
@@ -262,8 +263,8 @@ async fn a_oneway_call_goes_on_when_its_client_has_gone() {
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     instances(&node, &[record(1, node.id(), 80)]);
     let called = serve(&net, 80, Transport::Framed);
-    let door = door(&node, ThriftConfig::default());
-    let mut client = Client::connect(&door, Transport::Unframed);
+    let frontend = frontend(&node, ThriftConfig::default());
+    let mut client = Client::connect(&frontend, Transport::Unframed);
     let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "note", seqid: 0 }.join(TEA);
     client.send(&[oneway.clone(), oneway].concat()).await;
     drop(client);
@@ -279,7 +280,8 @@ async fn a_oneway_call_goes_on_when_its_client_has_gone() {
 async fn what_is_no_thrift_ends_its_connection_alone() {
     let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
     assert_eq!(node.id(), NodeId(1));
-    let door = door(&node, ThriftConfig { read_timeout: Duration::from_millis(500), ..ThriftConfig::default() });
+    let frontend =
+        frontend(&node, ThriftConfig { read_timeout: Duration::from_millis(500), ..ThriftConfig::default() });
     for (bytes, why) in [
         (&b"\xde\xad\xbe\xef\xca\xfe"[..], Ending::Protocol),
         (b"\x16\x03\x01\x02\x00\x01", Ending::Tls),
@@ -288,15 +290,15 @@ async fn what_is_no_thrift_ends_its_connection_alone() {
         // It stops in the middle of a message.
         (b"\x80\x01\x00\x01\x00\x00", Ending::Slow),
     ] {
-        let before = door.inner.metrics.ended_count(why);
-        let mut client = Client::connect(&door, Transport::Unframed);
+        let before = frontend.inner.metrics.ended_count(why);
+        let mut client = Client::connect(&frontend, Transport::Unframed);
         client.send(bytes).await;
         let mut last = Vec::new();
         client.io.read_to_end(&mut last).await.expect("it ends");
         assert_eq!(last.starts_with(b"HTTP/1.1 400"), bytes.starts_with(b"GET"), "{bytes:?}");
-        assert_eq!(door.inner.metrics.ended_count(why), before + 1, "{bytes:?}");
+        assert_eq!(frontend.inner.metrics.ended_count(why), before + 1, "{bytes:?}");
     }
-    assert_eq!(door.inner.metrics.memory_bytes.get(), 0);
+    assert_eq!(frontend.inner.metrics.memory_bytes.get(), 0);
 }
 
 /// An instance that breaks the rules as the method's name says.
@@ -333,14 +335,14 @@ async fn an_answer_that_is_none_costs_its_own_call_and_no_other() {
             tokio::spawn(misbehave(io));
         }
     });
-    let door = door(&node, ThriftConfig::default());
-    let mut client = Client::connect(&door, Transport::Framed);
+    let frontend = frontend(&node, ThriftConfig::default());
+    let mut client = Client::connect(&frontend, Transport::Framed);
     for (method, why) in [
         ("name", "to another method"),
         ("seqid", "to another call"),
         ("call", "with a call"),
-        ("garbage", "cannot be read"),
-        ("half", "before its answer was whole"),
+        ("garbage", "cannot be decoded"),
+        ("half", "before the response was complete"),
     ] {
         client.send(&Envelope::Framed.wrap(call(Protocol::Binary, method, 7, TEA))).await;
         let told = exception(&client.next().await.expect("an answer"));
@@ -360,8 +362,9 @@ async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() 
     let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
     serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
-    let door = door(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
-    let mut client = Client::connect(&door, Transport::Header);
+    let frontend =
+        frontend(&node, ThriftConfig { message_bytes_max: bytesize::ByteSize::kib(100), ..ThriftConfig::default() });
+    let mut client = Client::connect(&frontend, Transport::Header);
     let headers = |seqid| Envelope::Header(Header { seqid, info: vec![("a".into(), "b".into())], ..Header::default() });
     client.send(&headers(1).wrap(call(Protocol::Binary, "echo", 1, &vec![0; 200 << 10]))).await;
     let refused = client.next().await.expect("an answer");
@@ -374,9 +377,9 @@ async fn a_message_that_is_too_large_is_refused_between_the_others_of_theader() 
 #[tokio::test]
 async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_may_speak() {
     let node = MeshTestNode::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
-    let door = door(&node, ThriftConfig::default());
+    let frontend = frontend(&node, ThriftConfig::default());
     for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(Header::default())] {
-        let mut client = Client::connect(&door, Transport::Unframed);
+        let mut client = Client::connect(&frontend, Transport::Unframed);
         client.send(&envelope.wrap(b"\x82\x22\x07\x04echo\x00".to_vec())).await;
         let mut last = Vec::new();
         client.io.read_to_end(&mut last).await.expect("it ends");
@@ -409,22 +412,22 @@ async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
     for plain in [false, true] {
         let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), plain, ..Default::default() };
         let handshake_timeout = Duration::from_secs(5);
-        let door = door(&node, ThriftConfig { tls, handshake_timeout, ..ThriftConfig::default() });
-        let near = Client::connect(&door, Transport::Framed).io;
+        let frontend = frontend(&node, ThriftConfig { tls, handshake_timeout, ..ThriftConfig::default() });
+        let near = Client::connect(&frontend, Transport::Framed).io;
         let name = "weft.example".try_into().expect("a name");
         let encrypted = TlsConnector::from(client.clone()).connect(name, near).await.expect("a handshake");
         let answer = echo(encrypted).await;
         assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
 
-        let answer = echo(Client::connect(&door, Transport::Framed).io).await;
+        let answer = echo(Client::connect(&frontend, Transport::Framed).io).await;
         if plain {
             assert_eq!(Head::split(&answer.payload).expect("a message").0.kind, MessageType::Reply);
         } else {
             let refused = exception(&answer);
             assert!(refused.starts_with("FAILED_PRECONDITION: ") && refused.contains("thrift.tls"), "{refused}");
-            let mut silent = Client::connect(&door, Transport::Framed).io;
+            let mut silent = Client::connect(&frontend, Transport::Framed).io;
             silent.read_u8().await.expect_err("it holds no place for long");
-            assert_eq!(door.inner.metrics.ended_count(Ending::Handshake), 1);
+            assert_eq!(frontend.inner.metrics.ended_count(Ending::Handshake), 1);
         }
     }
 }
@@ -446,10 +449,10 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     };
     let old = renew();
     let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), ..Default::default() };
-    let (door, look) = (door(&node, ThriftConfig { tls, ..ThriftConfig::default() }), Arc::default());
-    door.watch_certificate(Arc::clone(&look));
+    let (frontend, look) = (frontend(&node, ThriftConfig { tls, ..ThriftConfig::default() }), Arc::default());
+    frontend.watch_certificate(Arc::clone(&look));
     let connect = |client: &TlsConnector| {
-        client.connect("weft.example".try_into().expect("a name"), Client::connect(&door, Transport::Framed).io)
+        client.connect("weft.example".try_into().expect("a name"), Client::connect(&frontend, Transport::Framed).io)
     };
     let before = connect(&old).await.expect("a handshake");
     let new = renew();
@@ -475,9 +478,10 @@ async fn each_port_has_its_service() {
     serve(&net, 80, Transport::Framed);
     let text = "listen = '127.0.0.1:1'\nservice = 'Other'\n[[ports]]\nlisten = '127.0.0.1:2'\nservice = 'Echo'";
     let config: ThriftConfig = toml::from_str(text).expect("a configuration");
-    let (ports, door) = (config.listening().expect("addresses"), door(&node, config));
+    let (ports, frontend) = (config.listening().expect("addresses"), frontend(&node, config));
     assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
-    let connect = |port: usize| Client::connect_to(&door, Transport::Framed, &ports[port].1, CancellationToken::new());
+    let connect =
+        |port: usize| Client::connect_to(&frontend, Transport::Framed, &ports[port].1, CancellationToken::new());
     assert!(connect(0).ask("echo", TEA).await.is_err_and(|told| told.contains("thrift:Other")));
     assert_eq!(connect(0).ask("Echo:echo", TEA).await, Ok(()));
     assert_eq!(connect(1).ask("echo", TEA).await, Ok(()));
@@ -491,11 +495,11 @@ async fn each_failure_has_one_line_in_the_log() {
     let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().expect("a file")).finish();
     let _of_this_thread = tracing::subscriber::set_default(logged);
     let (_net, node) = home(&[]).await;
-    let door = door(&node, ThriftConfig { idle_timeout: Duration::from_secs(5), ..ThriftConfig::default() });
+    let frontend = frontend(&node, ThriftConfig { idle_timeout: Duration::from_secs(5), ..ThriftConfig::default() });
     let oneway = Head { protocol: Protocol::Binary, kind: MessageType::Oneway, name: "Nobody:note", seqid: 0 };
     let failing = [call(Protocol::Binary, "Nobody:get", 1, TEA), oneway.join(TEA)].concat();
     for bytes in [&failing[..], b"\xde\xad\xbe\xef\xca\xfe", b"\x16\x03\x01\x02\x00\x01"] {
-        let mut client = Client::connect(&door, Transport::Unframed);
+        let mut client = Client::connect(&frontend, Transport::Unframed);
         client.send(bytes).await;
         client.io.read_to_end(&mut Vec::new()).await.expect("it ends");
     }
@@ -506,7 +510,7 @@ async fn each_failure_has_one_line_in_the_log() {
         r#"service="thrift:Nobody" method="Nobody:note" is_oneway=true code="UNKNOWN_SERVICE""#,
         "thrift.idle_timeout",
         r#"service="Echo" reason="bytes that begin with"#,
-        "this port has none (thrift.tls)",
+        "TLS is disabled (thrift.tls)",
     ];
     assert!(lines.len() == wanted.len() && lines.iter().zip(wanted).all(|(line, it)| line.contains(it)), "{text}");
 }

@@ -36,7 +36,7 @@ async fn callers_are_named_and_nobody_asks_the_api_unknown() {
     for (path, shown) in [("/weft.v1.Topics/ListTopics", None), (ECHO, Some(wrong.as_str()))] {
         assert_eq!(status(&head(&mut client, path, shown).await), unauthenticated, "{path}");
     }
-    // There is no such service behind this door, which she is let to find out.
+    // There is no such service behind this listener, which she is let to find out.
     let known = head(&mut client, "/weft.v1.Topics/ListTopics", Some(&bearer)).await;
     assert_eq!(status(&known), (tonic::Code::Unimplemented as i32).to_string());
     let page = |header: &str| format!("GET / HTTP/1.1\r\nhost: n\r\nconnection: close\r\n{header}\r\n");

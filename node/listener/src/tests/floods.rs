@@ -8,7 +8,7 @@ use super::frames::*;
 use super::*;
 use crate::metrics::{Ending, Refusal};
 
-/// The code and the text of the GOAWAY frames in what the door has sent.
+/// The code and the text of the GOAWAY frames in what the listener has sent.
 fn goaways(mut bytes: &[u8]) -> Vec<(u32, String)> {
     let mut found = Vec::new();
     while bytes.len() >= 9 {
@@ -28,12 +28,12 @@ impl House {
         self.metrics().ended_count(reason)
     }
 
-    /// Sends bytes for as long as they are taken, and returns all that the door says until it closes.
+    /// Sends bytes for as long as they are taken, and returns all that the listener says until it closes.
     async fn flood(&self, bytes: Vec<u8>) -> Vec<u8> {
         let (mut read, mut write) = tokio::io::split(self.connect().await);
         let mut said = Vec::new();
         let all = async { tokio::join!(write.write_all(&bytes), read.read_to_end(&mut said)) };
-        drop(tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), all).await.expect("the door closes"));
+        drop(tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), all).await.expect("the listener closes"));
         said
     }
 }
@@ -50,7 +50,7 @@ async fn a_flood_of_resets_ends_its_connection() {
         checked.expect("others are served");
         assert_eq!(goaways(&said).last().map(|(code, _)| *code), Some(ENHANCE_YOUR_CALM));
     }
-    // Slowly, the door has looked at each stream before it is reset: only the rate gives it away.
+    // Slowly, the listener has looked at each stream before it is reset: only the rate gives it away.
     let mut stream = house.connect().await;
     stream.write_all(&hello(&[])).await.expect("it is read");
     for at in 0..1_000 {
@@ -59,7 +59,7 @@ async fn a_flood_of_resets_ends_its_connection() {
         }
         tokio::task::yield_now().await;
     }
-    house.becomes(|house| house.ended(Ending::Resets) >= 1 && house.door.connections() == 1).await;
+    house.becomes(|house| house.ended(Ending::Resets) >= 1 && house.listener.connections() == 1).await;
     check(&mut client).await.expect("others are served");
     house.becomes_clean().await;
 }
@@ -82,7 +82,7 @@ async fn clients_that_never_read_are_cut_off() {
     house.becomes(|house| house.metrics().open.get() == 1_000).await;
     check(&mut client).await.expect("others are served");
     let buffered = house.metrics().memory_bytes.get().unsigned_abs();
-    assert!(buffered > 1_000 * (64 << 10) && buffered < house.door.inner.config.memory_max.as_u64(), "{buffered}");
+    assert!(buffered > 1_000 * (64 << 10) && buffered < house.listener.inner.config.memory_max.as_u64(), "{buffered}");
     house.becomes(|house| house.ended(Ending::Stalled) == 10).await;
     check(&mut client).await.expect("others are served");
     house.becomes_clean().await;
@@ -162,7 +162,7 @@ async fn connections_beyond_the_limit_are_told_so() {
         stream.write_all(&hello(&[])).await.expect("it is read");
         silent.push(stream);
     }
-    house.becomes(|house| house.door.connections() == 20).await;
+    house.becomes(|house| house.listener.connections() == 20).await;
     for at in 0..3_000 {
         let said = house.flood(hello(&[])).await;
         let (code, why) = goaways(&said).pop().expect("a GOAWAY");
@@ -173,7 +173,7 @@ async fn connections_beyond_the_limit_are_told_so() {
     }
     assert_eq!(house.metrics().refused_count(Refusal::Connections), 3_000);
     drop(silent);
-    house.becomes(|house| house.door.connections() == 1).await;
+    house.becomes(|house| house.listener.connections() == 1).await;
     check(&mut house.client().await).await.expect("there is room again");
     house.becomes_clean().await;
 }
@@ -209,7 +209,7 @@ async fn memory_that_is_gone_refuses_connections_and_calls() {
     assert_eq!(refused.reason(), Some(Reason::REFUSED_STREAM));
     assert!(house.metrics().requests_refused.get() == 1 && house.metrics().memory_bytes.get() <= 4 << 20);
     drop((open, calls));
-    house.becomes(|house| house.door.connections() == 1).await;
+    house.becomes(|house| house.listener.connections() == 1).await;
     check(&mut client).await.expect("there is room again");
     house.becomes_clean().await;
 }
@@ -221,14 +221,14 @@ async fn silent_and_idle_clients_are_let_go() {
     // Says hello, and never answers a ping.
     let mut stream = house.connect().await;
     stream.write_all(&hello(&[])).await.expect("it is read");
-    house.becomes(|house| house.ended(Ending::Silent) == 1 && house.door.connections() == 0).await;
+    house.becomes(|house| house.ended(Ending::Silent) == 1 && house.listener.connections() == 0).await;
     drop(stream);
     house.becomes_clean().await;
 
     let house = House::open(ApiConfig { idle_timeout: Duration::from_secs(1), ..ApiConfig::default() });
     let mut client = house.client().await;
     check(&mut client).await.expect("an answer");
-    house.becomes(|house| house.ended(Ending::Idle) == 1 && house.door.connections() == 0).await;
+    house.becomes(|house| house.ended(Ending::Idle) == 1 && house.listener.connections() == 0).await;
     assert!(client.ready().await.is_err(), "the client knows");
     house.becomes_clean().await;
 }

@@ -57,18 +57,18 @@ async fn calls_that_come_too_late_end_no_others() {
 }
 
 #[tokio::test]
-async fn a_door_has_finished_when_its_clients_have_hung_up() {
+async fn a_listener_has_finished_when_its_clients_have_hung_up() {
     let house = House::open(ApiConfig::default());
     let mut client = house.client().await;
     check(&mut client).await.expect("an answer");
     // One that has said nothing yet is not waited for.
     let silent = house.connect().await;
-    // The door's own task, one for each connection, and the client's.
+    // The listener's own task, one for each connection, and the client's.
     house.becomes(|house| house.tasks.count() == 4).await;
     house.stop.cancel();
     let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
-    assert_eq!(house.door.finished(deadline).await, 0);
-    assert_eq!(house.door.connections(), 0);
+    assert_eq!(house.listener.finished(deadline).await, 0);
+    assert_eq!(house.listener.connections(), 0);
     assert!(Instant::now() < deadline);
     drop((client, silent));
     house.hang_up.cancel();

@@ -11,7 +11,7 @@ fn open(path: &str, protocol: &str) -> Request<()> {
     request.body(()).expect("a request")
 }
 
-/// A client that knows what the door allows: its settings came before this answer.
+/// A client that knows what the listener allows: its settings came before this answer.
 async fn client(house: &House) -> SendRequest<Bytes> {
     let mut client = house.client().await;
     check(&mut client).await.expect("an answer");
@@ -77,6 +77,6 @@ async fn a_websocket_counts_as_a_connection() {
     let (refused, _out) = client.send_request(open("/ws", "websocket"), false).expect("ready");
     assert_eq!(refused.await.expect("an answer").status().as_u16(), 429);
     drop(out);
-    house.becomes(|house| house.door.connections() == 1).await;
+    house.becomes(|house| house.listener.connections() == 1).await;
     house.becomes_clean().await;
 }

@@ -1,5 +1,5 @@
-//! Services of Kubernetes that are annotated become services of Weft: the node that leads the registry watches them and their
-//! endpoints, and registers and deregisters what changes. When another node leads, that one does.
+//! Registers annotated Kubernetes Services as Weft services. The current registry leader watches the Services and their endpoints,
+//! and registers and deregisters instances as they change.
 
 mod wanted;
 
@@ -55,7 +55,7 @@ pub(crate) async fn follow(
                         .await;
                 }
                 Err(error) if error != told => {
-                    tracing::error!(error, "services of Kubernetes are not taken over");
+                    tracing::error!(error, "Kubernetes service discovery is not running");
                     told = error;
                 }
                 Err(_) => {}
@@ -145,7 +145,7 @@ where
     let changes = changes.map(move |change| {
         if let Err(error) = change {
             errors.inc();
-            tracing::warn!(%error, "Kubernetes' API: what is known of {} stays as it is", K::plural(&()));
+            tracing::warn!(%error, "Kubernetes API request failed; keeping the last known {}", K::plural(&()));
         }
     });
     (store, changes.boxed())
@@ -162,7 +162,7 @@ struct Follower<'a> {
 impl Follower<'_> {
     /// Runs until another node leads the registry.
     async fn run(mut self, mut cluster: Cluster) {
-        tracing::info!("follows the Services of Kubernetes that are annotated with weft.dev/service");
+        tracing::info!("watching Kubernetes Services annotated with weft.dev/service");
         let mut look = interval(LOOK_EVERY);
         let (mut changed, mut compared) = (true, Instant::now());
         while self.registry.acting() {
@@ -202,7 +202,7 @@ impl Follower<'_> {
                     service = instance.service,
                     id = instance.id,
                     address,
-                    "registered an endpoint of Kubernetes"
+                    "registered a Kubernetes endpoint"
                 );
             }
             (what, done.map(drop))

@@ -1,5 +1,4 @@
-//! Which instances the Services and EndpointSlices of a Kubernetes cluster ask for, and what is to change so that the registry
-//! has them.
+//! Computes the instances that Services and EndpointSlices define, and the registry changes that they require.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -176,7 +175,7 @@ impl Offer {
         let names = value("service").split(',').map(str::trim).filter(|name| !name.is_empty());
         let names: Vec<String> = names.map(str::to_owned).collect();
         if names.is_empty() {
-            let message = "names no service: write its full gRPC name, as shop.Cart, or http:NAME for HTTP";
+            let message = "names no service: use its full gRPC name, such as shop.Cart, or http:NAME for HTTP";
             return Err(format!("{PREFIX}service {message}"));
         }
         check_protocol(value("protocol"), &names)?;
@@ -220,13 +219,13 @@ fn check_protocol(protocol: &str, services: &[String]) -> Result<(), String> {
         return Ok(());
     }
     if !PROTOCOLS.iter().any(|(name, _)| *name == protocol) {
-        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift or http, or leave it out"));
+        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift or http, or omit it"));
     }
     match services.iter().find(|service| of(service) != Some(protocol)) {
         None => Ok(()),
         Some(other) => Err(format!(
-            "{PREFIX}protocol is `{protocol}`, and the service `{other}` is none of it: thrift:NAME is one of Thrift, http:NAME \
-             one of HTTP"
+            "{PREFIX}protocol is `{protocol}`, but the service `{other}` uses another protocol: use \
+             thrift:NAME for Thrift and http:NAME for HTTP"
         )),
     }
 }
@@ -241,9 +240,9 @@ fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, S
         [service] if service.starts_with(names::HTTP) => {
             Ok(hosts.split(',').map(|host| names::http_route(host.trim(), path)).collect())
         }
-        _ => {
-            Err(format!("{PREFIX}host and {PREFIX}path are for one HTTP service: name it http:NAME in {PREFIX}service"))
-        }
+        _ => Err(format!(
+            "{PREFIX}host and {PREFIX}path require exactly one HTTP service: name it http:NAME in {PREFIX}service"
+        )),
     }
 }
 
@@ -258,7 +257,9 @@ fn port<'a>(ports: &'a [ServicePort], meant: &str) -> Result<&'a str, String> {
         || ports.iter().map(|port| format!("{} ({})", text(&port.name), port.port)).collect::<Vec<_>>().join(", ");
     match (found, meant) {
         (Some(port), _) => Ok(text(&port.name)),
-        (None, "") => Err(format!("the Service has not one port, but these: {}; name one with {PREFIX}port", there())),
+        (None, "") => {
+            Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", there()))
+        }
         (None, _) => Err(format!("{PREFIX}port is `{meant}`, but the Service has these: {}", there())),
     }
 }

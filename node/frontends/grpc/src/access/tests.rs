@@ -25,7 +25,7 @@ use super::*;
 struct House {
     node: TestNode,
     sessions: SessionManager,
-    room: room::AccessAdmin,
+    backend: backend::AccessAdmin,
     admin: Caller,
 }
 
@@ -44,8 +44,8 @@ async fn open() -> House {
         stop,
         weft_auth::AuditLog::default(),
     );
-    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-    House { node, sessions, room: room::AccessAdmin::new(catalogue, host), admin: Caller::node("n1") }
+    let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+    House { node, sessions, backend: backend::AccessAdmin::new(store, host), admin: Caller::node("n1") }
 }
 
 impl House {
@@ -53,8 +53,8 @@ impl House {
     async fn allow(&self, to: &str, allows: Permission, topic: &str) {
         let (name, topics) = (format!("{to}-{}", allows as i32), vec![topic.to_owned()]);
         let role = v1::Role { name: name.clone(), allows: vec![allows.into()], topics, ..v1::Role::default() };
-        self.room.set_role(&self.admin, role).await.expect("a good role");
-        self.room.grant(&self.admin, v1::Grant { role: name, to: to.into() }, false).await.expect("it is there");
+        self.backend.set_role(&self.admin, role).await.expect("a good role");
+        self.backend.grant(&self.admin, v1::Grant { role: name, to: to.into() }, false).await.expect("it is there");
     }
 
     async fn publish(&self, caller: &Caller) -> Result<(), Error> {
@@ -69,7 +69,7 @@ impl House {
 async fn a_token_opens_what_its_roles_allow_until_it_is_revoked() {
     let house = open().await;
     let request = v1::CreateTokenRequest { principal: "alice".into(), ..v1::CreateTokenRequest::default() };
-    let made = house.room.create_token(&house.admin, request).await.expect("a token");
+    let made = house.backend.create_token(&house.admin, request).await.expect("a token");
     let registry = house.node.registry.view().borrow().registry.clone();
     let alice = Token::read(&made.text).expect("its form is right").holder(&registry).expect("it is known");
     let denied = house.publish(&alice).await.expect_err("she has no role");
@@ -77,10 +77,10 @@ async fn a_token_opens_what_its_roles_allow_until_it_is_revoked() {
     house.allow("alice", Permission::Publish, "t*").await;
     house.publish(&alice).await.expect("she may");
     assert_eq!(house.publish(&Caller::anonymous()).await.expect_err("who?").code(), ErrorCode::Unauthenticated);
-    let refused = house.room.tokens(&alice).await.expect_err("that is for administrators");
+    let refused = house.backend.tokens(&alice).await.expect_err("that is for administrators");
     assert_eq!(refused.code(), ErrorCode::PermissionDenied);
     let id = made.token.expect("it is there").id;
-    house.room.revoke_token(&house.admin, id, false).await.expect("it is there");
+    house.backend.revoke_token(&house.admin, id, false).await.expect("it is there");
     assert_eq!(house.publish(&alice).await.expect_err("it is revoked").code(), ErrorCode::Unauthenticated);
 }
 
@@ -97,15 +97,15 @@ async fn a_subscription_ends_when_its_role_is_taken_away() {
     let served = tokio::spawn(async move { sessions.subscribe(caller, requests, &responses).await });
     answers.recv().await.expect("it is opened").expect("he may");
     let grant = v1::Grant { role: "bob-2".into(), to: "bob".into() };
-    house.room.grant(&house.admin, grant, true).await.expect("he has it");
+    house.backend.grant(&house.admin, grant, true).await.expect("he has it");
     let ended = timeout(Duration::from_secs(60), served).await.expect("it ends by itself").expect("it does not panic");
     assert_eq!(ended.expect_err("he is told").code(), ErrorCode::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_no_door_has_named_may_nothing() {
+async fn a_caller_that_no_listener_has_named_may_nothing() {
     let house = open().await;
-    let mut client = AccessClient::new(connect(AccessService::new(house.room.clone()).service()).await);
+    let mut client = AccessClient::new(connect(AccessService::new(house.backend.clone()).service()).await);
     let refused = client.list_roles(v1::ListRolesRequest {}).await.expect_err("nobody asks");
     assert_eq!(from_status(&refused).code(), ErrorCode::Unauthenticated);
     let role = v1::Role { name: "r".into(), allows: vec![Permission::Call.into()], ..v1::Role::default() };

@@ -1,4 +1,4 @@
-//! The door `weft.v1.Cluster`: who is in the cluster, and where things are.
+//! The `weft.v1.Cluster` service: membership, placement and cluster operations.
 
 use futures::stream::{BoxStream, StreamExt};
 use tokio_util::sync::CancellationToken;
@@ -6,23 +6,23 @@ use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::ShardId;
 use weft_cluster::operate;
-use weft_control::metadata::cluster as room;
+use weft_control::metadata::cluster as backend;
 use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::VERSION;
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Cluster`. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterService {
-    cluster: room::ClusterAdmin,
+    cluster: backend::ClusterAdmin,
     stop: CancellationToken,
 }
 
 impl ClusterService {
-    /// The service. Watches end when `stop` is cancelled.
-    pub fn new(cluster: room::ClusterAdmin, stop: CancellationToken) -> ClusterService {
+    /// Creates the service. Watches end when `stop` is cancelled.
+    pub fn new(cluster: backend::ClusterAdmin, stop: CancellationToken) -> ClusterService {
         ClusterService { cluster, stop }
     }
 

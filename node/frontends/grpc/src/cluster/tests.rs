@@ -34,7 +34,7 @@ struct Fake {
     leaders: Mutex<BTreeMap<ShardId, Leader>>,
 }
 
-impl room::ClusterBackend for Fake {
+impl backend::ClusterBackend for Fake {
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.missing.lock().clone()
     }
@@ -87,22 +87,22 @@ impl PartitionOwners for Fake {
     }
 }
 
-struct Door {
+struct TestFrontend {
     registry: Arc<FakeRegistry>,
     backend: Arc<Fake>,
     client: ClusterClient<Channel>,
     stop: CancellationToken,
 }
 
-async fn open() -> Door {
+async fn open() -> TestFrontend {
     let (registry, backend, stop) = (FakeRegistry::founded(), Arc::new(Fake::default()), CancellationToken::new());
-    let topics = TopicAdmin::new(registry.catalogue(), backend.clone());
+    let topics = TopicAdmin::new(registry.store(), backend.clone());
     let cluster =
-        ClusterService::new(room::ClusterAdmin::new(registry.catalogue(), backend.clone(), topics), stop.clone());
-    Door { registry, backend, client: ClusterClient::new(connect(cluster.service()).await), stop }
+        ClusterService::new(backend::ClusterAdmin::new(registry.store(), backend.clone(), topics), stop.clone());
+    TestFrontend { registry, backend, client: ClusterClient::new(connect(cluster.service()).await), stop }
 }
 
-impl Door {
+impl TestFrontend {
     async fn transfer(&mut self, shard: u32, node: &str) -> Result<u64, v1::Error> {
         let request = v1::TransferShardRequest { shard, node: node.into() };
         let answer = self.client.transfer_shard(request).await;
@@ -112,15 +112,16 @@ impl Door {
 
 #[tokio::test]
 async fn shards_are_transferred_to_live_holders() {
-    let mut door = open().await;
-    let preferred = |door: &Door| door.registry.state.lock().shard(ShardId(0)).expect("a row").preferred;
-    assert_eq!(door.transfer(0, "n1").await, Ok(6), "it owns it already");
-    assert_eq!(door.transfer(0, "n2").await, Ok(8));
-    assert_eq!(preferred(&door), 2, "the balancer of leaders leaves it there");
-    assert_eq!(door.transfer(0, "n1").await, Ok(6));
-    assert_eq!(preferred(&door), 1, "also where it is the owner");
-    assert_eq!(*door.backend.transfers.lock(), [(ShardId(0), NodeId(2))]);
-    door.registry.change(|view| {
+    let mut frontend = open().await;
+    let preferred =
+        |frontend: &TestFrontend| frontend.registry.state.lock().shard(ShardId(0)).expect("a row").preferred;
+    assert_eq!(frontend.transfer(0, "n1").await, Ok(6), "it owns it already");
+    assert_eq!(frontend.transfer(0, "n2").await, Ok(8));
+    assert_eq!(preferred(&frontend), 2, "the balancer of leaders leaves it there");
+    assert_eq!(frontend.transfer(0, "n1").await, Ok(6));
+    assert_eq!(preferred(&frontend), 1, "also where it is the owner");
+    assert_eq!(*frontend.backend.transfers.lock(), [(ShardId(0), NodeId(2))]);
+    frontend.registry.change(|view| {
         view.members.insert(NodeId(3), member(3, "n3", MemberState::Suspect));
     });
     for (shard, node, code, part) in [
@@ -129,22 +130,22 @@ async fn shards_are_transferred_to_live_holders() {
         (3, "n3", ErrorCode::FailedPrecondition, "n1, n2 do"),
         (0, "n3", ErrorCode::FailedPrecondition, "does not answer"),
     ] {
-        let refused = door.transfer(shard, node).await.expect_err(part);
+        let refused = frontend.transfer(shard, node).await.expect_err(part);
         assert!(refused.code() == code && refused.message.contains(part), "{refused:?}");
     }
 }
 
 #[tokio::test]
 async fn what_has_lost_its_majority_counts_as_led_by_nobody() {
-    let mut door = open().await;
-    door.registry.change(|view| {
+    let mut frontend = open().await;
+    frontend.registry.change(|view| {
         // The last to live: it has not heard yet that it leads nobody.
         view.registry_leader = Some(NodeId(1));
         for node in [2, 3] {
             view.members.get_mut(&NodeId(node)).expect("a member").state = MemberState::Down;
         }
     });
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.registry_leader.as_str(), status.shards_owned, status.healthy), ("", 0, false));
     assert!(status.problems.iter().any(|problem| problem.contains("the registry has no leader")), "{status:?}");
 }
@@ -152,11 +153,11 @@ async fn what_has_lost_its_majority_counts_as_led_by_nobody() {
 /// Who has handed a shard over owns it no more, and a successor that has died of it never has.
 #[tokio::test]
 async fn a_shard_whose_successor_has_died_is_not_called_owned() {
-    let mut door = open().await;
-    door.registry.change(|view| view.members.get_mut(&NodeId(3)).expect("a member").state = MemberState::Suspect);
+    let mut frontend = open().await;
+    frontend.registry.change(|view| view.members.get_mut(&NodeId(3)).expect("a member").state = MemberState::Suspect);
     for (leader, owned) in [(Leader::Known(NodeId(2)), 4), (Leader::Known(NodeId(3)), 3), (Leader::Unknown, 3)] {
-        door.backend.leaders.lock().insert(ShardId(1), leader);
-        let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+        frontend.backend.leaders.lock().insert(ShardId(1), leader);
+        let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
         assert_eq!(status.shards_owned, owned, "{leader:?}");
         let told = status.problems.iter().any(|problem| problem.contains("1 of 4 shards have no owner"));
         assert_eq!(told, owned < 4, "{:?}", status.problems);
@@ -166,12 +167,12 @@ async fn a_shard_whose_successor_has_died_is_not_called_owned() {
 /// One that three nodes do not share bears no failure, although they could.
 #[tokio::test]
 async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
-    let mut door = open().await;
-    (1..=3).for_each(|id| door.upgrade(id));
-    door.finalize().await.expect("all know the level");
-    door.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1] }));
-    door.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    let mut frontend = open().await;
+    (1..=3).for_each(|id| frontend.upgrade(id));
+    frontend.finalize().await.expect("all know the level");
+    frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1] }));
+    frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.registry_voters, status.registry_failures_max), (1, 0));
     let told = |problem: &String| problem.contains("the registry bears no further failure: 1 of 3 nodes vote");
     assert!(status.problems.iter().any(told), "{:?}", status.problems);
@@ -179,20 +180,20 @@ async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
 
 #[tokio::test]
 async fn the_cluster_is_described() {
-    let mut door = open().await;
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    let mut frontend = open().await;
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.node.as_str(), status.registry_leader.as_str()), ("n1", "n2"));
     assert_eq!((status.members_alive, status.members_total, status.shards_owned), (3, 3, 4));
     assert_eq!((status.shards_underreplicated, status.healthy), (1, false), "shard 3 has two of three");
     let base_version = 1;
     let row = PlannedShard { shard: 3, nodes: vec![3, 1, 2], preferred: 1 };
-    door.registry.run(Command::PlanShards(PlanShards { base_version, shards: vec![row] }));
-    let shards = door.client.list_shards(v1::ListShardsRequest {}).await.expect("shards").into_inner().shards;
+    frontend.registry.run(Command::PlanShards(PlanShards { base_version, shards: vec![row] }));
+    let shards = frontend.client.list_shards(v1::ListShardsRequest {}).await.expect("shards").into_inner().shards;
     assert_eq!((shards[3].owner.as_str(), shards[3].epoch, &shards[3].moving), ("n1", 6, &vec!["n3".to_string()]));
     assert_eq!(shards[3].replicas, ["n1", "n2"]);
     let moved = weft_proto::internal::v1::ShardMoved {
         shard: 3,
-        replica_ids: door
+        replica_ids: frontend
             .registry
             .state
             .lock()
@@ -203,47 +204,47 @@ async fn the_cluster_is_described() {
             .map(|it| it.replica_id)
             .collect(),
     };
-    door.registry.run(Command::ShardMoved(moved));
-    assert!(door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner().healthy);
-    let full = |door: &mut Door, full| {
-        door.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").disk_full = full);
+    frontend.registry.run(Command::ShardMoved(moved));
+    assert!(frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner().healthy);
+    let full = |frontend: &mut TestFrontend, full| {
+        frontend.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").disk_full = full);
     };
-    full(&mut door, true);
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    full(&mut frontend, true);
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert!(!status.healthy && status.shards_underreplicated > 0, "its replicas take nothing");
     assert!(status.problems.iter().any(|problem| problem.contains("the disk of n2 is full")), "{:?}", status.problems);
-    full(&mut door, false);
-    let fenced = |door: &mut Door, count| {
-        door.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").replicas_fenced = count);
+    full(&mut frontend, false);
+    let fenced = |frontend: &mut TestFrontend, count| {
+        frontend.registry.change(|view| view.members.get_mut(&NodeId(2)).expect("a member").replicas_fenced = count);
     };
-    fenced(&mut door, 1);
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
+    fenced(&mut frontend, 1);
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!(status.problems, ["1 replicas on n2 failed a check and are to be filled anew"]);
     assert!(!status.healthy);
-    fenced(&mut door, 0);
-    *door.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
+    fenced(&mut frontend, 0);
+    *frontend.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
     assert_eq!(status.problems, ["n1 has no link with n2, which others reach: certificate expired"]);
     // Its links say that it is dead; others reach it.
-    door.registry.change(|view| {
+    frontend.registry.change(|view| {
         view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
         view.cut_off.insert(NodeId(2));
     });
-    let status = door.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
+    let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
     assert!(status.problems.iter().any(|it| it.contains("no link with n2, which others reach")), "{status:?}");
-    door.registry.change(|view| {
+    frontend.registry.change(|view| {
         view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Alive;
         view.cut_off.clear();
     });
-    door.backend.missing.lock().clear();
+    frontend.backend.missing.lock().clear();
 
     // A node with a new folder: gossip still knows the old one, which is dead.
     let node = NodeRecord { id: 33, name: "n3".into(), ..record(33) };
-    door.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
-    door.registry.change(|view| {
+    frontend.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
+    frontend.registry.change(|view| {
         view.members.insert(NodeId(3), member(3, "n3", MemberState::Down));
     });
-    let members = door.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
+    let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
     let seen: Vec<_> =
         members.iter().map(|member| (member.id, member.state(), member.voter, member.shards_owned)).collect();
     let (alive, down) = (v1::MemberState::Alive, v1::MemberState::Down);
@@ -254,69 +255,69 @@ async fn the_cluster_is_described() {
     );
     assert_eq!(members[0].replicas, 4);
     let why = v1::ListDecisionsRequest { about: "n2".into(), ..Default::default() };
-    let why = door.client.list_decisions(why).await.expect("decisions").into_inner();
+    let why = frontend.client.list_decisions(why).await.expect("decisions").into_inner();
     assert_eq!(why.now, ["n2 is well"]);
-    let version = door.client.get_version(v1::GetVersionRequest {}).await.expect("a version").into_inner();
+    let version = frontend.client.get_version(v1::GetVersionRequest {}).await.expect("a version").into_inner();
     assert_eq!((version.node.as_str(), version.feature_level, version.cluster_id), ("n1", 1, 9));
 }
 
 #[tokio::test]
 async fn of_an_event_is_told_what_groups_have_made_of_it() {
-    let mut door = open().await;
+    let mut frontend = open().await;
     let (name, partitions, event_bytes_max) = ("orders".into(), 1, 1 << 20);
     let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
-    door.registry.run(Command::CreateTopic(topic));
+    frontend.registry.run(Command::CreateTopic(topic));
     let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };
-    door.registry.run(Command::CreateGroup(group));
+    frontend.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
-    let told = door.client.list_decisions(why).await.expect("decisions").into_inner().now;
+    let told = frontend.client.list_decisions(why).await.expect("decisions").into_inner().now;
     let wanted = ["orders/0/3 is held", "group billing has not handled it: nobody consumes", "orders/0/3 is well"];
     assert_eq!(told, wanted);
     let why = v1::ListDecisionsRequest { about: "bills/0/3".into(), ..Default::default() };
-    let refused = door.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");
+    let refused = frontend.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");
     assert_eq!(from_status(&refused).code(), ErrorCode::UnknownTopic);
 }
 
 #[tokio::test]
 async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
-    let mut door = open().await;
-    let registry = Arc::new(door.registry.state.lock().clone());
-    door.registry.change(|view| view.registry = Arc::default());
+    let mut frontend = open().await;
+    let registry = Arc::new(frontend.registry.state.lock().clone());
+    frontend.registry.change(|view| view.registry = Arc::default());
     let not_ready = |status: tonic::Status| {
         let error = from_status(&status);
         assert_eq!((error.code(), error.retry(), &*error.message), (ErrorCode::NotReady, Retry::Same, "1 of 3 nodes"));
     };
-    not_ready(door.client.list_members(v1::ListMembersRequest {}).await.map(drop).expect_err("members"));
-    not_ready(door.client.get_status(v1::GetStatusRequest {}).await.map(drop).expect_err("a status"));
-    door.client.get_version(v1::GetVersionRequest {}).await.expect("it knows its version");
+    not_ready(frontend.client.list_members(v1::ListMembersRequest {}).await.map(drop).expect_err("members"));
+    not_ready(frontend.client.get_status(v1::GetStatusRequest {}).await.map(drop).expect_err("a status"));
+    frontend.client.get_version(v1::GetVersionRequest {}).await.expect("it knows its version");
     // A client that comes back to a node must not forget the others.
-    let watch = door.client.watch_members(v1::WatchMembersRequest {}).await.expect("a watch").into_inner();
+    let watch = frontend.client.watch_members(v1::WatchMembersRequest {}).await.expect("a watch").into_inner();
     let mut first = std::pin::pin!(futures::StreamExt::into_future(watch));
     assert!(futures::poll!(first.as_mut()).is_pending());
-    door.registry.change(|view| view.registry = registry);
+    frontend.registry.change(|view| view.registry = registry);
     let (first, _) = first.await;
     assert_eq!(first.expect("members").expect("no error").members.len(), 3);
-    door.client.list_members(v1::ListMembersRequest {}).await.expect("members");
+    frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members");
 }
 
 #[tokio::test]
 async fn watches_say_what_changed_and_end_with_the_node() {
-    let mut door = open().await;
+    let mut frontend = open().await;
     let mut watch =
-        door.client.watch_members(Request::new(v1::WatchMembersRequest {})).await.expect("a watch").into_inner();
+        frontend.client.watch_members(Request::new(v1::WatchMembersRequest {})).await.expect("a watch").into_inner();
     let mut next = async || {
         let members = watch.message().await.expect("no error")?.members;
         Some(members.into_iter().map(|member| member.client_address).collect::<Vec<_>>())
     };
     assert_eq!(next().await.expect("at once"), ["h1:7400", "h2:7400", "h3:7400"]);
-    door.registry.change(|view| {
+    frontend.registry.change(|view| {
         view.owners.remove(&ShardId(0));
     });
     tokio::task::yield_now().await;
-    door.registry.change(|view| {
+    frontend.registry.change(|view| {
         view.members.insert(NodeId(2), member(2, "n2", MemberState::Down));
     });
     assert_eq!(next().await.expect("a change"), ["h1:7400", "h3:7400"]);
-    door.stop.cancel();
+    frontend.stop.cancel();
     assert_eq!(next().await, None);
 }

@@ -1,4 +1,4 @@
-//! The client's end of a call: an HTTP/2 stream that is answered once.
+//! The client side of a proxied call: one HTTP/2 stream.
 
 use std::future::poll_fn;
 
@@ -13,9 +13,9 @@ use weft_proto::v1::Error;
 
 /// The client of a call.
 pub(super) enum H2Client {
-    /// Nothing has gone out.
+    /// Nothing has been sent.
     Waiting(SendResponse<Bytes>),
-    /// The head has.
+    /// The response headers have been sent.
     Answering(SendBody),
 }
 

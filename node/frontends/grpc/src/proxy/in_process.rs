@@ -1,4 +1,4 @@
-//! Calls that come from within this node: their ends are HTTP bodies, not streams of a connection.
+//! The client side of an in-process call, which uses HTTP bodies instead of HTTP/2 streams.
 
 use http::{HeaderMap, Request, Response};
 use tonic::Status;
@@ -24,7 +24,7 @@ pub(super) async fn answer(proxy: GrpcProxy, request: Request<Body>, caller: Cal
     };
     match weft_mesh::answer(work).await {
         Ok(answer) => answer.map(Body::new),
-        Err(_) => Status::internal("the call ended without an answer").into_http(),
+        Err(_) => Status::internal("the call ended without a response").into_http(),
     }
 }
 

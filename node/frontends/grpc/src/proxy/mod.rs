@@ -1,6 +1,6 @@
-//! The transparent proxy: a gRPC request that is not for Weft itself becomes a call, and its answer goes back.
+//! The transparent gRPC proxy for users' services.
 //!
-//! Bodies, metadata and trailers pass as they are; `grpc-timeout` shrinks on the way.
+//! Bodies, metadata and trailers pass unchanged. `grpc-timeout` is reduced by the time already spent.
 
 mod client;
 mod in_process;
@@ -23,7 +23,7 @@ use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 use client::H2Client;
 pub use reflection::{InstanceQuery, ask};
 
-/// The proxy. Cheap to clone.
+/// The gRPC proxy. Cheap to clone.
 #[derive(Clone)]
 pub struct GrpcProxy {
     calls: CallProxy<Http2Pool>,
@@ -35,7 +35,7 @@ impl GrpcProxy {
         GrpcProxy { calls }
     }
 
-    /// Serves one request: it has exactly one outcome. Dropped, it resets the client's stream and cancels the call.
+    /// Proxies one request, with exactly one outcome. Dropping the future resets the client's stream and cancels the call.
     pub async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
         let mut client = H2Client::new(respond);
         let (head, body) = request.into_parts();
@@ -47,7 +47,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Answers a request that comes from within this node. The call is cancelled when the answer is dropped.
+    /// Proxies an in-process request. Dropping the response cancels the call.
     pub async fn answer(self, request: Request<Body>, caller: Caller) -> Response<Body> {
         in_process::answer(self, request, caller).await
     }

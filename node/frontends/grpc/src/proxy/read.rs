@@ -1,4 +1,4 @@
-//! Reads the head of a client's request.
+//! Parses the headers of a gRPC request.
 
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderName, Method, Request};
@@ -32,14 +32,16 @@ pub(super) fn call(
     now: Instant,
 ) -> Result<(CallSpec<'_>, &Request<()>), Error> {
     if head.method() != Method::POST {
-        return Err(invalid(format!("the method is {}: gRPC requests are POST", head.method())));
+        return Err(invalid(format!("the method is {}, but gRPC requests must use POST", head.method())));
     }
     let is_named = head.uri().authority().is_some();
     let headers = head.headers_mut();
     let content_type = headers.get(CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     if !content_type.starts_with(GRPC) || content_type.starts_with(b"application/grpc-web") {
         let content_type = names::shown(&String::from_utf8_lossy(content_type));
-        return Err(invalid(format!("the content type is {content_type}: gRPC requests have application/grpc")));
+        return Err(invalid(format!(
+            "the content type is {content_type}, but gRPC requests must use application/grpc"
+        )));
     }
     let left = headers.remove(timeout::NAME).map(|value| timeout::read(&value)).transpose().map_err(invalid)?;
     let hops = hops::read(headers).map_err(invalid)?;

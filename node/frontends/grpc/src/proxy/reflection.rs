@@ -1,4 +1,4 @@
-//! Asks an instance of a service about itself, by gRPC reflection.
+//! Sends a gRPC reflection request to an instance of a service.
 
 use std::time::Duration;
 
@@ -17,24 +17,24 @@ const VERSIONS: [&str; 2] = ["v1", "v1alpha"];
 /// Reflection's one method.
 const METHOD: &str = "ServerReflectionInfo";
 
-/// A question about a service, for one of its instances.
+/// A reflection request for one of a service's instances.
 pub struct InstanceQuery {
-    /// Who asks.
+    /// The caller.
     pub caller: Caller,
-    /// How often the question has gone through Weft before.
+    /// The number of times the request has already passed through Weft.
     pub hops: u32,
-    /// Of the service; empty: "default".
+    /// The service's namespace. Empty means `default`.
     pub namespace: String,
     /// The service's full gRPC name.
     pub grpc_service: String,
-    /// What is asked, by reflection's own protocol.
+    /// The reflection request.
     pub request: ServerReflectionRequest,
 }
 
-/// Puts one question to an instance.
+/// Sends one reflection request to an instance.
 ///
 /// # Errors
-/// It could not be asked, or answers no reflection (FAILED_PRECONDITION).
+/// Fails if the call fails, or with `FAILED_PRECONDITION` if the instance does not support reflection.
 pub async fn ask(
     calls: &CallProxy<Http2Pool>,
     question: InstanceQuery,
@@ -62,14 +62,15 @@ pub async fn ask(
             Err(UnaryError::Refused(status)) => return Err(from_status(&status)),
             Err(UnaryError::Failed(failure)) => return Err(said(failure, &call)),
             Ok(answer) => {
-                let wrong = |_| error(ErrorCode::OutcomeUnknown, "the instance's answer is none of gRPC reflection");
+                let wrong =
+                    |_| error(ErrorCode::OutcomeUnknown, "the instance's response is not a gRPC reflection response");
                 return ServerReflectionResponse::decode(answer).map_err(wrong);
             }
         }
     }
     let message = format!(
-        "the instances of {grpc_service} answer no gRPC reflection: register what it is with `weft service configure NAME \
-         --descriptors FILE`"
+        "the instances of {grpc_service} do not support gRPC reflection: register the descriptors with `weft \
+         service configure NAME --descriptors FILE`"
     );
     Err(error(ErrorCode::FailedPrecondition, message))
 }
@@ -79,8 +80,8 @@ fn said(failure: CallError, call: &CallSpec<'_>) -> Error {
         CallError::Failed(failed) => failed.error,
         CallError::Reset(code) => {
             let reason = Reason::from(code);
-            error(ErrorCode::OutcomeUnknown, format!("the instance of {} reset it: {reason}", call.service))
+            error(ErrorCode::OutcomeUnknown, format!("the instance of {} reset the call: {reason}", call.service))
         }
-        CallError::Gone => error(ErrorCode::Internal, "nobody asks any more"),
+        CallError::Gone => error(ErrorCode::Internal, "the caller disconnected"),
     }
 }

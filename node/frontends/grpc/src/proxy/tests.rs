@@ -250,7 +250,7 @@ async fn a_call_of_which_one_try_may_have_run_is_not_said_to_be_unsent() {
         let answer = call(&client, request("Vanish"), "x").await.expect("answered");
         let ran = one.calls() > before;
         assert_eq!(answer.code() == ErrorCode::OutcomeUnknown, ran, "{:?}", answer.status());
-        mixed += usize::from(answer.status().message().contains("a first try may have run"));
+        mixed += usize::from(answer.status().message().contains("an earlier attempt may have run"));
     }
     assert!(mixed > 0, "the last try of some was at the other one");
 }

@@ -1,4 +1,4 @@
-//! Descriptors by file and by symbol: of Weft's own API, and of services that were registered with theirs.
+//! Looks up descriptors by file and by symbol, for Weft's own API and for services registered with descriptors.
 
 use std::collections::HashMap;
 

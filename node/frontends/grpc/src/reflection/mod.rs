@@ -1,5 +1,5 @@
-//! gRPC reflection, v1 and v1alpha: of this node's own API, and of users' services, as they were registered or as their instances
-//! tell it.
+//! gRPC reflection (v1 and v1alpha) for the node's own API and for users' services, from registered descriptors or from their
+//! instances.
 
 mod descriptors;
 
@@ -38,28 +38,28 @@ const SERVICES_ASKED_MAX: usize = 1_024;
 /// So many of them are asked at once, at most.
 const ASKED_AT_ONCE_MAX: usize = 32;
 
-/// A question about a user's service, for one of its instances.
+/// A reflection request for an instance of a user's service.
 pub struct ReflectionQuery {
-    /// Who asks.
+    /// The caller.
     pub caller: Caller,
-    /// How often the question has gone through Weft before.
+    /// The number of times the request has already passed through Weft.
     pub hops: u32,
-    /// Of the service.
+    /// The service's namespace.
     pub namespace: String,
     /// The service's full gRPC name.
     pub grpc_service: String,
-    /// What is asked, by reflection's own protocol.
+    /// The reflection request.
     pub request: ServerReflectionRequest,
 }
 
-/// Asks an instance of a service, on the way of all calls.
+/// Sends a reflection request to an instance through the mesh.
 pub type ReflectionResolver = Arc<
     dyn Fn(ReflectionQuery) -> BoxFuture<'static, Result<ServerReflectionResponse, weft_proto::v1::Error>>
         + Send
         + Sync,
 >;
 
-/// The service. Cheap to clone.
+/// Implements gRPC reflection. Cheap to clone.
 #[derive(Clone)]
 pub struct ReflectionService {
     own: Arc<Descriptors>,
@@ -69,10 +69,10 @@ pub struct ReflectionService {
 }
 
 impl ReflectionService {
-    /// `view` names users' services, `ask` reaches their instances. Streams end at `stop`.
+    /// Creates the service. `view` lists users' services and `ask` reaches their instances. Streams end at `stop`.
     ///
     /// # Errors
-    /// The API's own descriptors cannot be read.
+    /// Fails if the descriptors of Weft's own API cannot be decoded.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         ask: ReflectionResolver,
@@ -175,7 +175,7 @@ impl Conversation {
     async fn find(&mut self, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
         let own = self.reflection.own.clone();
         let question = request.message_request.as_ref();
-        match question.ok_or_else(|| Status::invalid_argument("the question is empty"))? {
+        match question.ok_or_else(|| Status::invalid_argument("the reflection request is empty"))? {
             MessageRequest::ListServices(_) => {
                 let service = self.reflection.names(&self.namespace);
                 Ok(MessageResponse::ListServicesResponse(ListServiceResponse { service }))
@@ -235,7 +235,7 @@ impl Conversation {
         loop {
             let some: Vec<String> = likely.by_ref().take(at_once).collect();
             if some.is_empty() {
-                let unknown = || Status::not_found(format!("no registered service tells of a {what} {name:?}"));
+                let unknown = || Status::not_found(format!("no registered service defines the {what} {name:?}"));
                 return Err(refusal.unwrap_or_else(unknown));
             }
             let answers = join_all(some.iter().map(|other| self.ask(other, request))).await;
@@ -269,7 +269,7 @@ impl Conversation {
                 Err(Status::new(error.error_code.into(), error.error_message))
             }
             Some(answer) => Ok(answer),
-            None => Err(Status::new(Code::Internal, "the instance's answer is empty")),
+            None => Err(Status::new(Code::Internal, "the instance's response is empty")),
         }
     }
 }

@@ -82,7 +82,10 @@ async fn own_and_users_services_are_listed_together() {
     };
     let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
     let own: BTreeSet<_> = conversation.reflection.own.services().collect();
-    assert!(own.iter().all(|name| weft_listener::builtin::is_service(name)), "the door's list lacks one of {own:?}");
+    assert!(
+        own.iter().all(|name| weft_listener::builtin::is_service(name)),
+        "the frontend's list lacks one of {own:?}"
+    );
     for name in ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "shop.Cart", "weft.v1.Events"] {
         assert!(names.contains(&name), "{name} is not in {names:?}");
     }

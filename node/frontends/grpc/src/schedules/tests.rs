@@ -1,4 +1,4 @@
-//! Schedules and tickets as clients ask for them, of a whole node behind this door.
+//! Schedules and tickets as clients ask for them, of a whole node behind this frontend.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
-struct Door {
+struct TestFrontend {
     node: TestNode,
     sessions: SessionManager,
     client: SchedulesClient<Channel>,
 }
 
 /// A node with the topic `t` of one partition.
-async fn open() -> Door {
+async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
@@ -41,10 +41,10 @@ async fn open() -> Door {
         stop,
         weft_auth::AuditLog::default(),
     );
-    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+    let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
     let room =
-        weft_control::metadata::schedules::ScheduleAdmin::new(catalogue, forward, sessions.clone(), host, interval_min);
-    Door { node, sessions, client: SchedulesClient::new(connect(SchedulesService::new(room).service()).await) }
+        weft_control::metadata::schedules::ScheduleAdmin::new(store, forward, sessions.clone(), host, interval_min);
+    TestFrontend { node, sessions, client: SchedulesClient::new(connect(SchedulesService::new(room).service()).await) }
 }
 
 fn schedule(when: v1::schedule::When) -> Schedule {
@@ -65,7 +65,7 @@ fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
     (refused.code(), refused.message)
 }
 
-impl Door {
+impl TestFrontend {
     async fn create(&mut self, schedule: Schedule) -> Answer<Schedule> {
         self.client.create_schedule(v1::CreateScheduleRequest { schedule: Some(schedule) }).await
     }
@@ -94,7 +94,7 @@ impl Door {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_makes_no_schedule_is_refused_with_the_reason() {
-    let mut door = open().await;
+    let mut frontend = open().await;
     let every = v1::schedule::When::EveryMs;
     let cases = [
         (schedule(cron("0 25 * * *", "")), ErrorCode::InvalidArgument, "cron.expression"),
@@ -107,68 +107,69 @@ async fn what_makes_no_schedule_is_refused_with_the_reason() {
         (Schedule { topic: "none".into(), ..schedule(every(HOUR_MS)) }, ErrorCode::UnknownTopic, "\"none\""),
     ];
     for (schedule, code, part) in cases {
-        let (said, why) = refusal(door.create(schedule).await);
+        let (said, why) = refusal(frontend.create(schedule).await);
         assert!(said == code && why.contains(part), "{said:?} {why:?} in place of {code:?} {part:?}");
     }
-    let listed = door.client.list_schedules(v1::ListSchedulesRequest::default()).await.expect("listed").into_inner();
+    let listed =
+        frontend.client.list_schedules(v1::ListSchedulesRequest::default()).await.expect("listed").into_inner();
     assert_eq!(listed.schedules, vec![], "nothing is left of them");
-    door.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schedule_is_described_fired_paused_and_deleted() {
-    let mut door = open().await;
-    let made = door.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
+    let mut frontend = open().await;
+    let made = frontend.create(schedule(cron("0 2 * * *", "Europe/Zurich"))).await.expect("made").into_inner();
     assert!(made.created_ms > 0 && made.namespace == "default", "{made:?}");
-    let twice = refusal(door.create(schedule(cron("0 3 * * *", ""))).await);
+    let twice = refusal(frontend.create(schedule(cron("0 3 * * *", ""))).await);
     assert!(twice.0 == ErrorCode::FailedPrecondition && twice.1.contains("already"), "{twice:?}");
 
-    let described = door.described().await;
+    let described = frontend.described().await;
     let next = described.next_ms.expect("it fires");
     assert!((1..=25 * HOUR_MS as i64).contains(&(next - made.created_ms)), "within a day: {described:?}");
     assert_eq!((described.ticks, described.last_ms), (Some(0), 0));
-    let receipt = door.client.fire_schedule(named("nightly")).await.expect("fired").into_inner();
+    let receipt = frontend.client.fire_schedule(named("nightly")).await.expect("fired").into_inner();
     assert_eq!((receipt.partition, receipt.offset, receipt.count), (described.partition, Some(0), 1));
-    assert_eq!(door.describe().await.ticks, Some(0), "that was no tick");
+    assert_eq!(frontend.describe().await.ticks, Some(0), "that was no tick");
 
-    door.pause(true).await;
-    door.pause(true).await;
-    assert_eq!(door.describe().await.next_ms, None);
-    let beside = door.client.fire_schedule(named("nightly")).await.expect("fired all the same").into_inner();
+    frontend.pause(true).await;
+    frontend.pause(true).await;
+    assert_eq!(frontend.describe().await.next_ms, None);
+    let beside = frontend.client.fire_schedule(named("nightly")).await.expect("fired all the same").into_inner();
     assert_eq!(beside.offset, Some(1));
-    door.pause(false).await;
-    assert_eq!(door.describe().await.next_ms, Some(next), "it goes on");
+    frontend.pause(false).await;
+    assert_eq!(frontend.describe().await.next_ms, Some(next), "it goes on");
 
-    door.client.delete_schedule(named("nightly")).await.expect("deleted");
+    frontend.client.delete_schedule(named("nightly")).await.expect("deleted");
     for gone in [
-        refusal(door.client.delete_schedule(named("nightly")).await),
-        refusal(door.client.describe_schedule(named("nightly")).await),
-        refusal(door.client.fire_schedule(named("nightly")).await),
+        refusal(frontend.client.delete_schedule(named("nightly")).await),
+        refusal(frontend.client.describe_schedule(named("nightly")).await),
+        refusal(frontend.client.fire_schedule(named("nightly")).await),
     ] {
         assert!(gone.0 == ErrorCode::NotFound && gone.1.contains("nightly"), "{gone:?}");
     }
-    door.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_is_looked_up_and_cancelled_once() {
-    let mut door = open().await;
-    let deliver_at_ms = door.node.host.wall().0 + HOUR_MS as i64;
+    let mut frontend = open().await;
+    let deliver_at_ms = frontend.node.host.wall().0 + HOUR_MS as i64;
     let events = vec![Event { deliver_at_ms, ..Event::default() }];
     let publish = v1::PublishRequest { topic: "t".into(), ack: Ack::Committed.into(), events, ..Default::default() };
-    let published = door.sessions.publish(Caller::anonymous(), publish, None).await.expect("published");
+    let published = frontend.sessions.publish(Caller::anonymous(), publish, None).await.expect("published");
     let Some(publish_result::Result::Receipt(receipt)) = published.results[0].result.clone() else {
         panic!("{published:?}")
     };
     let ticket = receipt.ticket.expect("a ticket in place of an offset");
     let ask = |partition, ticket| v1::TicketRequest { topic: "t".into(), namespace: String::new(), partition, ticket };
-    let waits = door.client.describe_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+    let waits = frontend.client.describe_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
     assert_eq!((waits.state(), waits.deliver_at_ms), (TicketState::Waiting, deliver_at_ms));
     for _ in 0..2 {
-        let ended = door.client.cancel_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
+        let ended = frontend.client.cancel_ticket(ask(0, ticket)).await.expect("it is there").into_inner();
         assert_eq!((ended.state(), ended.offset), (TicketState::Cancelled, None));
     }
-    assert_eq!(refusal(door.client.describe_ticket(ask(0, ticket + 1)).await).0, ErrorCode::NotFound);
-    assert_eq!(refusal(door.client.cancel_ticket(ask(7, ticket)).await).0, ErrorCode::UnknownPartition);
-    door.node.stop().await;
+    assert_eq!(refusal(frontend.client.describe_ticket(ask(0, ticket + 1)).await).0, ErrorCode::NotFound);
+    assert_eq!(refusal(frontend.client.cancel_ticket(ask(7, ticket)).await).0, ErrorCode::UnknownPartition);
+    frontend.node.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Schemas as clients set them, and what becomes of events that do not fit, of a whole node behind this door.
+//! Schemas as clients set them, and what becomes of events that do not fit, of a whole node behind this frontend.
 
 use std::sync::Arc;
 
@@ -27,14 +27,14 @@ use super::*;
 const ORDER: &str = r#"{"type": "object", "required": ["total"], "additionalProperties": false,
     "properties": {"total": {"type": "integer"}}}"#;
 
-struct Door {
+struct TestFrontend {
     node: TestNode,
     sessions: SessionManager,
     client: SchemasClient<Channel>,
 }
 
 /// A node with the topic `t` of one partition.
-async fn open() -> Door {
+async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
@@ -48,9 +48,9 @@ async fn open() -> Door {
         stop,
         weft_auth::AuditLog::default(),
     );
-    let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-    let room = weft_control::metadata::schemas::SchemaAdmin::new(catalogue, host);
-    Door { node, sessions, client: SchemasClient::new(connect(SchemasService::new(room).service()).await) }
+    let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+    let room = weft_control::metadata::schemas::SchemaAdmin::new(store, host);
+    TestFrontend { node, sessions, client: SchemasClient::new(connect(SchemasService::new(room).service()).await) }
 }
 
 fn json(text: &str) -> SchemaDefinition {
@@ -66,7 +66,7 @@ fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
     (refused.code(), refused.message)
 }
 
-impl Door {
+impl TestFrontend {
     async fn set(&mut self, text: &str, compatibility: Compatibility) -> Answer<v1::Schema> {
         let (topic, definition) = ("t".to_owned(), Some(json(text)));
         let request =
@@ -118,13 +118,13 @@ impl Door {
 
 #[tokio::test]
 async fn events_must_fit_the_schema_of_their_topic() {
-    let mut door = open().await;
-    assert_eq!(door.publish(&["anything"]).await, [None]);
-    assert_eq!(door.check(What::Event(event("anything"))).await.expect("it is taken").into_inner().version, 0);
-    let set = door.set(ORDER, Compatibility::Unspecified).await.expect("it is a schema").into_inner();
+    let mut frontend = open().await;
+    assert_eq!(frontend.publish(&["anything"]).await, [None]);
+    assert_eq!(frontend.check(What::Event(event("anything"))).await.expect("it is taken").into_inner().version, 0);
+    let set = frontend.set(ORDER, Compatibility::Unspecified).await.expect("it is a schema").into_inner();
     assert_eq!((set.version, set.compatibility()), (1, Compatibility::Backward));
 
-    let answers = door.publish(&[r#"{"total": 5}"#, r#"{"total": "5"}"#, "no JSON", r#"{"total": 6}"#]).await;
+    let answers = frontend.publish(&[r#"{"total": 5}"#, r#"{"total": "5"}"#, "no JSON", r#"{"total": 6}"#]).await;
     let refused = |part: &str, answer: &Option<(ErrorCode, String)>| {
         let (code, message) = answer.as_ref().expect("it is refused");
         assert!(*code == ErrorCode::SchemaMismatch && message.contains(part), "{message}");
@@ -133,22 +133,22 @@ async fn events_must_fit_the_schema_of_their_topic() {
     refused("/total: ", &answers[1]);
     refused("no JSON", &answers[2]);
 
-    let (code, message) = refusal(door.check(What::Event(event("{}"))).await);
+    let (code, message) = refusal(frontend.check(What::Event(event("{}"))).await);
     assert!(code == ErrorCode::SchemaMismatch && message.contains("total"), "{message}");
-    let fits = door.check(What::Event(event(r#"{"total": 7}"#))).await.expect("it fits").into_inner();
+    let fits = frontend.check(What::Event(event(r#"{"total": 7}"#))).await.expect("it fits").into_inner();
     assert_eq!(fits.version, 1);
 
     let named = v1::DeleteSchemaRequest { topic: "t".into(), namespace: String::new() };
-    door.client.delete_schema(named.clone()).await.expect("it is there");
-    assert_eq!(refusal(door.client.delete_schema(named).await).0, ErrorCode::NotFound);
-    assert_eq!(door.publish(&["anything"]).await, [None]);
-    door.node.stop().await;
+    frontend.client.delete_schema(named.clone()).await.expect("it is there");
+    assert_eq!(refusal(frontend.client.delete_schema(named).await).0, ErrorCode::NotFound);
+    assert_eq!(frontend.publish(&["anything"]).await, [None]);
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn batches_that_their_producer_has_packed_are_checked_too() {
-    let mut door = open().await;
-    door.set(ORDER, Compatibility::None).await.expect("it is a schema");
+    let mut frontend = open().await;
+    frontend.set(ORDER, Compatibility::None).await.expect("it is a schema");
     let packed = |data: &[&str]| {
         let mut packer = Packer::new(Limits::default());
         data.iter().for_each(|data| packer.push(&event(data), 1).expect("it is small"));
@@ -158,21 +158,21 @@ async fn batches_that_their_producer_has_packed_are_checked_too() {
     let (good, bad) = (r#"{"total": 5}"#, r#"{"total": 5, "more": 1}"#);
     let events = PublishEvents { first_request_id: 3, events: vec![event(bad), event(good)] };
     let frames = vec![batch(1, packed(&[good, good])), batch(2, packed(&[good, bad])), Frame::Events(events)];
-    let told = door.stream(frames).await;
+    let told = frontend.stream(frames).await;
     assert_eq!(
         told.iter().map(|(id, result)| (*id, result.is_ok())).collect::<Vec<_>>(),
         [(1, true), (2, false), (3, false), (4, true)]
     );
     let error = told[1].1.clone().expect_err("just looked");
     assert!(error.code() == ErrorCode::SchemaMismatch && error.message.contains("event 1 of the batch"), "{error:?}");
-    assert_eq!(door.sessions.metrics().misfits.get(), 2);
-    door.node.stop().await;
+    assert_eq!(frontend.sessions.metrics().misfits.get(), 2);
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn compressed_batches_are_looked_into_before_they_are_stored() {
-    let mut door = open().await;
-    door.set(ORDER, Compatibility::None).await.expect("it is a schema");
+    let mut frontend = open().await;
+    frontend.set(ORDER, Compatibility::None).await.expect("it is a schema");
     let packed = |data: &str, compression| {
         let mut packer = Packer::new(Limits { compression, ..Limits::default() });
         (0..20).for_each(|_| packer.push(&event(data), 1).expect("it is small"));
@@ -185,33 +185,34 @@ async fn compressed_batches_are_looked_into_before_they_are_stored() {
     let forged: bytes::Bytes = [&header.write()[..], &plain[HEADER_BYTES..]].concat().into();
     let batches = [packed(good, Compression::Lz4), packed(bad, Compression::Lz4), forged];
     let batch = |(request_id, packed)| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
-    let told = door.stream((1..).zip(batches).map(batch).collect()).await;
+    let told = frontend.stream((1..).zip(batches).map(batch).collect()).await;
     let codes: Vec<_> = told.into_iter().map(|(_, result)| result.map_err(|error| error.code())).collect();
     assert_eq!(codes, [Ok(()), Err(ErrorCode::SchemaMismatch), Err(ErrorCode::InvalidArgument)]);
-    door.node.stop().await;
+    frontend.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_new_version_must_be_as_compatible_as_the_topic_says() {
-    let mut door = open().await;
-    door.set(ORDER, Compatibility::Backward).await.expect("it is a schema");
+    let mut frontend = open().await;
+    frontend.set(ORDER, Compatibility::Backward).await.expect("it is a schema");
     let wider = ORDER.replace("integer", "number");
     let same = |answer: Answer<v1::Schema>| answer.expect("it is compatible").into_inner().version;
-    assert_eq!(door.check(What::Definition(json(&wider))).await.expect("it may follow").into_inner().version, 1);
-    assert_eq!(same(door.set(&wider, Compatibility::Unspecified).await), 2);
-    assert_eq!(same(door.set(&wider, Compatibility::Unspecified).await), 2, "nothing has changed");
-    let (code, message) = refusal(door.set(ORDER, Compatibility::Unspecified).await);
+    assert_eq!(frontend.check(What::Definition(json(&wider))).await.expect("it may follow").into_inner().version, 1);
+    assert_eq!(same(frontend.set(&wider, Compatibility::Unspecified).await), 2);
+    assert_eq!(same(frontend.set(&wider, Compatibility::Unspecified).await), 2, "nothing has changed");
+    let (code, message) = refusal(frontend.set(ORDER, Compatibility::Unspecified).await);
     assert!(code == ErrorCode::SchemaMismatch && message.contains("/properties/total"), "{message}");
-    let (code, message) = refusal(door.set(r#"{"type": "what"}"#, Compatibility::Unspecified).await);
+    let (code, message) = refusal(frontend.set(r#"{"type": "what"}"#, Compatibility::Unspecified).await);
     assert!(code == ErrorCode::InvalidArgument && message.contains("/type"), "{message}");
-    assert_eq!(same(door.set(ORDER, Compatibility::Forward).await), 3);
+    assert_eq!(same(frontend.set(ORDER, Compatibility::Forward).await), 3);
 
     let version = |version| v1::DescribeSchemaRequest { topic: "t".into(), version, ..Default::default() };
-    let second = door.client.describe_schema(version(2)).await.expect("it is known").into_inner();
+    let second = frontend.client.describe_schema(version(2)).await.expect("it is known").into_inner();
     assert_eq!((second.definition, second.first_version), (Some(json(&wider)), 1));
-    assert_eq!(refusal(door.client.describe_schema(version(9)).await).0, ErrorCode::NotFound);
-    let list = door.client.list_schemas(v1::ListSchemasRequest::default()).await.expect("a list").into_inner().schemas;
+    assert_eq!(refusal(frontend.client.describe_schema(version(9)).await).0, ErrorCode::NotFound);
+    let list =
+        frontend.client.list_schemas(v1::ListSchemasRequest::default()).await.expect("a list").into_inner().schemas;
     assert_eq!(list.iter().map(|it| (&it.topic[..], it.version)).collect::<Vec<_>>(), [("t", 3)]);
     assert_eq!(list[0].definition, Some(json("")), "its text may be long");
-    door.node.stop().await;
+    frontend.node.stop().await;
 }

@@ -1,21 +1,21 @@
-//! The door `weft.v1.Services`: instances of users' services come and go, and what there is.
+//! The `weft.v1.Services` service: instance registration and service discovery.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
 use weft_cluster::ids::InstanceId;
-use weft_control::metadata::services as room;
+use weft_control::metadata::services as backend;
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Services`. Cheap to clone.
 #[derive(Clone)]
-pub struct DiscoveryService(room::ServiceAdmin);
+pub struct DiscoveryService(backend::ServiceAdmin);
 
 impl DiscoveryService {
-    /// The service over this room.
-    pub fn new(services: room::ServiceAdmin) -> DiscoveryService {
+    /// Creates the service over its backend.
+    pub fn new(services: backend::ServiceAdmin) -> DiscoveryService {
         DiscoveryService(services)
     }
 

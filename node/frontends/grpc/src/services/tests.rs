@@ -25,7 +25,7 @@ struct Fake {
     caller: Mutex<Option<Caller>>,
 }
 
-impl room::InstanceBackend for Fake {
+impl backend::InstanceBackend for Fake {
     fn register<'a>(
         &'a self,
         caller: &'a Caller,
@@ -78,9 +78,9 @@ fn open() -> (Arc<Fake>, DiscoveryService) {
     });
     let nodes = [1, 2].map(record).to_vec();
     registry.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 1, replication: 1, nodes, level: 1 }));
-    let services = registry.catalogue();
+    let services = registry.store();
     let fake = Arc::new(Fake { registry, caller: Mutex::default() });
-    (fake.clone(), DiscoveryService::new(room::ServiceAdmin::new(services, fake)))
+    (fake.clone(), DiscoveryService::new(backend::ServiceAdmin::new(services, fake)))
 }
 
 fn cart(address: &str) -> v1::RegisterInstanceRequest {
@@ -133,7 +133,7 @@ async fn instances_of_a_home_that_does_not_answer_may_not_be_called() {
     });
     let described = describe(&services, "shop.Cart").await.expect("it is there");
     assert!(!described.instances[0].healthy);
-    assert_eq!(described.instances[0].reason, "its home node n1 does not answer");
+    assert_eq!(described.instances[0].reason, "its home node n1 is unreachable");
     assert_eq!(described.service.expect("always there").instances_healthy, 0);
 }
 
@@ -142,7 +142,7 @@ async fn who_asks_is_told_with_the_work() {
     let (fake, services) = open();
     services.register_instance(Request::new(cart("h1:80"))).await.expect("registered");
     let told = || fake.caller.lock().clone();
-    assert_eq!(told(), Some(Caller::anonymous()), "without the door");
+    assert_eq!(told(), Some(Caller::anonymous()), "without the frontend");
     let mut request = Request::new(cart("h1:80"));
     request.extensions_mut().insert(Caller::node("n7"));
     services.register_instance(request).await.expect("registered");

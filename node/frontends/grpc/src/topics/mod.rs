@@ -1,20 +1,20 @@
-//! The door `weft.v1.Topics`: topics and their groups.
+//! The `weft.v1.Topics` service: topics and consumer groups.
 
 use tonic::{Request, Response};
 use weft_api::{caller, status};
-use weft_control::metadata::topics as room;
+use weft_control::metadata::topics as backend;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
-/// The door. Cheap to clone.
+/// Implements `weft.v1.Topics`. Cheap to clone.
 #[derive(Clone)]
-pub struct TopicsService(room::TopicAdmin);
+pub struct TopicsService(backend::TopicAdmin);
 
 impl TopicsService {
-    /// The service over this room.
-    pub fn new(topics: room::TopicAdmin) -> TopicsService {
+    /// Creates the service over its backend.
+    pub fn new(topics: backend::TopicAdmin) -> TopicsService {
         TopicsService(topics)
     }
 

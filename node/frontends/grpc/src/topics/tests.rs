@@ -98,20 +98,20 @@ impl PartitionOwners for FakeOwners {
     }
 }
 
-struct Door {
+struct TestFrontend {
     registry: Arc<FakeRegistry>,
     owners: Arc<FakeOwners>,
     client: TopicsClient<Channel>,
 }
 
-async fn open() -> Door {
+async fn open() -> TestFrontend {
     let owners = Arc::new(FakeOwners { silent: Mutex::new(2), behind: Mutex::default() });
     let registry = FakeRegistry::founded();
-    let topics = TopicsService::new(room::TopicAdmin::new(registry.catalogue(), owners.clone()));
-    Door { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
+    let topics = TopicsService::new(backend::TopicAdmin::new(registry.store(), owners.clone()));
+    TestFrontend { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
 }
 
-impl Door {
+impl TestFrontend {
     async fn create(&mut self, name: &str, partitions: u32) -> Result<v1::Topic, v1::Error> {
         let request = v1::CreateTopicRequest { name: name.into(), partitions, ..Default::default() };
         self.client.create_topic(request).await.map(|answer| answer.into_inner()).map_err(|status| from_status(&status))
@@ -120,25 +120,25 @@ impl Door {
 
 #[tokio::test]
 async fn topics_are_created_listed_described_and_deleted() {
-    let mut door = open().await;
-    *door.owners.silent.lock() = 0;
+    let mut frontend = open().await;
+    *frontend.owners.silent.lock() = 0;
     // Topic 1 has one partition; 1/1, whose owner is silent, is not waited for.
-    let topic = door.create("orders", 1).await.expect("created");
+    let topic = frontend.create("orders", 1).await.expect("created");
     assert_eq!((topic.id, topic.partitions, topic.namespace.as_str(), topic.created_ms), (1, 1, "default", 5));
-    *door.owners.silent.lock() = 2;
-    door.create("alerts", 3).await.expect("created once the owners answer");
-    assert_eq!(*door.owners.silent.lock(), 0, "owners were asked until they answered");
+    *frontend.owners.silent.lock() = 2;
+    frontend.create("alerts", 3).await.expect("created once the owners answer");
+    assert_eq!(*frontend.owners.silent.lock(), 0, "owners were asked until they answered");
 
-    let listed = door.client.list_topics(v1::ListTopicsRequest::default()).await.expect("listed").into_inner();
+    let listed = frontend.client.list_topics(v1::ListTopicsRequest::default()).await.expect("listed").into_inner();
     assert_eq!(listed.topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), ["alerts", "orders"]);
     let all = v1::ListTopicsRequest { namespace: "*".into() };
-    let listed = door.client.list_topics(all).await.expect("of all namespaces").into_inner();
+    let listed = frontend.client.list_topics(all).await.expect("of all namespaces").into_inner();
     assert_eq!(listed.topics.len(), 2);
 
     let create = CreateGroup { topic: 2, name: "g".into(), start: 1, settings: None, ack_deadline_ms: 0 };
-    door.registry.run(Command::CreateGroup(create));
+    frontend.registry.run(Command::CreateGroup(create));
     let describe = v1::DescribeTopicRequest { name: "alerts".into(), namespace: String::new() };
-    let described = door.client.describe_topic(describe.clone()).await.expect("described").into_inner();
+    let described = frontend.client.describe_topic(describe.clone()).await.expect("described").into_inner();
     assert_eq!(described.partitions.len(), 3);
     let first = &described.partitions[0];
     assert_eq!((first.owner.as_str(), first.epoch, first.start_offset, first.end_offset), ("n1", 7, Some(2), Some(12)));
@@ -146,8 +146,8 @@ async fn topics_are_created_listed_described_and_deleted() {
     assert_eq!(described.groups[0].cursors.len(), 3);
     assert_eq!((described.groups[0].cursors[0].acked_below, described.groups[0].cursors[0].lag), (5, 4));
 
-    *door.owners.silent.lock() = 1;
-    let described = door.client.describe_topic(describe.clone()).await.expect("described").into_inner();
+    *frontend.owners.silent.lock() = 1;
+    let described = frontend.client.describe_topic(describe.clone()).await.expect("described").into_inner();
     assert_eq!((described.partitions[0].end_offset, described.partitions[0].epoch), (None, 6), "no owner answered");
     assert!(described.groups[0].cursors.is_empty());
 
@@ -156,7 +156,7 @@ async fn topics_are_created_listed_described_and_deleted() {
     let delete_group = |(topic, namespace, group)| v1::DeleteGroupRequest { topic, namespace, group };
     for topic in ["", "alerts"] {
         let request = v1::ListGroupsRequest { topic: topic.into(), ..Default::default() };
-        let listed = door.client.list_groups(request).await.expect("listed").into_inner().groups;
+        let listed = frontend.client.list_groups(request).await.expect("listed").into_inner().groups;
         assert_eq!(listed.len(), 1);
         assert_eq!(
             (
@@ -168,32 +168,38 @@ async fn topics_are_created_listed_described_and_deleted() {
         );
     }
     let of_orders = v1::ListGroupsRequest { topic: "orders".into(), ..Default::default() };
-    assert!(door.client.list_groups(of_orders).await.expect("listed").into_inner().groups.is_empty());
-    let group = door.client.describe_group(describe_group(named("alerts", "g"))).await.expect("described").into_inner();
+    assert!(frontend.client.list_groups(of_orders).await.expect("listed").into_inner().groups.is_empty());
+    let group =
+        frontend.client.describe_group(describe_group(named("alerts", "g"))).await.expect("described").into_inner();
     let cursor = &group.cursors[0];
     assert_eq!((cursor.acked_below, cursor.lag, cursor.in_flight, cursor.end_offset), (5, 4, 1, 12));
     let members: Vec<_> = group.members.iter().map(|it| (it.id, &*it.node, &*it.address, &*it.principal)).collect();
     assert_eq!(members, [(77, "n2", "10.1.2.3:4", "anonymous")], "once, though it is connected to several owners");
     let flow = v1::DescribeFlowRequest { topic: "alerts".into(), response_ms: 600, ..Default::default() };
-    let flow = door.client.describe_flow(flow).await.expect("described").into_inner().groups.remove(0);
+    let flow = frontend.client.describe_flow(flow).await.expect("described").into_inner().groups.remove(0);
     assert_eq!((flow.group.as_str(), flow.consumers, flow.in_flight, flow.waiting), ("g", 1, 3, 9));
     // The consumer is busy for half of the time for each partition: between 7/8 and all of it, by how many shards they are on.
     assert!(flow.arrivals_per_s == 30.0 && (29.0..34.0).contains(&flow.service_ms), "{flow:?}");
     assert_eq!(flow.consumers_needed, Some(2), "one consumer is too slow");
-    door.client.delete_group(delete_group(named("alerts", "g"))).await.expect("deleted");
+    frontend.client.delete_group(delete_group(named("alerts", "g"))).await.expect("deleted");
     for status in [
-        door.client.delete_group(delete_group(named("alerts", "g"))).await.map(drop).expect_err("gone"),
-        door.client.describe_group(describe_group(named("alerts", "g"))).await.map(drop).expect_err("gone"),
-        door.client.describe_group(describe_group(named("orders", "g"))).await.map(drop).expect_err("of another topic"),
+        frontend.client.delete_group(delete_group(named("alerts", "g"))).await.map(drop).expect_err("gone"),
+        frontend.client.describe_group(describe_group(named("alerts", "g"))).await.map(drop).expect_err("gone"),
+        frontend
+            .client
+            .describe_group(describe_group(named("orders", "g")))
+            .await
+            .map(drop)
+            .expect_err("of another topic"),
     ] {
         assert_eq!(from_status(&status).code(), ErrorCode::UnknownGroup);
     }
 
     let delete = v1::DeleteTopicRequest { name: "alerts".into(), namespace: String::new() };
-    door.client.delete_topic(delete.clone()).await.expect("deleted");
+    frontend.client.delete_topic(delete.clone()).await.expect("deleted");
     for status in [
-        door.client.delete_topic(delete).await.map(drop).expect_err("gone"),
-        door.client.describe_topic(describe).await.map(drop).expect_err("gone"),
+        frontend.client.delete_topic(delete).await.map(drop).expect_err("gone"),
+        frontend.client.describe_topic(describe).await.map(drop).expect_err("gone"),
     ] {
         assert_eq!(status.code(), tonic::Code::NotFound);
         assert_eq!(from_status(&status).code(), ErrorCode::UnknownTopic);
@@ -202,36 +208,43 @@ async fn topics_are_created_listed_described_and_deleted() {
 
 #[tokio::test]
 async fn who_has_a_topic_take_larger_events_is_answered_when_its_owners_do() {
-    let mut door = open().await;
+    let mut frontend = open().await;
     // Changes of topics are of feature level 2.
     for id in 1..=3 {
         let node = Some(NodeRecord { generation: 2, level_max: 2, ..record(id) });
-        door.registry.run(Command::RegisterNode(RegisterNode { node }));
+        frontend.registry.run(Command::RegisterNode(RegisterNode { node }));
     }
-    door.registry.run(Command::SetFeatureLevel(SetFeatureLevel { level: 2 }));
-    *door.owners.silent.lock() = 0;
-    door.create("orders", 1).await.expect("created");
-    *door.owners.behind.lock() = 2;
+    frontend.registry.run(Command::SetFeatureLevel(SetFeatureLevel { level: 2 }));
+    *frontend.owners.silent.lock() = 0;
+    frontend.create("orders", 1).await.expect("created");
+    *frontend.owners.behind.lock() = 2;
     let larger =
         v1::ConfigureTopicRequest { name: "orders".into(), event_bytes_max: Some(4 << 20), ..Default::default() };
-    let topic = door.client.configure_topic(larger).await.expect("changed").into_inner();
-    assert_eq!((topic.event_bytes_max, *door.owners.behind.lock()), (4 << 20, 0), "they were asked until they knew");
+    let topic = frontend.client.configure_topic(larger).await.expect("changed").into_inner();
+    assert_eq!(
+        (topic.event_bytes_max, *frontend.owners.behind.lock()),
+        (4 << 20, 0),
+        "they were asked until they knew"
+    );
 }
 
 #[tokio::test]
 async fn refusals_carry_code_and_retry() {
-    let mut door = open().await;
-    let refused = door.create("no spaces", 1).await.expect_err("refused");
+    let mut frontend = open().await;
+    let refused = frontend.create("no spaces", 1).await.expect_err("refused");
     assert_eq!((refused.code(), refused.retry()), (ErrorCode::InvalidArgument, Retry::Never));
     assert!(refused.message.contains("contains ' '"), "{}", refused.message);
-    door.create("orders", 1).await.expect("created");
-    assert_eq!(door.create("orders", 1).await.expect_err("twice").code(), ErrorCode::TopicExists);
-    *door.registry.broken.lock() = Some(error(ErrorCode::NoOwner, "no leader"));
-    let refused = door.create("more", 1).await.expect_err("no leader");
+    frontend.create("orders", 1).await.expect("created");
+    assert_eq!(frontend.create("orders", 1).await.expect_err("twice").code(), ErrorCode::TopicExists);
+    *frontend.registry.broken.lock() = Some(error(ErrorCode::NoOwner, "no leader"));
+    let refused = frontend.create("more", 1).await.expect_err("no leader");
     assert_eq!((refused.code(), refused.retry()), (ErrorCode::NoOwner, Retry::Same));
     let bad = v1::ListTopicsRequest { namespace: "a/b".into() };
-    assert_eq!(door.client.list_topics(bad).await.map(drop).expect_err("refused").code(), tonic::Code::InvalidArgument);
-    door.registry.change(|view| view.registry = Arc::default());
-    let status = door.client.list_topics(v1::ListTopicsRequest::default()).await.expect_err("it has just started");
+    assert_eq!(
+        frontend.client.list_topics(bad).await.map(drop).expect_err("refused").code(),
+        tonic::Code::InvalidArgument
+    );
+    frontend.registry.change(|view| view.registry = Arc::default());
+    let status = frontend.client.list_topics(v1::ListTopicsRequest::default()).await.expect_err("it has just started");
     assert_eq!((from_status(&status).code(), from_status(&status).retry()), (ErrorCode::NotReady, Retry::Same));
 }

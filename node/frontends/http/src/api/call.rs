@@ -1,4 +1,4 @@
-//! `POST /v1/call/{service}/{method}`: a gRPC service called with JSON, by what its instances tell of it.
+//! `POST /v1/call/{service}/{method}`: calls a gRPC service with JSON, using its descriptors.
 
 use std::time::Duration;
 
@@ -55,14 +55,15 @@ fn parameters(query: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
         let wrong = |why: &str| Problem::from(error(ErrorCode::InvalidArgument, format!("{name}: {value:?} {why}")));
         match &*name {
             "timeout" => {
-                let left = humantime::parse_duration(&value).map_err(|_| wrong("is no time: write 5s or 250ms"))?;
+                let left = humantime::parse_duration(&value)
+                    .map_err(|_| wrong("is not a duration: use a value such as 5s or 250ms"))?;
                 headers.insert(timeout::NAME, timeout::write(left));
             }
             "namespace" => {
-                let namespace = HeaderValue::try_from(&*value).map_err(|_| wrong("is no name"))?;
+                let namespace = HeaderValue::try_from(&*value).map_err(|_| wrong("is not a valid name"))?;
                 headers.insert(NAMESPACE, namespace);
             }
-            _ => return Err(wrong("is for no parameter of calls: there are timeout and namespace")),
+            _ => return Err(wrong("is given for an unknown parameter: use timeout or namespace")),
         }
     }
     Ok(())
@@ -85,7 +86,7 @@ async fn describe(node: &Node, service: &str, beside: &Beside) -> Result<Service
     match tokio::time::timeout(DESCRIBE_TIMEOUT, described).await {
         Ok(described) => described.map_err(|why| why.error().into()),
         Err(_) => {
-            let message = format!("{service} has not described itself in {DESCRIBE_TIMEOUT:?}");
+            let message = format!("{service} did not return its descriptors within {DESCRIBE_TIMEOUT:?}");
             Err(error(ErrorCode::Deadline, message).into())
         }
     }

@@ -1,4 +1,4 @@
-//! Why a request has no answer of the kind that it asked for: always problem details.
+//! Converts failures of JSON requests into problem details.
 
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
@@ -12,9 +12,9 @@ use weft_transcode::Fault;
 
 /// What was refused, or has failed.
 pub(super) enum Refusal {
-    /// By Weft.
+    /// An error from Weft.
     Problem(Problem),
-    /// By a user's service, with a status of its own.
+    /// A gRPC status from a user's service.
     Service(Status),
 }
 
@@ -50,7 +50,7 @@ impl Refusal {
                 let (_, name, http) = row.copied().unwrap_or(CODES[1]);
                 json!({
                     "type": format!("urn:grpc:status:{name}"),
-                    "title": "The service answered with this gRPC status.",
+                    "title": "The service returned this gRPC status.",
                     "status": http,
                     "detail": status.message(),
                     "code": name,

@@ -1,4 +1,4 @@
-//! gRPC-Web: gRPC for browsers, whose trailers are in the body.
+//! gRPC-Web, the variant of gRPC for browsers that carries trailers in the body.
 
 use axum::body::Body;
 use axum::extract::Request;

@@ -1,4 +1,4 @@
-//! One gRPC call whose messages are known by their descriptors, with what an HTTP request brings for it.
+//! Makes one dynamically typed gRPC call on behalf of an HTTP request.
 
 use axum::extract::Request;
 use futures::stream;
@@ -64,7 +64,7 @@ pub(super) async fn invoke(
     beside: Beside,
 ) -> Result<Streaming<DynamicMessage>, Status> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-    let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(format!("no path: {error}")))?;
+    let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(format!("invalid path: {error}")))?;
     let bytes_max = usize::try_from(node.body_bytes_max).unwrap_or(usize::MAX);
     let mut client = tonic::client::Grpc::new(node.grpc.clone())
         .max_decoding_message_size(bytes_max)

@@ -1,6 +1,6 @@
-//! The JSON API: each request becomes one gRPC request to this node, so that its checks, limits and errors are the same.
+//! The JSON API. Each request becomes an in-process gRPC request, so both APIs share validation, limits and errors.
 //!
-//! Which path is which method stands in the table of `weft_transcode::weft`.
+//! The route table is in `weft_transcode::weft`.
 
 mod call;
 mod errors;
@@ -25,20 +25,20 @@ pub(super) use call::call;
 use self::errors::Refusal;
 use super::{HttpState as Node, page};
 
-/// What the table does not have: the document's head, how errors look, and the paths that this door serves by itself.
+/// The parts of the OpenAPI document that the route table lacks: its header, the error schema, and this frontend's own routes.
 const REST: &str = include_str!("openapi.json");
 
-/// The table, and the document that describes it.
+/// The JSON API's route table and OpenAPI document.
 pub struct JsonApi {
     table: weft_transcode::Api,
     document: Bytes,
 }
 
 impl JsonApi {
-    /// The API of `weft.v1`.
+    /// Builds the API for `weft.v1`.
     ///
     /// # Errors
-    /// Its descriptors do not have what the table names.
+    /// Fails if the route table names something that the descriptors lack.
     pub fn new() -> Result<JsonApi, String> {
         let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).map_err(|error| error.to_string())?;
         let table = weft_transcode::Api::new(&pool, weft::PACKAGE, weft::ROUTES)?;
@@ -75,7 +75,7 @@ pub(super) async fn other(State(node): State<Node>, request: Request) -> Respons
 
 fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
     let (method, path, allowed) = (shown(request.method().as_str()), shown(request.uri().path()), allowed.join(", "));
-    let message = format!("{path} does not take {method}, but {allowed}");
+    let message = format!("{path} does not support {method}: use {allowed}");
     let mut response = Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
     response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("the table's methods are plain text"));
     response

@@ -1,4 +1,4 @@
-//! What comes of a call, as HTTP has it: one object, a list, or server-sent events.
+//! Converts gRPC responses into one JSON object, a list, or server-sent events.
 
 use std::convert::Infallible;
 
@@ -35,9 +35,9 @@ pub(super) async fn to(node: &Node, found: &Found<'_>, request: Request) -> Resu
 pub(super) enum Form {
     /// One object.
     Object,
-    /// All of them, once they are there.
+    /// All responses in one list, after the stream has ended.
     List,
-    /// Each as it comes.
+    /// Each response as a server-sent event.
     Events,
 }
 
@@ -63,8 +63,7 @@ impl Form {
         match self {
             Form::Object => {
                 let message = answers.message().await?;
-                let message =
-                    message.ok_or_else(|| Status::internal("the call ended in order, and without an answer"))?;
+                let message = message.ok_or_else(|| Status::internal("the call succeeded but returned no response"))?;
                 // What follows is the status: it may say that the answer does not count.
                 answers.message().await?;
                 Ok(json(write(&message)?))
@@ -88,7 +87,8 @@ async fn list(mut answers: Streaming<DynamicMessage>, bytes_max: u64) -> Result<
         list.extend(write(&message)?);
         if list.len() as u64 > bytes_max {
             const LIMIT: &str = "api.message_bytes_max";
-            let message = format!("the answers have more than {LIMIT} ({bytes_max}) bytes: accept text/event-stream");
+            let message =
+                format!("the responses exceed {LIMIT} ({bytes_max} bytes): accept text/event-stream to stream them");
             return Err(Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message)).into());
         }
     }

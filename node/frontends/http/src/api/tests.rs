@@ -13,7 +13,7 @@ fn the_document_has_all_routes_and_no_others() {
     let document: Value = serde_json::from_slice(&api.document).expect("JSON");
     assert_eq!(document["info"]["version"], VERSION);
     let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
-    // Routes of the door's own stand where the routers are made.
+    // Routes of the frontend's own stand where the routers are made.
     let router = concat!(include_str!("../lib.rs"), include_str!("../events/mod.rs"), include_str!("../files/mod.rs"));
     let own = router.split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next());
     let own = own.filter(|path| path.starts_with("/v1/"));

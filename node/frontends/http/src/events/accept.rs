@@ -1,4 +1,4 @@
-//! The format in which a client wants the data of events: the parameter `accept`, or else the header, or else what its group says.
+//! Selects the format of event data: from the `accept` parameter, else the `Accept` header, else the group's setting.
 
 use http::header::ACCEPT;
 use weft_api::Problem;

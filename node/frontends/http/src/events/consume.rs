@@ -1,5 +1,4 @@
-//! Consumers of groups that ask for events: `GET .../groups/{group}/next`, and `POST .../ack`, `nack` and `extend` with the tokens
-//! that came with them.
+//! Polling consumers: `GET .../groups/{group}/next`, and `POST .../ack`, `nack` and `extend` with the events' tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +56,7 @@ pub(super) fn open(asked: &RequestContext) -> Result<SubscribeOpen, Problem> {
     let start = match asked.get("start") {
         None | Some("earliest") => StartAt::Earliest,
         Some("latest") => StartAt::Now,
-        Some(other) => return Err(invalid(format!("start is {}: give earliest or latest", shown(other)))),
+        Some(other) => return Err(invalid(format!("start is {}: use earliest or latest", shown(other)))),
     };
     let GroupName { topic: QualifiedName { namespace, name: topic }, name: group } = asked.group();
     checks::name("group", &group)?;
@@ -163,11 +162,11 @@ async fn settle(
     let of = asked.group();
     let named = read_tokens(tokens)?;
     if named.is_empty() {
-        return Err(invalid("the body names no token: give those of the events"));
+        return Err(invalid("the body contains no token: send the tokens of the events"));
     }
     if let Some((other, _)) = named.keys().find(|(group, _)| *group != of) {
         let (group, topic) = (shown(&other.name), shown(&other.topic.name));
-        return Err(invalid(format!("a token is of group {group} of topic {topic}: send it there")));
+        return Err(invalid(format!("a token belongs to group {group} of topic {topic}: send it to that group")));
     }
     let mut refused = Ok(StatusCode::NO_CONTENT);
     for ((group, topic), places) in named {

@@ -1,5 +1,4 @@
-//! Events over HTTP: published as CloudEvents or any body, observed as pages or server-sent events, consumed by polls; both
-//! also over WebSocket.
+//! Events over HTTP: publishing, observing by pages or server-sent events, polling consumers, and WebSocket subscriptions.
 
 mod accept;
 mod consume;

@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/events`: what an observer gets, as a page of events or as server-sent events.
+//! `GET /v1/topics/{topic}/events`: observes a topic, as a page of events or as server-sent events.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -57,7 +57,8 @@ pub(super) async fn observe(With(node): With<Events>, asked: RequestContext) -> 
     if accepts(&["application/json"]) {
         return page(node, &asked, "application/json").await;
     }
-    let message = format!("events come as {JSON_BATCH}, application/json or {SERVER_SENT}: accept one of these");
+    let message =
+        format!("events are available as {JSON_BATCH}, application/json or {SERVER_SENT}: accept one of these");
     Err(Problem::of_http(StatusCode::NOT_ACCEPTABLE, message))
 }
 

@@ -1,4 +1,4 @@
-//! `POST /v1/topics/{topic}/events`: events as CloudEvents, or as any body.
+//! `POST /v1/topics/{topic}/events`: publishes CloudEvents or an arbitrary body.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ pub(crate) fn ack(named: Option<&str>) -> Result<Ack, Problem> {
         Some("accepted") => Ok(Ack::Accepted),
         Some("committed") => Ok(Ack::Committed),
         Some("handled") => Ok(Ack::Handled),
-        Some(other) => Err(invalid(format!("ack is {}: give accepted, committed or handled", shown(other)))),
+        Some(other) => Err(invalid(format!("ack is {}: use accepted, committed or handled", shown(other)))),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Where an observer begins, as its client says it; and the token by which it goes on there: `PARTITION:OFFSET`, with a comma
-//! between partitions. It is the id of server-sent events.
+//! An observer's start position, and the token that resumes it: comma-separated `PARTITION:OFFSET` pairs. The token is also the ID
+//! of each server-sent event.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -64,8 +64,8 @@ fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
         Ok(SubscribeOpen { time_ms, ..at(StartAt::Time, 0) })
     } else {
         let message = format!(
-            "from is {}: give earliest, latest, an offset, -N for the last N events, a time as 2026-12-20T06:00:00Z, or the id of \
-             the last event",
+            "from is {}: use earliest, latest, an offset, -N for the last N events, a time such as \
+             2026-12-20T06:00:00Z, or the ID of the last event",
             shown(from)
         );
         Err(invalid(message))
@@ -111,7 +111,7 @@ mod tests {
         );
         for wrong in ["yesterday", "0:17,", "1:x", "--1"] {
             let problem = begin(wrong).expect_err(wrong).json();
-            assert!(problem["detail"].as_str().unwrap().contains("give earliest"), "{problem}");
+            assert!(problem["detail"].as_str().unwrap().contains("use earliest"), "{problem}");
         }
     }
 

@@ -238,16 +238,16 @@ async fn what_is_wrong_is_said_in_one_answer() {
     let structured = ("content-type", "application/cloudevents+json");
     let cases: [(&str, &[(&str, &str)], &str, u16, &str); 12] = [
         ("POST /v1/topics/none/events", &[], "", 404, "there is no topic named"),
-        ("POST /v1/topics/t/events?akc=1", &[], "", 400, "akc\" is no parameter here: there are ack, groups"),
-        ("POST /v1/topics/t/events?ack=maybe", &[], "", 400, "give accepted, committed or handled"),
+        ("POST /v1/topics/t/events?akc=1", &[], "", 400, "akc\" is not a parameter of this request: use ack, groups"),
+        ("POST /v1/topics/t/events?ack=maybe", &[], "", 400, "use accepted, committed or handled"),
         ("POST /v1/topics/t/events", &[], &large, 413, "api.message_bytes_max"),
         ("POST /v1/topics/t/events", &[structured], "{\"specversion\":", 400, "is not a CloudEvent in JSON"),
         ("POST /v1/topics/t/events", &[structured], "\"\u{1}", 400, "is not a CloudEvent in JSON"),
-        ("POST /v1/topics/t/events", &[("content-encoding", "gzip")], "", 415, "taken as they are"),
+        ("POST /v1/topics/t/events", &[("content-encoding", "gzip")], "", 415, "send the body unencoded"),
         ("GET /v1/topics/t/events", &[("accept", "image/png")], "", 406, "text/event-stream"),
-        ("GET /v1/topics/t/events?from=yesterday", &[], "", 400, "give earliest, latest"),
+        ("GET /v1/topics/t/events?from=yesterday", &[], "", 400, "use earliest, latest"),
         ("GET /v1/topics/t/events?limit=0", &[], "", 400, "give 1 to 1000"),
-        ("DELETE /v1/topics/t/events", &[], "", 405, "the header Allow"),
+        ("DELETE /v1/topics/t/events", &[], "", 405, "the Allow header"),
         ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is no token"),
     ];
     for (request, headers, body, status, part) in cases {
@@ -296,9 +296,9 @@ async fn set_message(node: &TestNode) {
     let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec().into();
     let kind = schema_definition::Kind::Protobuf(ProtobufSchema { descriptors, message: "shop.Order".into() });
     let definition = Some(SchemaDefinition { kind: Some(kind) });
-    let catalogue = MetadataStore::new(Arc::new(node.registry.clone()), node.registry.view());
+    let store = MetadataStore::new(Arc::new(node.registry.clone()), node.registry.view());
     let request = SetSchemaRequest { topic: "t".into(), definition, ..Default::default() };
-    SchemaAdmin::new(catalogue, node.host.clone()).set(&Caller::anonymous(), request).await.expect("it is a schema");
+    SchemaAdmin::new(store, node.host.clone()).set(&Caller::anonymous(), request).await.expect("it is a schema");
 }
 
 #[tokio::test]
@@ -330,11 +330,11 @@ async fn the_schema_of_a_topic_says_what_its_events_are() {
 #[tokio::test]
 async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
     let world = World::start(1).await;
-    let catalogue = MetadataStore::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
+    let store = MetadataStore::new(Arc::new(world.node.registry.clone()), world.node.registry.view());
     let topic = world.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
     let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ack_deadline_ms: 0 };
-    catalogue.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
+    store.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
     for (query, kind, member, data) in [
         ("", "application/cbor", "data_base64", json!("oWFhAQ==")),
         ("&accept=application/msgpack", "application/msgpack", "data_base64", json!("gaFhAQ==")),

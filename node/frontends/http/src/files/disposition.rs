@@ -1,4 +1,4 @@
-//! `Content-Disposition`: the name of a file, as clients send it and as they get it.
+//! Parses and formats file names in `Content-Disposition` headers.
 //!
 //! Sources: RFC 6266; RFC 8187 for `filename*`.
 

@@ -1,4 +1,4 @@
-//! `GET /v1/files/{id}`: a file, or a part of it.
+//! `GET /v1/files/{id}`: downloads a file or a byte range.
 
 use std::io;
 use std::ops::Range;
@@ -20,11 +20,11 @@ use crate::request::RequestContext;
 
 /// Streams a file. Whatever it is, a browser saves it: shown, it would be a page of this origin.
 pub(super) async fn get(
-    With(door): With<Transfers>,
+    With(frontend): With<Transfers>,
     method: Method,
     asked: RequestContext,
 ) -> Result<Response, Problem> {
-    let file = door.files.open(&asked.caller, id(&asked)?).await?;
+    let file = frontend.files.open(&asked.caller, id(&asked)?).await?;
     let tag = format!("\"{}\"", file.sha256());
     let mut headers = headers(&file, &tag);
     if asked.header(IF_NONE_MATCH).split(',').any(|it| matches!(it.trim(), "*") || it.trim().ends_with(&tag)) {
@@ -42,7 +42,7 @@ pub(super) async fn get(
             range
         }
         Wanted::Nothing => {
-            let message = format!("the file has {size} bytes, and none of this range");
+            let message = format!("the range is outside the file, which has {size} bytes");
             let mut refusal = Problem::of_http(StatusCode::RANGE_NOT_SATISFIABLE, message).into_response();
             refusal.headers_mut().insert(CONTENT_RANGE, text(format!("bytes */{size}")));
             return Ok(refusal);
@@ -50,7 +50,7 @@ pub(super) async fn get(
     };
     let status = if headers.contains_key(CONTENT_RANGE) { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
-    let body = if method == Method::HEAD { Body::empty() } else { body(&door, &asked, &file, range).await? };
+    let body = if method == Method::HEAD { Body::empty() } else { body(&frontend, &asked, &file, range).await? };
     Ok((status, headers, body).into_response())
 }
 
@@ -72,12 +72,17 @@ fn text(value: String) -> HeaderValue {
 }
 
 /// Reads as fast as the client takes it.
-async fn body(door: &Transfers, asked: &RequestContext, file: &StoredFile, range: Range<u64>) -> Result<Body, Problem> {
+async fn body(
+    frontend: &Transfers,
+    asked: &RequestContext,
+    file: &StoredFile,
+    range: Range<u64>,
+) -> Result<Body, Problem> {
     if range.is_empty() {
         return Ok(Body::empty());
     }
-    let room = door.room()?;
-    let reading = door.files.read(&asked.caller, file, range).await?;
+    let room = frontend.room()?;
+    let reading = frontend.files.read(&asked.caller, file, range).await?;
     let parts = futures::stream::try_unfold((reading, room), |(mut reading, room)| async move {
         // The client sees that it has not all: the length was said before.
         let part = reading.next().await.map_err(|error| io::Error::other(error.message))?;

@@ -1,5 +1,5 @@
-//! Forms, as browsers send them: each file in one is a file, and the other fields go with all of them. Nobody is told of any before the
-//! form is at its end.
+//! Multipart form uploads. Each file is stored separately, with all the form's other fields. No file is announced before the form
+//! ends.
 //!
 //! Source: RFC 7578.
 
@@ -34,7 +34,7 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Takes all files of a form.
 pub(super) async fn take(
-    door: &Transfers,
+    frontend: &Transfers,
     asked: &RequestContext,
     handling: &HandledWait,
     body: Body,
@@ -62,18 +62,18 @@ pub(super) async fn take(
         }
         let kind = field.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let about = about(&name, kind);
-        let mut upload = door.files.begin(&asked.caller, &asked.topic(), (about, None), handling).await?;
+        let mut upload = frontend.files.begin(&asked.caller, &asked.topic(), (about, None), handling).await?;
         let rest = field.map_err(unreadable).inspect(|_| unread.store(0, Ordering::Relaxed));
         upload.receive(stream::iter(first).map(Ok::<Bytes, Problem>).chain(rest)).await?;
         upload.flush().await?;
         uploads.push(upload);
     }
     if uploads.is_empty() {
-        return Err(invalid("the form has no file: send at least one field with a file's name"));
+        return Err(invalid("the form has no file: send at least one field with a file name"));
     }
     let finishing = uploads.into_iter().map(|mut upload| {
         upload.describe(&fields);
-        door.files.finish(upload, handling.clone())
+        frontend.files.finish(upload, handling.clone())
     });
     let finished = join_all(finishing).await;
     let files = finished.into_iter().map(|done| done.map(|(file, receipt)| stored(&file, Some(&receipt))));
@@ -94,7 +94,7 @@ async fn add_text(
         unread.store(0, Ordering::Relaxed);
         value.extend_from_slice(&part);
         if others + name.len() + value.len() > FORM_FIELDS_BYTES_MAX {
-            let message = format!("the form's fields beside its files have more than {FORM_FIELDS_BYTES_MAX} bytes");
+            let message = format!("the form's non-file fields have more than {FORM_FIELDS_BYTES_MAX} bytes");
             return Err(
                 over(ErrorCode::TooLarge, "form_fields_bytes_max", FORM_FIELDS_BYTES_MAX as u64, message).into()
             );

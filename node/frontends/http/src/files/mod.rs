@@ -1,4 +1,4 @@
-//! Files over HTTP: uploaded to a topic as a body, by a form or piece by piece, and read back.
+//! Files over HTTP: plain, multipart and resumable uploads to a topic, and downloads.
 
 mod disposition;
 mod download;

@@ -1,4 +1,4 @@
-//! `Range`: which bytes of a file a client wants.
+//! Parses the `Range` header of a download.
 //!
 //! Source: RFC 9110 §14.
 
@@ -7,10 +7,10 @@ use std::ops::Range;
 /// What a request gets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// All: the header is not there, is none that we serve, or may be ignored.
+    /// The whole file: the header is absent, unsupported, or may be ignored.
     Whole,
     Part(Range<u64>),
-    /// The file has none of these bytes.
+    /// The range is outside the file.
     Nothing,
 }
 

@@ -34,7 +34,7 @@ struct World {
     router: Router,
 }
 
-/// The doors of a node over the same log.
+/// The frontends of a node over the same log.
 fn router(node: &TestNode) -> Router {
     let stop = CancellationToken::new();
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
@@ -358,7 +358,7 @@ async fn what_is_wrong_with_a_file_is_said() {
         ("POST /v1/topics/t/files", &[("upload-length", "2"), ("upload-complete", "?1")], b"abc", 400, "2 bytes"),
         ("POST /v1/topics/t/files", &[("upload-length", "4"), ("upload-complete", "?1")], b"abc", 400, "3 bytes"),
         ("POST /v1/topics/t/files", &[("content-type", "multipart/form-data")], b"", 400, "the form"),
-        ("POST /v1/topics/t/files?nam=a", &[], b"", 400, "no parameter here"),
+        ("POST /v1/topics/t/files?nam=a", &[], b"", 400, "is not a parameter of this request"),
         ("PATCH /v1/uploads/1-0-0", &[], b"", 400, "Upload-Offset"),
         ("GET /v1/files/1-0-999", &[], b"", 404, "there is no file"),
         ("GET /v1/files/report.pdf", &[], b"", 404, "there is no file"),

@@ -1,5 +1,4 @@
-//! What a client says of an upload that it sends in pieces: in the headers of tus 1.0, and in those of the IETF's draft, which are
-//! much the same.
+//! Parses the headers of resumable uploads, in tus 1.0 and in the similar IETF draft.
 //!
 //! Sources: <https://tus.io/protocols/resumable-upload>; draft-ietf-httpbis-resumable-upload.
 
@@ -41,7 +40,7 @@ impl Announced {
             false => Ok(None),
             true => {
                 let text = asked.header(name.clone());
-                let wrong = || invalid(format!("the header {name} is {}: give a number of bytes", shown(text)));
+                let wrong = || invalid(format!("the header {name} is {}: use a number of bytes", shown(text)));
                 text.parse().map(Some).map_err(|_| wrong())
             }
         };
@@ -49,7 +48,7 @@ impl Announced {
             "" => None,
             "?1" => Some(true),
             "?0" => Some(false),
-            other => return Err(invalid(format!("the header {UPLOAD_COMPLETE} is {}: give ?0 or ?1", shown(other)))),
+            other => return Err(invalid(format!("the header {UPLOAD_COMPLETE} is {}: use ?0 or ?1", shown(other)))),
         };
         let metadata = |names: [&str; 2]| metadata(asked.header(UPLOAD_METADATA), names);
         let (offset, length) = (number(UPLOAD_OFFSET)?, number(UPLOAD_LENGTH)?);

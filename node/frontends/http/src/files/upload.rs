@@ -1,4 +1,4 @@
-//! Uploads: `POST /v1/topics/{topic}/files` begins one, and `PATCH /v1/uploads/{id}` goes on with it, at any node.
+//! Uploads: `POST /v1/topics/{topic}/files` starts one, and `PATCH /v1/uploads/{id}` resumes it on any node.
 
 use axum::body::Body;
 use axum::extract::State as With;
@@ -22,39 +22,44 @@ use crate::request::{RequestContext, invalid};
 pub(super) const OCTETS: &str = "application/octet-stream";
 
 /// Takes a file, the files of a form, or the beginning of one that comes in pieces.
-pub(super) async fn begin(With(door): With<Transfers>, asked: RequestContext, body: Body) -> Result<Response, Problem> {
+pub(super) async fn begin(
+    With(frontend): With<Transfers>,
+    asked: RequestContext,
+    body: Body,
+) -> Result<Response, Problem> {
     asked.takes(&["ack", "groups", "name", "namespace", "timeout"])?;
     asked.check_encoding()?;
     let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
-    let _room = door.room()?;
+    let _room = frontend.room()?;
     let kind = asked.header(CONTENT_TYPE).trim();
     if !announced.is_resumable && kind.to_ascii_lowercase().starts_with("multipart/form-data") {
-        return form::take(&door, &asked, &handling, body).await;
+        return form::take(&frontend, &asked, &handling, body).await;
     }
     let named = || asked.headers.get(CONTENT_DISPOSITION).and_then(|header| disposition::read(header.as_bytes()));
     let name = asked.get("name").map(str::to_owned).or(announced.name.clone()).or_else(named);
     let media_type = announced.media_type.as_deref().unwrap_or(if announced.is_resumable { OCTETS } else { kind });
     let about = about(&name.unwrap_or_default(), media_type);
     let length = if announced.is_resumable { announced.length } else { body.size_hint().exact() };
-    let upload = door.files.begin(&asked.caller, &asked.topic(), (about, length), &handling).await?;
+    let upload = frontend.files.begin(&asked.caller, &asked.topic(), (about, length), &handling).await?;
     let announced =
         Announced { complete: announced.complete.or((!announced.is_resumable).then_some(true)), ..announced };
-    take(&door, upload, (&announced, handling), body, StatusCode::CREATED).await
+    take(&frontend, upload, (&announced, handling), body, StatusCode::CREATED).await
 }
 
 /// Takes the next piece of a file.
 pub(super) async fn resume(
-    With(door): With<Transfers>,
+    With(frontend): With<Transfers>,
     asked: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
     asked.takes(&["ack", "groups", "timeout"])?;
     asked.check_encoding()?;
     let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
-    let offset =
-        announced.offset.ok_or_else(|| invalid("the header Upload-Offset is missing: HEAD says what it is"))?;
-    let _room = door.room()?;
-    match door.files.resume(&asked.caller, id(&asked)?, offset, &handling).await? {
+    let offset = announced
+        .offset
+        .ok_or_else(|| invalid("the header Upload-Offset is missing: get its value with a HEAD request"))?;
+    let _room = frontend.room()?;
+    match frontend.files.resume(&asked.caller, id(&asked)?, offset, &handling).await? {
         ResumedUpload::File(file, _) if offset != file.bytes() => Ok(elsewhere(offset, file.bytes(), true)),
         ResumedUpload::File(file, receipt) => Ok(finished(StatusCode::OK, &file, receipt.as_ref())),
         ResumedUpload::Elsewhere(bytes) => Ok(elsewhere(offset, bytes, false)),
@@ -62,19 +67,19 @@ pub(super) async fn resume(
             if let Some(length) = announced.length {
                 upload.announce(length)?;
             }
-            take(&door, *upload, (&announced, handling), body, StatusCode::NO_CONTENT).await
+            take(&frontend, *upload, (&announced, handling), body, StatusCode::NO_CONTENT).await
         }
     }
 }
 
 /// Says how far an upload is, as the log has it.
 pub(super) async fn show(
-    With(door): With<Transfers>,
+    With(frontend): With<Transfers>,
     method: Method,
     asked: RequestContext,
 ) -> Result<Response, Problem> {
     let id = id(&asked)?;
-    let (bytes, length, file) = match door.files.look(&asked.caller, id).await? {
+    let (bytes, length, file) = match frontend.files.look(&asked.caller, id).await? {
         UploadStatus::Upload { bytes, length } => (bytes, length, None),
         UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), Some(file.json())),
     };
@@ -94,7 +99,7 @@ fn progress(id: impl std::fmt::Display, bytes: u64, length: Option<u64>, file: O
 
 /// Takes what the body has of a file. `status`: of the answer if the file goes on behind it.
 async fn take(
-    door: &Transfers,
+    frontend: &Transfers,
     mut upload: FileUpload,
     (announced, handling): (&Announced, HandledWait),
     body: Body,
@@ -103,7 +108,7 @@ async fn take(
     let received = upload.receive(body.into_data_stream().map_err(|error| broken(&error))).await;
     let is_end = announced.complete.unwrap_or_else(|| upload.length() == Some(upload.bytes()));
     if received.is_ok() && is_end {
-        let (file, receipt) = door.files.finish(upload, handling).await?;
+        let (file, receipt) = frontend.files.finish(upload, handling).await?;
         let status = if status == StatusCode::CREATED { status } else { StatusCode::OK };
         return Ok(finished(status, &file, Some(&receipt)));
     }
@@ -124,7 +129,7 @@ async fn take(
 
 /// The answer to a piece that does not begin where the last one ended.
 fn elsewhere(offset: u64, bytes: u64, is_complete: bool) -> Response {
-    let message = format!("the request goes on at byte {offset}, but the upload is at {bytes}: go on there");
+    let message = format!("the request starts at byte {offset}, but the upload is at {bytes}: resume from there");
     let mut response = Problem::of_http(StatusCode::CONFLICT, message).into_response();
     tus::write(response.headers_mut(), bytes, is_complete.then_some(bytes), is_complete);
     response

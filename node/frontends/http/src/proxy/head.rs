@@ -1,4 +1,4 @@
-//! Heads that go on: without what is for one connection, and with what a proxy says of itself.
+//! Rewrites proxied headers: removes hop-by-hop headers and adds forwarding headers.
 //!
 //! Source: RFC 9110 §7.6, RFC 7239, RFC 9113 §8.2.3.
 
@@ -35,10 +35,10 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
         // Others may leave it out: HTTP/2 has its authority, and HTTP/1.0 knows no hosts.
         0 if version == Version::HTTP_11 => Err(error(
             ErrorCode::InvalidArgument,
-            "the request names no host, as HTTP/1.1 has to: send the header host",
+            "the request has no host, which HTTP/1.1 requires: send a Host header",
         )),
         0 | 1 => Ok(()),
-        count => Err(error(ErrorCode::InvalidArgument, format!("the request names {count} hosts: send one"))),
+        count => Err(error(ErrorCode::InvalidArgument, format!("the request has {count} hosts: send one"))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Requests to users' HTTP services: each becomes a call, and its answer goes back.
+//! The proxy for users' HTTP services.
 
 mod head;
 #[cfg(test)]
@@ -143,12 +143,12 @@ fn refusal(failure: CallError) -> Problem {
         }
         CallError::Failed(failed) => failed.error.into(),
         CallError::Reset(_) => {
-            let error = error(ErrorCode::OutcomeUnknown, "the instance has cut the request off");
+            let error = error(ErrorCode::OutcomeUnknown, "the instance aborted the request");
             Problem::from(error).with_status(StatusCode::BAD_GATEWAY)
         }
         // If the client is still there, its body has stopped, and has not said why.
         CallError::Gone => {
-            let message = "the request's body did not come to its end";
+            let message = "the request body is incomplete";
             Problem::of_http(StatusCode::REQUEST_TIMEOUT, message)
         }
     }
@@ -168,7 +168,7 @@ impl ProxyOptions {
         let deadline = match text(headers, &HTTP_TIMEOUT) {
             "" => None,
             time => {
-                let wrong = |_| invalid(format!("{HTTP_TIMEOUT} is {time:?}: write 5s or 250ms"));
+                let wrong = |_| invalid(format!("{HTTP_TIMEOUT} is {time:?}: use a duration such as 5s or 250ms"));
                 // More than a clock holds is no deadline to speak of.
                 Instant::now().checked_add(humantime::parse_duration(time).map_err(wrong)?)
             }

@@ -1,4 +1,4 @@
-//! The client's end of a WebSocket, or of another protocol that begins as HTTP: its connection, once the instance has agreed.
+//! The client side of a proxied WebSocket or other HTTP upgrade, after the instance has accepted it.
 
 use axum::body::Body;
 use axum::response::Response;

@@ -1,4 +1,4 @@
-//! Calls of gRPC services by name: they go the way of all calls with JSON.
+//! Calls gRPC services by name, through the same path as JSON calls.
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -23,7 +23,7 @@ const JSON: &str = "application/json";
 pub(super) fn request(names: &Names, method: &str, json: String, timeout_ms: u32) -> Result<Request<Body>, Error> {
     let wrong = || {
         let message = format!(
-            "method is {}: write one of a gRPC service, like shop.Cart/Get; Thrift services are called by their own clients",
+            "method is {}: use a gRPC method such as shop.Cart/Get; call Thrift services with their own clients",
             shown(method)
         );
         error(ErrorCode::InvalidArgument, message)
@@ -60,6 +60,6 @@ pub(super) async fn make(json: Router, caller: Caller, mut request: Request<Body
         (None, Some(status), Some(detail)) => {
             Ok(CallResult { json: String::new(), status: status.into(), detail: detail.into() })
         }
-        _ => Err(error(ErrorCode::Internal, format!("the call has ended with the HTTP status {}", head.status))),
+        _ => Err(error(ErrorCode::Internal, format!("the call failed with HTTP status {}", head.status))),
     }
 }

@@ -1,4 +1,4 @@
-//! Weft's own API for Thrift clients, `weft.thrift`: calls of the service `Weft` go to the rooms, as those of gRPC do.
+//! Weft's own Thrift API (`weft.thrift`). The `Weft` service uses the same backends as the gRPC API.
 
 mod call;
 mod names;
@@ -33,7 +33,7 @@ pub(super) use session::Client;
 /// Values of one call's arguments: 1,000 events with all that they may have.
 const VALUES_MAX: usize = 1 << 18;
 
-/// The rooms that the API is about. Cheap to clone.
+/// The backends of the Thrift API. Cheap to clone.
 #[derive(Clone)]
 pub struct ThriftApi {
     pub sessions: SessionManager,
@@ -44,7 +44,7 @@ pub struct ThriftApi {
     pub cluster: ClusterAdmin,
     /// Calls gRPC services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
     pub json: axum::Router,
-    /// Where subscriptions run.
+    /// Runs subscriptions.
     pub tasks: Tasks,
 }
 
@@ -68,7 +68,7 @@ impl Served<'_> {
         head: &Head<'_>,
         arguments: &Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        let (form, limits) = (Form::of(head.protocol), Limits { values_max: VALUES_MAX, ..self.door.limits() });
+        let (form, limits) = (Form::of(head.protocol), Limits { values_max: VALUES_MAX, ..self.frontend.limits() });
         let unreadable = |wrong: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, wrong.to_string());
         let tree = Form::read(head.protocol, arguments, limits).map_err(unreadable)?;
         // They are in the message, in the tree, and then in what is asked of a room.
@@ -80,7 +80,7 @@ impl Served<'_> {
         let bytes_max = limits.message_bytes_max;
         let io = (head.kind != MessageType::Oneway).then_some(&mut self.io);
         let mut client = Waiting::new(io, &mut self.buffer, &mut self.grant, bytes_max);
-        let late = || error(ErrorCode::Deadline, "the call's deadline (weft-timeout-ms) is over");
+        let late = || error(ErrorCode::Deadline, "the call's deadline (weft-timeout-ms) was exceeded");
         let served = tokio::select! {
             biased;
             served = Box::pin(serve(&mut own, asked.method(), tree, form)) => served,
@@ -109,7 +109,12 @@ impl Served<'_> {
             return Ok(());
         }
         let max = self.grant.budget().bytes_max().unsigned_abs();
-        Err(over(ErrorCode::Overloaded, "thrift.memory_max", max, "there is no room for this call (thrift.memory_max)"))
+        Err(over(
+            ErrorCode::Overloaded,
+            "thrift.memory_max",
+            max,
+            "there is no memory for this call (thrift.memory_max)",
+        ))
     }
 }
 
@@ -123,8 +128,9 @@ async fn due(deadline: Option<Instant>) {
 
 fn unknown(method: &str) -> Error {
     let message = format!(
-        "Weft's own API (weft.thrift) has no method {method:?}; a call of another service names it: by TMultiplexedProtocol, \
-         THeader's header service, an HTTP path, or a port with a service (thrift.service, thrift.ports)"
+        "Weft's own API (weft.thrift) has no method {method:?}; to call another service, name it with \
+         TMultiplexedProtocol, the THeader header `service`, an HTTP path, or a dedicated port \
+         (thrift.service, thrift.ports)"
     );
     error(ErrorCode::UnknownService, message)
 }

@@ -1,4 +1,4 @@
-//! Names with their namespaces: `orders`, `shop/orders`.
+//! Parses and formats names with optional namespaces: `orders`, `shop/orders`.
 
 use weft_cluster::registry::names::namespace_or_default;
 use weft_proto::v1;

@@ -1,4 +1,4 @@
-//! Schedules, handlers, instances and outcomes of publishes, between `weft.thrift` and `weft.v1`.
+//! Converts schedules, handlers, instances and publish results between `weft.thrift` and `weft.v1`.
 
 use weft_api::{checks, error};
 use weft_batch::handler_name;
@@ -50,14 +50,14 @@ pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Sched
     let invalid = |message: &str| error(ErrorCode::InvalidArgument, message);
     let (QualifiedName { namespace, name }, topic) = (names.read(&schedule.name), names.read(&schedule.topic));
     if topic.namespace != namespace {
-        return Err(invalid("a schedule and its topic are in one namespace"));
+        return Err(invalid("a schedule and its topic must be in the same namespace"));
     }
     let Schedule { cron: expression, time_zone, every_ms, at_ms, .. } = schedule;
     let when = match (expression.is_empty(), every_ms, at_ms) {
         (false, 0, 0) => When::Cron(Cron { expression, time_zone }),
         (true, 1.., 0) => When::EveryMs(every_ms),
         (true, 0, at_ms) if at_ms != 0 => When::AtMs(at_ms),
-        _ => return Err(invalid("a schedule has one of cron, every_ms and at_ms")),
+        _ => return Err(invalid("a schedule needs exactly one of cron, every_ms and at_ms")),
     };
     Ok(v1::Schedule {
         name,

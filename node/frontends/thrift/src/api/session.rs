@@ -1,4 +1,4 @@
-//! The calls of one client: each is a room's, with names and defaults as `weft.thrift` has them.
+//! Implements the methods of `weft.thrift` for one connection.
 
 use std::convert::Infallible;
 
@@ -259,7 +259,7 @@ impl Weft for Client {
     async fn bind_handler(&mut self, topic: String, group: String, handler: String) -> Result<Handler, Error> {
         let Some((service, method)) = service_and_method(&handler) else {
             let message = format!(
-                "{} is no handler: use SERVICE/METHOD, as thrift:Billing/handle, or the URL of a webhook",
+                "{} is not a handler: use SERVICE/METHOD, such as thrift:Billing/handle, or the URL of a webhook",
                 shown(&handler)
             );
             return Err(error(ErrorCode::InvalidArgument, message));

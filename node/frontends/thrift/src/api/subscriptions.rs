@@ -1,4 +1,4 @@
-//! What one client consumes from and observes.
+//! The group subscriptions and observers of one connection.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -173,8 +173,8 @@ impl Subscriptions {
         let consumer = self.consumers.get_mut(group);
         consumer.filter(|consumer| topic.is_none_or(|topic| topic == consumer.topic)).ok_or_else(|| {
             let message = format!(
-                "this connection does not consume from group {:?}: what a connection that has ended had not acked is given out \
-                 again",
+                "this connection does not consume from group {:?}: events that a closed connection did not \
+                 ack are redelivered",
                 group.name
             );
             error(ErrorCode::FailedPrecondition, message)
@@ -186,8 +186,9 @@ impl Subscriptions {
         if self.consumers.len() + self.observers.len() < SUBSCRIPTIONS_MAX {
             return Ok(());
         }
-        let message =
-            format!("the connection has {SUBSCRIPTIONS_MAX} subscriptions already: leave one, or open another");
+        let message = format!(
+            "the connection has {SUBSCRIPTIONS_MAX} subscriptions already: leave one, or open another connection"
+        );
         Err(over(ErrorCode::Overloaded, "connection_subscriptions_max", SUBSCRIPTIONS_MAX as u64, message))
     }
 }

@@ -98,7 +98,7 @@ fn too_large() -> Error {
 
 struct World {
     node: TestNode,
-    door: ThriftListener,
+    frontend: ThriftListener,
     stop: CancellationToken,
 }
 
@@ -119,14 +119,14 @@ impl World {
             weft_auth::AuditLog::default(),
         );
         let handlers = HandlerDispatcher::new(node.rooms().1, registry.view());
-        let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-        let topics = TopicAdmin::new(catalogue.clone(), Arc::new(forward.clone()));
+        let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+        let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let api = ThriftApi {
             topics: topics.clone(),
-            services: ServiceAdmin::new(catalogue.clone(), Arc::new(Nobody)),
-            schedules: ScheduleAdmin::new(catalogue.clone(), forward, sessions.clone(), host, interval_min),
-            bindings: HandlerAdmin::new(catalogue.clone(), handlers),
-            cluster: ClusterAdmin::new(catalogue, Arc::new(Nobody), topics),
+            services: ServiceAdmin::new(store.clone(), Arc::new(Nobody)),
+            schedules: ScheduleAdmin::new(store.clone(), forward, sessions.clone(), host, interval_min),
+            bindings: HandlerAdmin::new(store.clone(), handlers),
+            cluster: ClusterAdmin::new(store, Arc::new(Nobody), topics),
             sessions,
             json: axum::Router::new().fallback(called),
             tasks: node.tasks.clone(),
@@ -134,7 +134,7 @@ impl World {
         let carrier = Carrier::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
         let (config, tasks) = (ThriftConfig::default(), node.tasks.clone());
         World {
-            door: ThriftListener::new(
+            frontend: ThriftListener::new(
                 "n1",
                 carrier.calls.clone(),
                 (Some(api), Authenticator::off()),
@@ -148,7 +148,7 @@ impl World {
     }
 
     fn connect(&self) -> User {
-        User { client: Client::connect_to(&self.door, Transport::Framed, "Weft", self.stop.clone()) }
+        User { client: Client::connect_to(&self.frontend, Transport::Framed, "Weft", self.stop.clone()) }
     }
 }
 
@@ -231,7 +231,7 @@ async fn every_way_to_speak_reaches_the_api() {
             ways.push((Transport::Header, "Cart", Envelope::Header(header).wrap(bare)));
         }
         for (way, (transport, port, bytes)) in ways.into_iter().enumerate() {
-            let mut client = Client::connect_to(&world.door, transport, port, CancellationToken::new());
+            let mut client = Client::connect_to(&world.frontend, transport, port, CancellationToken::new());
             client.send(&bytes).await;
             let answer = client.next().await.expect("an answer");
             let (head, body) = Head::split(&answer.payload).expect("a message");

@@ -13,7 +13,7 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
     let (net, node) = home(&[80, 81]).await;
     let (relay, dying, other) =
         (net.relay(80, 90), serve(&net, 90, Transport::Framed), serve(&net, 81, Transport::Framed));
-    let mut client = Client::connect(&door(&node, ThriftConfig::default()), Transport::Framed);
+    let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for _ in 0..4 {
         assert_eq!(client.ask("echo", TEA).await, Ok(()));
     }
@@ -32,8 +32,8 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
 async fn connections_that_have_gone_silent_cost_one_call() {
     let (net, node) = home(&[80]).await;
     let (relay, _called) = (net.relay(80, 90), serve(&net, 90, Transport::Framed));
-    let door = door(&node, ThriftConfig { call_timeout: Duration::from_secs(1), ..ThriftConfig::default() });
-    let mut clients = [(); 3].map(|()| Client::connect(&door, Transport::Framed));
+    let frontend = frontend(&node, ThriftConfig { call_timeout: Duration::from_secs(1), ..ThriftConfig::default() });
+    let mut clients = [(); 3].map(|()| Client::connect(&frontend, Transport::Framed));
     futures::future::join_all(clients.iter_mut().map(|client| client.ask("echo", TEA))).await;
     assert_eq!(node.calls.metrics().connects.get(), 3);
     relay.send_replace(());
@@ -46,7 +46,7 @@ async fn calls_follow_the_name_of_their_instance() {
     let (net, node) = home(&[]).await;
     instances(&node, &[InstanceRecord { address: "echo.example:1".into(), ..record(1, node.id(), 80) }]);
     let [old, new] = [80, 81].map(|port| serve(&net, port, Transport::Framed));
-    let mut client = Client::connect(&door(&node, ThriftConfig::default()), Transport::Framed);
+    let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     net.name("echo.example:1", &[80]);
     for _ in 0..4 {
         assert_eq!(client.ask("echo", TEA).await, Ok(()));
@@ -62,7 +62,7 @@ async fn calls_with_the_same_key_in_theader_go_to_the_same_instance() {
     let (net, node) = home(&ports).await;
     node.configure(|service| service.balance = Balance::Keyed.into());
     let called = ports.map(|port| serve(&net, port, Transport::Framed));
-    let mut client = Client::connect(&door(&node, ThriftConfig::default()), Transport::Header);
+    let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Header);
     let mut chosen = std::collections::BTreeSet::new();
     for key in 0..12 {
         let info = vec![("weft-key".to_owned(), key.to_string())];
@@ -91,7 +91,7 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut io, &mut behind).await });
         }
     });
-    let mut client = Client::connect(&door(&node, ThriftConfig::default()), Transport::Framed);
+    let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for (ca, name, is_good) in [(&ca, "echo.example", true), (&other, "echo.example", false), (&ca, "x.example", false)]
     {
         let (tls_ca_pem, tls_name) = (ca.issued().cert_pem.clone(), name.to_owned());

@@ -1,4 +1,4 @@
-//! The limits of the door, in virtual time.
+//! The limits of the frontend, in virtual time.
 
 use bytesize::ByteSize;
 use tokio::time::{Instant, sleep, timeout};
@@ -8,33 +8,33 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A door in front of one instance that echoes.
+/// A frontend in front of one instance that echoes.
 async fn echoing(config: ThriftConfig) -> (MeshTestNode<ThriftPool>, ThriftListener) {
     let (net, node) = home(&[80]).await;
     serve(&net, 80, Transport::Framed);
-    let door = door(&node, config);
-    (node, door)
+    let frontend = frontend(&node, config);
+    (node, frontend)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_without_calls_is_closed() {
-    let (_node, door) = echoing(ThriftConfig { idle_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
-    let mut client = Client::connect(&door, Transport::Framed);
+    let (_node, frontend) = echoing(ThriftConfig { idle_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
+    let mut client = Client::connect(&frontend, Transport::Framed);
     for _ in 0..3 {
         sleep(9 * SECOND).await;
         assert_eq!(client.ask("echo", TEA).await, Ok(()));
     }
     let began = Instant::now();
     assert_eq!(client.next().await, None);
-    assert_eq!((began.elapsed().as_secs(), door.inner.metrics.ended_count(Ending::Idle)), (10, 1));
+    assert_eq!((began.elapsed().as_secs(), frontend.inner.metrics.ended_count(Ending::Idle)), (10, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
-    let (_node, door) = echoing(ThriftConfig { write_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
-    let mut client = Client::connect(&door, Transport::Framed);
+    let (_node, frontend) = echoing(ThriftConfig { write_timeout: 10 * SECOND, ..ThriftConfig::default() }).await;
+    let mut client = Client::connect(&frontend, Transport::Framed);
     client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(1 << 20)))).await;
-    let metrics = &door.inner.metrics;
+    let metrics = &frontend.inner.metrics;
     sleep(9 * SECOND).await;
     assert!(metrics.ended_count(Ending::Stalled) == 0 && metrics.memory_bytes.get() > 1 << 20);
     sleep(2 * SECOND).await;
@@ -44,18 +44,18 @@ async fn a_client_that_takes_nothing_of_its_answer_is_cut_off() {
 
 #[tokio::test(start_paused = true)]
 async fn a_message_for_which_there_is_no_memory_ends_its_connection_alone() {
-    let (_node, door) = echoing(ThriftConfig { memory_max: ByteSize::mib(4), ..ThriftConfig::default() }).await;
-    let [mut greedy, mut other] = [(); 2].map(|()| Client::connect(&door, Transport::Framed));
+    let (_node, frontend) = echoing(ThriftConfig { memory_max: ByteSize::mib(4), ..ThriftConfig::default() }).await;
+    let [mut greedy, mut other] = [(); 2].map(|()| Client::connect(&frontend, Transport::Framed));
     greedy.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(5 << 20)))).await;
-    assert_eq!((greedy.next().await, door.inner.metrics.ended_count(Ending::Memory)), (None, 1));
+    assert_eq!((greedy.next().await, frontend.inner.metrics.ended_count(Ending::Memory)), (None, 1));
     assert_eq!(other.ask("echo", &string(1 << 20)).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_connection_too_many_waits_until_another_ends() {
-    let (_node, door) = echoing(ThriftConfig { connections_max: 1, ..ThriftConfig::default() }).await;
+    let (_node, frontend) = echoing(ThriftConfig { connections_max: 1, ..ThriftConfig::default() }).await;
     let ((first, first_far), (second, second_far)) = (duplex(1 << 10), duplex(1 << 10));
-    door.serve(Box::new(Port(vec![second_far, first_far])), "Echo".into(), CancellationToken::new());
+    frontend.serve(Box::new(Port(vec![second_far, first_far])), "Echo".into(), CancellationToken::new());
     let [mut first, mut second] = [first, second].map(|io| Client::over(io, Transport::Framed));
     assert_eq!(first.ask("echo", TEA).await, Ok(()));
     assert!(timeout(10 * SECOND, second.ask("echo", TEA)).await.is_err());
@@ -65,9 +65,9 @@ async fn one_connection_too_many_waits_until_another_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_is_too_large_is_refused_between_the_others_of_http() {
-    let (_node, door) =
+    let (_node, frontend) =
         echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
-    let mut client = Client::connect(&door, Transport::Http);
+    let mut client = Client::connect(&frontend, Transport::Http);
     let request = |bytes| Http::request("h", "/Echo", &call(Protocol::Binary, "echo", 1, &string(bytes)));
     client.send(&request(200 << 10)).await;
     let refused = client.outcome().await.expect_err("an exception");
@@ -82,10 +82,10 @@ async fn a_request_that_is_too_large_is_refused_between_the_others_of_http() {
 
 #[tokio::test(start_paused = true)]
 async fn a_body_that_is_far_too_large_or_not_sent_yet_is_not_waited_for() {
-    let (_node, door) =
+    let (_node, frontend) =
         echoing(ThriftConfig { message_bytes_max: ByteSize::kib(100), ..ThriftConfig::default() }).await;
     for (length, more) in [(200 << 10, "Expect: 100-continue\r\n"), (1 << 31, ""), (u64::MAX, "")] {
-        let mut client = Client::connect(&door, Transport::Http);
+        let mut client = Client::connect(&frontend, Transport::Http);
         client.send(format!("POST /Echo HTTP/1.1\r\nContent-Length: {length}\r\n{more}\r\n").as_bytes()).await;
         let envelope = client.next().await.expect("an answer").envelope;
         assert!(matches!(envelope, Envelope::Http(Http { status: 413, keep_alive: false, .. })), "{envelope:?}");
@@ -96,8 +96,8 @@ async fn a_body_that_is_far_too_large_or_not_sent_yet_is_not_waited_for() {
 #[tokio::test(start_paused = true)]
 async fn the_limit_of_messages_holds_towards_instances() {
     let (net, node) = home(&[]).await;
-    let door = door(&node, ThriftConfig { message_bytes_max: ByteSize::mib(32), ..ThriftConfig::default() });
-    let mut client = Client::connect(&door, Transport::Framed);
+    let frontend = frontend(&node, ThriftConfig { message_bytes_max: ByteSize::mib(32), ..ThriftConfig::default() });
+    let mut client = Client::connect(&frontend, Transport::Framed);
     serve(&net, 80, Transport::Framed);
     for (protocol, code) in [(ThriftProtocol::Binary, "OUTCOME_UNKNOWN: "), (ThriftProtocol::Compact, "TOO_LARGE: ")] {
         let thrift = speaks(ThriftTransport::Framed, protocol);
@@ -110,11 +110,11 @@ async fn the_limit_of_messages_holds_towards_instances() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_has_its_clients_deadline_or_its_services_or_the_doors() {
+async fn a_call_has_its_clients_deadline_or_its_services_or_the_listeners() {
     let (net, node) = home(&[80]).await;
     let _silent = net.take(80);
-    let door = door(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
-    let mut client = Client::connect(&door, Transport::Header);
+    let frontend = frontend(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
+    let mut client = Client::connect(&frontend, Transport::Header);
     for (named, timeout_ms, seconds) in [(None, 0, 5), (None, 2_000, 2), (None, 9_000, 9), (Some("7000"), 2_000, 7)] {
         node.configure(|service| service.timeout_ms = timeout_ms);
         let info = Vec::from_iter(named.map(|named: &str| ("weft-timeout-ms".to_owned(), named.to_owned())));
@@ -126,15 +126,15 @@ async fn a_call_has_its_clients_deadline_or_its_services_or_the_doors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_door_that_stops_waits_for_its_calls() {
+async fn a_listener_that_stops_waits_for_its_calls() {
     let (net, node) = home(&[80]).await;
     let (mut silent, stop) = (net.take(80), CancellationToken::new());
-    let door = door(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
-    let (mut client, began) = (Client::connect_to(&door, Transport::Framed, "Echo", stop.clone()), Instant::now());
+    let frontend = frontend(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
+    let (mut client, began) = (Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone()), Instant::now());
     client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
     let _called = silent.recv().await;
     stop.cancel();
-    assert_eq!(door.finished(began + SECOND).await, 1);
-    assert_eq!((door.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
+    assert_eq!(frontend.finished(began + SECOND).await, 1);
+    assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
     assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
 }

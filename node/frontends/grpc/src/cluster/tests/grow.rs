@@ -4,7 +4,7 @@ use weft_proto::internal::v1::ShardMoved;
 
 use super::*;
 
-impl Door {
+impl TestFrontend {
     async fn drain(&mut self, node: &str) -> Result<Vec<String>, v1::Error> {
         let request = v1::DrainNodeRequest { node: node.into(), ..Default::default() };
         let answer = self.client.drain_node(request).await;
@@ -36,77 +36,77 @@ fn refused<T>(answer: Result<T, v1::Error>, code: ErrorCode, part: &str) {
 
 #[tokio::test]
 async fn an_upgrade_ends_when_all_nodes_know_more() {
-    let mut door = open().await;
-    assert_eq!(door.finalize().await, Ok(1), "there is nothing to end");
-    refused(door.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
-    door.upgrade(1);
-    door.upgrade(2);
-    refused(door.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
-    door.upgrade(3);
-    assert_eq!(door.finalize().await, Ok(2));
-    assert_eq!(door.finalize().await, Ok(2), "once more does no harm");
+    let mut frontend = open().await;
+    assert_eq!(frontend.finalize().await, Ok(1), "there is nothing to end");
+    refused(frontend.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
+    frontend.upgrade(1);
+    frontend.upgrade(2);
+    refused(frontend.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
+    frontend.upgrade(3);
+    assert_eq!(frontend.finalize().await, Ok(2));
+    assert_eq!(frontend.finalize().await, Ok(2), "once more does no harm");
 }
 
 #[tokio::test]
 async fn a_node_that_runs_is_removed_once_it_holds_nothing() {
-    let mut door = open().await;
-    (1..=3).for_each(|id| door.upgrade(id));
-    door.finalize().await.expect("all know the level");
+    let mut frontend = open().await;
+    (1..=3).for_each(|id| frontend.upgrade(id));
+    frontend.finalize().await.expect("all know the level");
     refused(
-        door.remove("n3").await,
+        frontend.remove("n3").await,
         ErrorCode::FailedPrecondition,
         "holds 3 replicas, a vote in the registry: drain it",
     );
-    refused(door.drain("n9").await, ErrorCode::NotFound, "there are n1, n2, n3");
-    let warnings = door.drain("n3").await.expect("drained");
+    refused(frontend.drain("n9").await, ErrorCode::NotFound, "there are n1, n2, n3");
+    let warnings = frontend.drain("n3").await.expect("drained");
     assert_eq!(
         warnings,
         ["with 2 nodes left each shard has 2 copies, not 3: if one of the two is away, nothing is stored"]
     );
-    refused(door.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
-    let members = door.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
+    refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
+    let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
     assert_eq!(members.iter().map(|member| member.draining).collect::<Vec<_>>(), [false, false, true]);
 
-    let base_version = door.registry.state.lock().shards_version();
+    let base_version = frontend.registry.state.lock().shards_version();
     let row = |shard| PlannedShard { shard, nodes: vec![1, 2], preferred: 1 };
-    door.registry.run(Command::PlanShards(PlanShards { base_version, shards: (0..3).map(row).collect() }));
+    frontend.registry.run(Command::PlanShards(PlanShards { base_version, shards: (0..3).map(row).collect() }));
     for shard in 0..3 {
-        let kept = door.registry.state.lock().shard(ShardId(shard)).expect("a row").target.clone();
+        let kept = frontend.registry.state.lock().shard(ShardId(shard)).expect("a row").target.clone();
         let replica_ids = kept.iter().map(|replica| replica.replica_id).collect();
-        door.registry.run(Command::ShardMoved(ShardMoved { shard, replica_ids }));
+        frontend.registry.run(Command::ShardMoved(ShardMoved { shard, replica_ids }));
     }
-    refused(door.remove("n3").await, ErrorCode::FailedPrecondition, "holds a vote in the registry");
-    door.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1, 2] }));
-    door.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2] }));
-    door.remove("n3").await.expect("it holds nothing any more");
-    refused(door.remove("n3").await, ErrorCode::NotFound, "there is no node \"n3\" any more");
+    refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds a vote in the registry");
+    frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1, 2] }));
+    frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1, 2] }));
+    frontend.remove("n3").await.expect("it holds nothing any more");
+    refused(frontend.remove("n3").await, ErrorCode::NotFound, "there is no node \"n3\" any more");
 }
 
 #[tokio::test]
 async fn a_dead_node_with_the_last_copy_is_neither_drained_nor_removed() {
-    let mut door = open().await;
-    (1..=3).for_each(|id| door.upgrade(id));
-    door.finalize().await.expect("all know the level");
-    door.registry.change(|view| {
+    let mut frontend = open().await;
+    (1..=3).for_each(|id| frontend.upgrade(id));
+    frontend.finalize().await.expect("all know the level");
+    frontend.registry.change(|view| {
         for id in [1, 2] {
             view.members.insert(NodeId(id), member(id, &format!("n{id}"), MemberState::Down));
         }
         view.me = NodeId(3);
     });
-    refused(door.drain("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
-    refused(door.remove("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
+    refused(frontend.drain("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
+    refused(frontend.remove("n1").await, ErrorCode::FailedPrecondition, "the last copy of shards 3:");
 }
 
 #[tokio::test]
 async fn leaders_are_spread_over_the_nodes_that_are_there() {
-    let mut door = open().await;
-    let spread = async |door: &mut Door| {
-        let answer = door.client.rebalance(v1::RebalanceRequest {}).await.expect("an answer");
+    let mut frontend = open().await;
+    let spread = async |frontend: &mut TestFrontend| {
+        let answer = frontend.client.rebalance(v1::RebalanceRequest {}).await.expect("an answer");
         answer.into_inner().leaders_moved
     };
-    assert_eq!(spread(&mut door).await, 2, "node 1 should lead all four");
-    assert_eq!(spread(&mut door).await, 0);
-    let listed = door.client.list_shards(v1::ListShardsRequest {}).await.expect("shards").into_inner().shards;
+    assert_eq!(spread(&mut frontend).await, 2, "node 1 should lead all four");
+    assert_eq!(spread(&mut frontend).await, 0);
+    let listed = frontend.client.list_shards(v1::ListShardsRequest {}).await.expect("shards").into_inner().shards;
     assert!(listed.iter().all(|shard| shard.moving.is_empty()), "no replica moves");
     assert_eq!(listed.iter().filter(|shard| shard.preferred == "n1").count(), 2);
 }

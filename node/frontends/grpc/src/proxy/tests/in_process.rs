@@ -1,4 +1,4 @@
-//! Calls that other doors make in a node.
+//! Calls that other frontends make in a node.
 
 use http_body_util::{BodyExt, Full};
 use tonic::body::Body;

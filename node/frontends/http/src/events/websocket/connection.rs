@@ -1,5 +1,4 @@
-//! A WebSocket connection: what is written is taken in time, a client that has gone is noticed, and one that is sent away is told
-//! why.
+//! A WebSocket connection with write timeouts, detection of dead clients, and close reasons.
 
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub(super) type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 /// 400: it wants none.
 pub(super) fn wanted(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
     let wrong = |wrong: WebSocketUpgradeRejection| {
-        let message = format!("this path speaks WebSocket: {}", wrong.body_text());
+        let message = format!("this path requires WebSocket: {}", wrong.body_text());
         Problem::of_http(StatusCode::BAD_REQUEST, message)
     };
     Ok(upgrade.map_err(wrong)?.max_message_size(2 * FRAME_BYTES_MAX).max_frame_size(2 * FRAME_BYTES_MAX))
@@ -46,11 +45,11 @@ pub(super) fn wanted(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
 
 /// Why a connection is over.
 pub(super) enum End {
-    /// The client has closed it, or is not there any more.
+    /// The client closed the connection or is unreachable.
     Gone,
-    /// The node leaves.
+    /// The node is shutting down.
     Leaving,
-    /// The client is told what was wrong.
+    /// The client is sent this error.
     Wrong(Box<Problem>),
 }
 
@@ -111,7 +110,7 @@ impl Out {
                 let _ = timeout(CLOSE_TIMEOUT, self.sink.close()).await;
                 return;
             }
-            End::Leaving => (close_code::AWAY, "this node is stopping: go on at another one".to_owned()),
+            End::Leaving => (close_code::AWAY, "this node is stopping: reconnect to another node".to_owned()),
             End::Wrong(problem) => {
                 let shown = problem.json();
                 let frame = serde_json::json!({"type": "problem", "problem": shown});

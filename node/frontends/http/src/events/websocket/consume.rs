@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/groups/{group}/ws`: a consumer of a group, whose frames are those of its session.
+//! `GET /v1/topics/{topic}/groups/{group}/ws`: a group consumer over WebSocket.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -39,7 +39,7 @@ enum Told {
     Ack(Ack),
     Nack(Nack),
     Extend(Extend),
-    /// So many events more.
+    /// Grants credit for more events.
     Credit {
         events: u32,
     },
@@ -96,7 +96,7 @@ impl Consumer {
                 }
                 response = responses.recv() => response,
             };
-            let ended = || error(ErrorCode::NotReady, "the subscription has ended: begin it again");
+            let ended = || error(ErrorCode::NotReady, "the subscription has ended: subscribe again");
             match response.ok_or_else(ended)??.frame {
                 Some(Frame::Deliveries(frame)) => self.deliver(out, &frame.deliveries).await?,
                 Some(Frame::Ack(AckAnswer { request_id, refused })) => {
@@ -178,7 +178,9 @@ impl Consumer {
     fn places(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
         let mut named = read_tokens(tokens)?;
         let places = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
-        places.ok_or_else(|| invalid("the frame names no token, or one of another group: give those of the events"))
+        places.ok_or_else(|| {
+            invalid("the frame has no token, or a token of another group: send the tokens of the events")
+        })
     }
 }
 

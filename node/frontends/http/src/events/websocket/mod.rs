@@ -1,4 +1,4 @@
-//! Events over WebSocket: JSON frames both ways, for observers and for consumers of groups.
+//! Events over WebSocket: JSON frames in both directions, for observers and group consumers.
 
 mod connection;
 mod consume;

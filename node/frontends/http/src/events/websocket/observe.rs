@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/ws`: what an observer gets, one frame for each event.
+//! `GET /v1/topics/{topic}/ws`: an observer over WebSocket, with one frame per event.
 
 use std::convert::Infallible;
 

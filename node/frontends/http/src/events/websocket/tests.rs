@@ -52,7 +52,7 @@ async fn an_observer_gets_a_frame_for_each_event_and_goes_on_where_it_was() {
     let mut again = connect(&world, "/v1/topics/t/ws?from=0:1").await.expect("it is upgraded");
     assert_eq!(hear(&mut again).await["event"]["data"], "b");
     world.stop.cancel();
-    assert_eq!(ended(&mut again).await, (1001, "this node is stopping: go on at another one".into()));
+    assert_eq!(ended(&mut again).await, (1001, "this node is stopping: reconnect to another node".into()));
     world.node.stop().await;
 }
 
@@ -67,7 +67,7 @@ async fn what_is_wrong_before_is_said_with_a_status() {
     }
     let (status, _, problem) = world.json("GET /v1/topics/t/ws", &[], "").await;
     assert_eq!(status, 400);
-    assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("speaks WebSocket")), "{problem}");
+    assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("requires WebSocket")), "{problem}");
     world.node.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! The events that a consumer has and has not settled.
+//! Tracks the events that a consumer has received but not settled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
