@@ -249,7 +249,8 @@ pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<S
     }
     for range in &request.ranges {
         if range.partition >= partitions {
-            let message = format!("the topic's partition count is {partitions}, so there is no partition {}", range.partition);
+            let message =
+                format!("the topic's partition count is {partitions}, so there is no partition {}", range.partition);
             return Err(error(ErrorCode::UnknownPartition, message));
         }
         if range.first > range.last {

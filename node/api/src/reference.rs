@@ -49,8 +49,8 @@ A proxied call fails with a `TApplicationException` of the listed type. Its mess
 Thrift API throws a `WeftError` with the code instead.
 ";
 
-const FIXED_LIMITS: &str = "These limits are fixed. An [error](errors.md) names an exceeded request limit in its `limit` field. For adjustable limits, see the
-[configuration reference](configuration.md) and [namespace quotas](../security/namespaces.md#quotas).
+const FIXED_LIMITS: &str = "These limits are fixed. An [error](errors.md) names an exceeded request limit in its `limit` field.
+For adjustable limits, see the [configuration reference](configuration.md) and [namespace quotas](../security/namespaces.md#quotas).
 
 ## Request limits
 

@@ -159,8 +159,19 @@ fn declared_type<'a>(value: &str, before: &str, scopes: [&'a str; 2]) -> Option<
         return declared_type(initializer, earlier, scopes);
     }
 
-    let implemented = before.rsplit_once("\nimpl ").and_then(|(_, rest)| rest.split(' ').next());
-    let own = implemented.filter(|_| path == format!("self.{name}")).and_then(|it| struct_body(scopes[0], it));
+    let own = if path == format!("self.{name}") {
+        let implemented = before.rsplit_once("\nimpl ")?.1.split(' ').next()?;
+        struct_body(scopes[0], implemented)
+    } else if path == name && !is_call {
+        // The only other local variables are fields from `let Struct { .. } = ..`.
+        let destructured = before.rsplit("let ").find_map(|statement| {
+            let (structure, fields) = statement.split_once(" } =")?.0.split_once(" { ")?;
+            fields.split(", ").any(|field| field == name).then_some(structure)
+        })?;
+        Some(struct_body(scopes[1], destructured)?)
+    } else {
+        None
+    };
     let candidates = |scope: &'a str| -> Vec<&'a str> {
         let types = scope.lines().filter_map(|line| {
             if line.contains(" fn ") && line.contains("(&self") != path.contains('.') {

@@ -15,7 +15,9 @@ pub fn schedule(schedule: &Schedule, now: Millis, interval_ms_min: i64, event_by
     let when = When::of(schedule.when.as_ref(), now).map_err(|error| invalid(error.to_string()))?;
     when.check(now, interval_ms_min).map_err(|error| invalid(error.to_string()))?;
     if schedule.event.as_ref().is_some_and(|event| event.deliver_at_ms != 0) {
-        return Err(invalid("event.deliver_at_ms is set, but the schedule determines when its event is published: omit it"));
+        return Err(invalid(
+            "event.deliver_at_ms is set, but the schedule determines when its event is published: omit it",
+        ));
     }
     event(&schedule::event(schedule, u64::MAX, Millis(i64::MAX)), event_bytes_max)
 }

@@ -21,7 +21,8 @@ pub fn register_instance(request: RegisterInstanceRequest) -> Result<PutInstance
         return Err(invalid("tls_ca_pem and tls_name are set, but tls is not: set tls too, or omit them"));
     }
     if request.service == names::THRIFT_OWN {
-        let message = format!("the service name {:?} is not allowed: it is reserved for Weft's own API", request.service);
+        let message =
+            format!("the service name {:?} is not allowed: it is reserved for Weft's own API", request.service);
         return Err(invalid(message));
     }
     if let Some(Kind::Tcp(false)) = request.check.as_ref().and_then(|check| check.kind.as_ref()) {
@@ -66,7 +67,7 @@ pub fn check_kind(text: &str) -> Result<Kind, String> {
 pub fn deregister_instance(request: &DeregisterInstanceRequest) -> Result<(), Error> {
     let named = !request.service.is_empty() || !request.address.is_empty();
     match (request.instance != 0, named) {
-        (true, true) => Err(invalid("both an instance and a service or an address are set: use the instance alone, or the service and address")),
+        (true, true) => Err(invalid("set either the instance, or the service and the address, but not both")),
         (true, false) => Ok(()),
         (false, _) => {
             service(&request.namespace, &request.service)?;

@@ -96,8 +96,7 @@ pub async fn describe(
         }
     }
     let pool = weft_schemas::pool(files.into_values().collect());
-    let pool =
-        pool.map_err(|error| DescribeError::Unusable(format!("its descriptors are inconsistent: {error}")))?;
+    let pool = pool.map_err(|error| DescribeError::Unusable(format!("its descriptors are inconsistent: {error}")))?;
     let described = pool.get_service_by_name(service).ok_or_else(|| {
         let slash = with_slash(service, pool.services().map(|service| service.full_name().to_owned()));
         let hint = slash.map_or_else(String::new, |path| format!(": write {path}"));
