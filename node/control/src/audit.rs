@@ -1,4 +1,4 @@
-//! Publishes what is noted of refusals and of administrators' changes, as events of `access.audit_topic`. Nobody waits for it.
+//! Publishes audit records to `access.audit_topic` in the background.
 
 use std::time::Duration;
 
@@ -21,31 +21,41 @@ const EVENTS_MAX: usize = 100;
 /// Before what could not be published is tried again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The way into the topic.
+/// Publishes audit records as events.
 pub struct AuditPublisher {
+    /// Publishes the events.
     pub sessions: SessionManager,
-    pub catalogue: MetadataStore,
-    /// A topic of the namespace `default`. It is made when there is something to publish.
+    /// Creates the topic.
+    pub store: MetadataStore,
+    /// The audit topic in the `default` namespace. It is created on the first publish.
     pub topic: String,
-    /// This node.
+    /// This node's identity as the publisher.
     pub caller: Caller,
+    /// Counts published events.
     pub published: Counter,
+    /// Counts events that the topic rejected permanently.
     pub refused: Counter,
 }
 
 impl AuditPublisher {
-    /// Makes visible what it counts.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_audit_published", "Events published to access.audit_topic", self.published.clone());
+        registry.register(
+            "weft_audit_published",
+            "Number of audit events published to access.audit_topic",
+            self.published.clone(),
+        );
         registry.register(
             "weft_audit_refused",
-            "Refusals and changes that access.audit_topic does not take: the log says why",
+            "Number of audit events dropped because access.audit_topic rejected them; the log gives the reason",
             self.refused.clone(),
         );
     }
 
-    /// Publishes notes for as long as the node runs. While that fails they wait, and then new ones are left out. What is refused for
-    /// good holds up no others.
+    /// Publishes records until the node stops.
+    ///
+    /// Transient failures are retried, and new records are dropped once the queue is full. Permanently rejected records are
+    /// dropped, so that they do not block the others.
     pub async fn run(self, mut notes: Receiver<AuditRecord>) {
         while let Some(first) = notes.recv().await {
             let mut events = vec![self.event(&first)];
@@ -59,7 +69,11 @@ impl AuditPublisher {
                     Ok(()) => {}
                     Err(failure) if is_final(&failure) => self.lose(std::mem::take(&mut events).len(), &failure),
                     Err(failure) => {
-                        tracing::warn!(why = failure.message, topic = self.topic, "the audit waits");
+                        tracing::warn!(
+                            why = failure.message,
+                            topic = self.topic,
+                            "cannot publish audit events; retrying"
+                        );
                         sleep(AGAIN_AFTER).await;
                     }
                 }
@@ -69,7 +83,12 @@ impl AuditPublisher {
 
     fn lose(&self, events: usize, failure: &Error) {
         self.refused.inc_by(events as u64);
-        tracing::warn!(why = failure.message, topic = self.topic, events, "events of the audit are not taken");
+        tracing::warn!(
+            why = failure.message,
+            topic = self.topic,
+            events,
+            "the audit topic rejected events; dropping them"
+        );
     }
 
     fn event(&self, note: &AuditRecord) -> Event {
@@ -114,7 +133,7 @@ impl AuditPublisher {
     async fn create(&self) -> Result<(), Error> {
         let (name, event_bytes_max) = (self.topic.clone(), EVENT_BYTES_MAX);
         let create = CreateTopic { name, event_bytes_max, partitions: 1, beyond_quota: true, ..CreateTopic::default() };
-        match self.catalogue.change(&self.caller, Command::CreateTopic(create)).await {
+        match self.store.change(&self.caller, Command::CreateTopic(create)).await {
             // Another node was faster.
             Err(refusal) if refusal.code() == ErrorCode::TopicExists => Ok(()),
             made => made.map(drop),
@@ -156,11 +175,11 @@ mod tests {
             stop,
             AuditLog::default(),
         );
-        let catalogue = MetadataStore::new(Arc::new(registry.clone()), registry.view());
+        let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
         let (published, refused) = (Counter::default(), Counter::default());
         let publisher = AuditPublisher {
             sessions,
-            catalogue,
+            store,
             topic: topic.to_owned(),
             caller: Caller::node("n1"),
             published: published.clone(),

@@ -1,4 +1,4 @@
-//! One call of a handler: events there, what became of them back.
+//! One handler call: sends events and reads their results.
 
 use std::sync::Arc;
 
@@ -24,32 +24,31 @@ use super::{ReplySender, Spec, WebhookClient, thrift};
 /// The service that handlers serve.
 const SERVICE: &str = "weft.v1.EventHandler";
 
-/// One call, for whoever can make it.
+/// A protocol-independent handler call.
 pub struct Invocation {
-    /// Where the service is looked up.
+    /// The namespace of the handler's service.
     pub namespace: String,
-    /// Whom it is for.
+    /// The handler to call.
     pub handler: HandlerRecord,
-    /// What is sent.
+    /// The events to deliver.
     pub request: PushRequest,
-    /// When nobody waits for the answer any more.
+    /// The deadline of the call.
     pub deadline: Instant,
 }
 
-/// Why a call has no answer.
+/// The reason why a handler call has no response.
 #[derive(Debug)]
 pub struct InvokeError {
-    /// It may have come to the handler: to an instance that has its method.
+    /// Whether the handler may have received the events. False if the instance lacks the method.
     pub sent: bool,
-    /// One sentence.
+    /// A description of the failure.
     pub reason: String,
 }
 
-/// Makes calls of handlers; returns the message that one answers with.
+/// Calls a handler and returns its encoded response.
 pub type HandlerInvoker = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, InvokeError>> + Send + Sync>;
 
-/// Calls handlers as all services are called, also those of Thrift, and webhooks. A call is part of its first event's trace, and has its
-/// key.
+/// Returns an invoker for gRPC, Thrift and webhook handlers. A call uses the trace and the key of its first event.
 pub fn through(
     calls: CallProxy<Http2Pool>,
     of_thrift: CallProxy<ThriftPool>,
@@ -121,7 +120,7 @@ fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<Trace
 fn unheard(unanswered: UnaryError, service: &str, method: &str) -> InvokeError {
     let said = |status: Status| {
         let (code, message) = (status.code(), status.message());
-        format!("{service} answers {SERVICE}/{method} with {code:?}: {message}")
+        format!("{service} responded to {SERVICE}/{method} with {code:?}: {message}")
     };
     match unanswered {
         // One that lacks the method has not looked at the events: they wait for an instance that has it.
@@ -146,9 +145,9 @@ pub(super) fn lost(failure: CallError, service: &str) -> InvokeError {
             InvokeError { sent, reason: failed.error.message }
         }
         CallError::Reset(code) => {
-            InvokeError { sent: true, reason: format!("an instance of {service} has reset the call with code {code}") }
+            InvokeError { sent: true, reason: format!("an instance of {service} reset the call with code {code}") }
         }
-        CallError::Gone => InvokeError { sent: true, reason: "nobody waits for the answer".into() },
+        CallError::Gone => InvokeError { sent: true, reason: "the call was cancelled".into() },
     }
 }
 
@@ -200,10 +199,11 @@ fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>
         false => HandleBatchResponse::decode(answer).map(|batch| batch.responses),
     };
     let HandlerRecord { service, method, .. } = &spec.handler;
-    let wrong = |what: String| InvokeError { sent: true, reason: format!("{service} answers {method} with {what}") };
-    let responses = responses.map_err(|error| wrong(format!("what is no message of it: {error}")))?;
+    let wrong =
+        |what: String| InvokeError { sent: true, reason: format!("{service} responded to {method} with {what}") };
+    let responses = responses.map_err(|error| wrong(format!("a malformed message: {error}")))?;
     if responses.len() != events {
-        return Err(wrong(format!("{} responses to {events} events", responses.len())));
+        return Err(wrong(format!("the wrong number of responses: {} instead of {events}", responses.len())));
     }
     let unclear = responses.iter().find(|response| response.verdict() == Verdict::Unspecified);
     match unclear {
@@ -214,11 +214,14 @@ fn read(spec: &Spec, answer: Bytes, events: usize) -> Result<Vec<HandleResponse>
 
 /// Brings a result to whoever has asked for it, if anybody has.
 async fn answered(spec: &Spec, delivery: &Delivery, result: Event, reply: &ReplySender) -> Result<(), String> {
-    let asked = Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
+    let asked =
+        Event::decode(delivery.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
     let Some(result) = weft_batch::reply_to(&asked, result) else { return Ok(()) };
     // Not in the node's name, which may publish anywhere: whoever publishes an event says where its reply goes.
     match reply(Caller::handler(&spec.namespace, &spec.topic_name), result).await {
-        Err(error) if error.code() != ErrorCode::NotFound => Err(format!("its reply: {}", error.message)),
+        Err(error) if error.code() != ErrorCode::NotFound => {
+            Err(format!("cannot deliver the reply: {}", error.message))
+        }
         _ => Ok(()),
     }
 }
@@ -250,7 +253,7 @@ mod tests {
             Box::pin(std::future::ready(Err(refusal)))
         });
         let said = answered(&spec(HANDLE), &Delivery { event, ..Delivery::default() }, Event::default(), &refuse).await;
-        assert_eq!(said, Err("its reply: not for handler:default/orders".to_owned()));
+        assert_eq!(said, Err("cannot deliver the reply: not for handler:default/orders".to_owned()));
     }
 
     #[tokio::test]
@@ -266,7 +269,7 @@ mod tests {
             Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "no room")))));
         let events = [Delivery { event, ..Delivery::default() }];
         let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse).await.expect("it has answered");
-        assert_eq!((said[0].verdict(), &*said[0].reason), (Verdict::Retry, "its reply: no room"));
+        assert_eq!((said[0].verdict(), &*said[0].reason), (Verdict::Retry, "cannot deliver the reply: no room"));
     }
 
     /// The messages that nodes write are those that handlers read.
@@ -309,11 +312,11 @@ mod tests {
         assert_eq!(read("HandleBatch", batch(&[1, 2, 3]), 3), Ok(3));
         assert_eq!(read("Handle", said(4).encode_to_vec().into(), 1), Ok(1));
         for (method, answer, events, reason) in [
-            ("HandleBatch", batch(&[1]), 2, "1 responses to 2 events"),
+            ("HandleBatch", batch(&[1]), 2, "responses: 1 instead of 2"),
             ("HandleBatch", batch(&[1, 0]), 2, "verdict 0"),
             ("Handle", Bytes::new(), 1, "verdict 0"),
             ("Handle", said(9).encode_to_vec().into(), 1, "verdict 9"),
-            ("Handle", Bytes::from_static(b"\xff"), 1, "no message of it"),
+            ("Handle", Bytes::from_static(b"\xff"), 1, "a malformed message"),
         ] {
             let found = read(method, answer, events).expect_err(reason);
             assert!(found.contains(reason), "{found}");

@@ -1,8 +1,8 @@
-//! How much handlers are sent at a time, and each group's share of that: a host of webhooks, and a service for each of its instances.
+//! Limits concurrent handler calls and bytes per webhook host or service instance, and shares them among consumer groups.
 //!
-//! A group gets more only while less is its own than is free. So one whose handler does not answer leaves half of it to the
-//! others, two such groups leave a third, and so on. Within a group the same holds for its shards: one that always has events leaves
-//! room to the others. Source: Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches".
+//! A group gets more only while it holds less than is free. One group with an unresponsive handler therefore leaves half to the
+//! others, two leave a third, and so on. The same rule applies to the shards within a group, so that a busy shard does not
+//! starve the others. Source: Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches".
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

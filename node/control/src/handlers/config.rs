@@ -1,24 +1,24 @@
-//! The keys of `[handlers]` in weft.toml.
+//! The `[handlers]` section of the configuration.
 
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// How handlers are told events.
+/// Settings of handlers (push subscriptions) and webhooks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HandlersConfig {
-    /// Calls with events that this node makes at a time to one host of webhooks, or to a service for each of its
-    /// instances: more events wait. One group has at most half of them, and less where others have many.
+    /// Maximum number of concurrent handler calls from this node per webhook host, or per instance of a service. Further events
+    /// wait. One consumer group can use at most half, and less if other groups are busy.
     pub calls_max: u32,
-    /// Bytes of events in these calls, shared in the same way; one call may exceed it.
+    /// Maximum bytes of events in concurrent handler calls, shared like `calls_max`. A single call can exceed it.
     pub bytes_max: ByteSize,
-    /// Who webhooks are told that the events are from, when they are asked whether they take them.
+    /// Origin name that the node sends in the webhook validation handshake.
     pub webhook_origin: String,
-    /// Who may have signed the certificates of webhooks, a PEM file; empty: whom this machine trusts.
+    /// PEM file of the CAs trusted for HTTPS webhooks. If empty, the system's trust store is used.
     pub webhook_tls_ca: PathBuf,
-    /// Whether webhooks may be on this machine (loopback) or at link-local addresses.
+    /// Whether webhooks can use loopback and link-local addresses.
     pub webhook_local: bool,
 }
 
@@ -35,17 +35,15 @@ impl Default for HandlersConfig {
 }
 
 impl HandlersConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         let origin = &self.webhook_origin;
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
         if !(1..=253).contains(&origin.len()) || !origin.chars().all(plain) {
-            return Err(format!(
-                "handlers.webhook_origin is {origin:?}; use a name as of a host, like events.shop.example"
-            ));
+            return Err(format!("handlers.webhook_origin is {origin:?}; use a host name such as events.shop.example"));
         }
         if !(1..=65_536).contains(&self.calls_max) {
             return Err(format!("handlers.calls_max is {}; use 1 to 65,536", self.calls_max));

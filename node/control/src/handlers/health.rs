@@ -1,4 +1,4 @@
-//! How a handler does, as the owner of a shard sees it.
+//! A handler's status, as one shard leader sees it.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl Health {
             stat.since_ms = shared.host.wall().0;
             if state == HandlerState::Failing {
                 let Spec { namespace, topic_name: topic, group_name: group, .. } = &*self.spec;
-                tracing::warn!(namespace, topic, group, problem, "a handler fails");
+                tracing::warn!(namespace, topic, group, problem, "a handler is failing");
             }
         }
         stat.problem = problem;

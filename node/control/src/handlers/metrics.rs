@@ -1,9 +1,9 @@
-//! What is counted of handlers.
+//! Metrics of handlers.
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
 
-/// Metrics of pushing. Cheap to clone.
+/// Metrics of handlers. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct HandlerMetrics {
     /// Calls made.
@@ -29,21 +29,53 @@ pub struct HandlerMetrics {
 }
 
 impl HandlerMetrics {
-    /// Makes them visible under `weft_handlers_*`.
+    /// Registers the metrics as `weft_handlers_*`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_handlers_calls", "Calls of handlers", self.calls.clone());
-        registry.register("weft_handlers_calls_open", "Calls of handlers under way", self.calls_open.clone());
-        registry.register("weft_handlers_failures", "Calls of handlers without a good answer", self.failures.clone());
-        registry.register("weft_handlers_full", "Times that events had to wait for room", self.full.clone());
-        registry.register("weft_handlers_handled", "Events that handlers have handled", self.handled.clone());
-        registry.register("weft_handlers_refused", "Events that handlers gave back or up", self.refused.clone());
+        registry.register(
+            "weft_handlers_calls",
+            "Number of calls that this node has made to handlers (push subscriptions)",
+            self.calls.clone(),
+        );
+        registry.register("weft_handlers_calls_open", "Number of handler calls in flight", self.calls_open.clone());
+        registry.register(
+            "weft_handlers_failures",
+            "Number of handler calls that failed or returned an invalid response",
+            self.failures.clone(),
+        );
+        registry.register(
+            "weft_handlers_full",
+            "Number of times a consumer group had to wait because of handlers.calls_max or handlers.bytes_max",
+            self.full.clone(),
+        );
+        registry.register(
+            "weft_handlers_handled",
+            "Number of events that handlers have processed successfully",
+            self.handled.clone(),
+        );
+        registry.register(
+            "weft_handlers_refused",
+            "Number of events that handlers nacked for a retry or dead-lettered",
+            self.refused.clone(),
+        );
         registry.register(
             "weft_handlers_accepted",
-            "Events accepted whose handler has not said what became of them",
+            "Number of events that handlers have accepted for asynchronous processing and not yet finished",
             self.accepted.clone(),
         );
-        registry.register("weft_handlers_bytes", "Bytes of events with handlers, or on their way", self.bytes.clone());
-        registry.register("weft_handlers_running", "Groups pushed here, once for each shard", self.running.clone());
-        registry.register("weft_handlers_waiting", "Of these, those without an instance to call", self.waiting.clone());
+        registry.register(
+            "weft_handlers_bytes",
+            "Bytes of events in handler calls or queued for them",
+            self.bytes.clone(),
+        );
+        registry.register(
+            "weft_handlers_running",
+            "Number of consumer groups whose events this node pushes to a handler, counted once per shard",
+            self.running.clone(),
+        );
+        registry.register(
+            "weft_handlers_waiting",
+            "Number of consumer groups whose handler has no instance to call, counted once per shard",
+            self.waiting.clone(),
+        );
     }
 }

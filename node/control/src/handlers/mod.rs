@@ -1,4 +1,5 @@
-//! Pushes events to handlers: where a group names a service or a webhook, the owner of each shard consumes for it and calls that.
+//! Handlers (push subscriptions). If a group is bound to a service or a webhook, each shard leader consumes on its behalf and
+//! calls it.
 
 mod call;
 mod concurrency;
@@ -63,25 +64,25 @@ const FINISH_PAUSE: Duration = Duration::from_millis(50);
 /// How long another node may take to say how its handlers do.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Brings a handler's result to whoever asked for it.
+/// Sends a handler's result to the requester.
 pub type ReplySender = Arc<dyn Fn(Caller, ReplyEvent) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
-/// Asks the webhook at a URL whether it takes events; the error says why not.
+/// Runs the validation handshake with the webhook at a URL. The error describes why it failed.
 pub type WebhookValidator = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// What pushing needs of the node.
+/// The dependencies of [`HandlerDispatcher::start`].
 pub struct HandlerParts {
-    /// The world.
+    /// The I/O abstraction.
     pub host: Arc<dyn Host>,
-    /// The groups.
+    /// This node's shards, which deliver the groups' events.
     pub shards: ShardManager,
-    /// The way to handlers.
+    /// Calls handlers.
     pub invoke: HandlerInvoker,
-    /// Whether webhooks are to be pushed to.
+    /// Validates webhooks before they receive events.
     pub ask: WebhookValidator,
-    /// The way to whoever waits for replies.
+    /// Sends replies to requesters.
     pub reply: ReplySender,
-    /// Settings.
+    /// The `[handlers]` settings.
     pub config: HandlersConfig,
 }
 
@@ -136,7 +137,7 @@ struct Running {
 
 type Table = BTreeMap<(GroupId, ShardId), Running>;
 
-/// The handlers of the groups whose shards this node owns. Cheap to clone.
+/// Runs the handlers of consumer groups on the shards that this node leads. Cheap to clone.
 #[derive(Clone)]
 pub struct HandlerDispatcher {
     /// The way to other owners.
@@ -147,12 +148,12 @@ pub struct HandlerDispatcher {
 }
 
 impl HandlerDispatcher {
-    /// Those of this node; nothing is pushed before `start`.
+    /// Creates a dispatcher, which is idle until [`HandlerDispatcher::start`].
     pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> HandlerDispatcher {
         HandlerDispatcher { links, view, running: Arc::default() }
     }
 
-    /// Pushes, from now on, for as long as the node runs.
+    /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
         let HandlerParts { host, shards, invoke, ask, reply, config } = parts;
         let (caller, metrics) = (Caller::node(&self.links.me().name), HandlerMetrics::default());
@@ -208,12 +209,12 @@ impl HandlerDispatcher {
         }
     }
 
-    /// How the handlers do that this node pushes to.
+    /// Returns the status of the handlers that this node pushes to.
     pub fn stats_here(&self) -> Vec<HandlerStat> {
         self.running.lock().iter().map(|((group, _), running)| running.health.stat(group.0)).collect()
     }
 
-    /// How all handlers do, by group, as far as nodes answer.
+    /// Returns the worst status of each group's handler across the nodes that respond within 2 seconds.
     pub async fn stats(&self) -> BTreeMap<GroupId, HandlerStat> {
         let (links, view) = (&self.links, self.view.borrow().clone());
         // Who takes no part in gossip owns nothing, and so pushes nothing.
@@ -235,11 +236,12 @@ impl HandlerDispatcher {
         all
     }
 
-    /// Says what has become of an accepted event, to the owner that has given it out.
+    /// Reports the result of an accepted event to the shard leader that delivered it.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`; `STALE_EPOCH` or `FAILED_PRECONDITION` if it is not with its handler any more; `NO_OWNER` if no owner
-    /// answers in time; `OUTCOME_UNKNOWN`.
+    /// `INVALID_ARGUMENT` for an invalid token or verdict. `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer
+    /// assigned to the handler. `NO_OWNER` if no leader responds before the timeout. `OUTCOME_UNKNOWN` if the commit is not
+    /// confirmed.
     pub async fn finish(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
         let partition = Token::read(&request.token)?.partition;
         check(&request)?;
@@ -272,10 +274,10 @@ impl HandlerDispatcher {
         }
     }
 
-    /// The same as the owner.
+    /// Applies [`HandlerDispatcher::finish`] on the shard leader.
     ///
     /// # Errors
-    /// As of `finish`; `NOT_OWNER`.
+    /// As for `finish`, and `NOT_OWNER` if this node does not lead the shard.
     pub async fn finish_here(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
         let Token { partition, group, offset, epoch, dispatch } = Token::read(&request.token)?;
         let response = check(&request)?;
@@ -287,7 +289,7 @@ impl HandlerDispatcher {
         let range = OffsetRange { partition: partition.index, epoch: epoch.0, first: offset, last: offset, dispatch };
         let finish = Finish { range, response, reply };
         finishes.send(finish).await.map_err(|_| rejections::elsewhere(None))?;
-        let lost = || error(ErrorCode::OutcomeUnknown, "the owner was lost before this was known to be committed");
+        let lost = || error(ErrorCode::OutcomeUnknown, "the shard leader was lost before the commit was confirmed");
         match tokio::time::timeout(FINISH_TIMEOUT, outcome).await {
             Ok(Ok(outcome)) => outcome,
             _ => Err(lost()),
@@ -299,7 +301,10 @@ impl HandlerDispatcher {
         match self.links.ask(owner, Request::FinishEvent(finish), FINISH_TIMEOUT).await {
             Ok(Some(Response::Done(_))) => Ok(()),
             Ok(Some(Response::Error(error))) => Err(error),
-            _ => Err(error(ErrorCode::OutcomeUnknown, "the owner did not answer: this may or may not be committed")),
+            _ => Err(error(
+                ErrorCode::OutcomeUnknown,
+                "the shard leader did not respond; the result may or may not be committed",
+            )),
         }
     }
 }
@@ -309,10 +314,12 @@ fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
     let response = request.response.clone().unwrap_or_default();
     let invalid = |message: String| Err(error(ErrorCode::InvalidArgument, message));
     if response.verdict() == Verdict::Unspecified {
-        return invalid(format!("verdict is {}; use 1 (handled) to 4 (accepted: still at it)", response.verdict));
+        return invalid(format!("verdict is {}; use 1 (handled) to 4 (accepted: still in progress)", response.verdict));
     }
     if response.result.is_some() {
-        return invalid("an event that was accepted is replied to with Events.Reply, not with a result".into());
+        return invalid(
+            "result cannot be set when finishing an accepted event; send the reply with Events.Reply".into(),
+        );
     }
     Ok(response)
 }

@@ -1,4 +1,4 @@
-//! What a group is to be told next by the consumer that pushes its events.
+//! Acks, nacks and credit that a handler's consumer has yet to send to its group.
 
 use std::collections::VecDeque;
 

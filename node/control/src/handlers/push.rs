@@ -1,7 +1,8 @@
-//! The consumer that pushes one group's events of one shard to the group's handler, at the shard's owner.
+//! The consumer on a shard leader that pushes one group's events to its handler.
 //!
-//! It joins the group only while an instance can be called, and leaves it in order when there is none: the events wait where
-//! they are, and no failure is counted. What an instance may have seen and did not answer is a failure, as of any consumer.
+//! It is a member of the group only while an instance can be called. Otherwise it leaves gracefully, so events wait without
+//! using delivery attempts. An event that an instance may have received but did not respond to counts as a failure, as with any
+//! consumer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -162,7 +163,7 @@ impl Push {
         while let Err(reason) = self.meanwhile(shared.consents.ask(&spec.handler.service, shared.roll())).await? {
             if !std::mem::replace(&mut told, true) {
                 let Spec { namespace, topic_name: topic, group_name: group, .. } = &*spec;
-                tracing::warn!(namespace, topic, group, reason, "a webhook takes no events: they wait");
+                tracing::warn!(namespace, topic, group, reason, "a webhook failed validation; its events are waiting");
             }
             self.health.set(shared, HandlerState::Waiting, reason);
         }
@@ -227,8 +228,8 @@ fn instances(shared: &Shared, spec: &Spec) -> usize {
 }
 
 fn not_here() -> Error {
-    let message = "the event is not with its handler any more: its ack deadline has passed, or its partition has another \
-                   owner since; it is given out again";
+    let message = "the event is no longer assigned to its handler: its ack deadline has passed or its \
+                   partition's leader has changed; it will be redelivered";
     error(ErrorCode::FailedPrecondition, message)
 }
 
@@ -391,7 +392,9 @@ impl<'a> Session<'a> {
                     shared.metrics.full.inc();
                 }
                 if !self.callee.serves(spec.group) {
-                    let reason = "other groups have all room: handlers.calls_max, handlers.bytes_max".to_owned();
+                    let reason =
+                        "other consumer groups are using all capacity (handlers.calls_max, handlers.bytes_max)"
+                            .to_owned();
                     self.push.health.set(&shared, HandlerState::Waiting, reason);
                 }
                 break;

@@ -1,4 +1,4 @@
-//! Handlers of a whole node without its doors; the calls end in the test.
+//! Tests of handlers on a node without frontends. The test receives the calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -279,7 +279,7 @@ async fn the_log_says_whose_handler_fails() {
     world.store(1).await;
     world.until("it fails", async || world.state() == HandlerState::Failing).await;
     let text = String::from_utf8_lossy(&log.0.lock()).into_owned();
-    let line = text.lines().find(|line| line.contains("a handler fails")).expect("it is logged");
+    let line = text.lines().find(|line| line.contains("a handler is failing")).expect("it is logged");
     assert!(line.contains(r#"topic="t" group="g" problem="no""#), "{line}");
     world.node.stop().await;
 }

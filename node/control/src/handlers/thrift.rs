@@ -1,4 +1,4 @@
-//! Handlers that are Thrift services: the same events and answers as `weft.thrift` has them.
+//! Thrift handlers, which use the events and responses defined in `weft.thrift`.
 
 use prost::Message;
 use tokio::time::timeout_at;
@@ -25,11 +25,14 @@ pub(super) async fn handle(
     plain: &str,
 ) -> Result<HandleResponse, InvokeError> {
     let Invocation { namespace, handler, mut request, deadline } = invocation;
-    let wrong =
-        |what: String| InvokeError { sent: true, reason: format!("{} answers {HANDLE} with {what}", handler.service) };
+    let wrong = |what: String| InvokeError {
+        sent: true,
+        reason: format!("{} responded to {HANDLE} with {what}", handler.service),
+    };
     let PushEvent { partition, offset, attempt, event, token } =
         request.events.pop().ok_or_else(|| wrong("nothing: there is no event".into()))?;
-    let event = Event::decode(event).map_err(|error| wrong(format!("nothing: the event cannot be read: {error}")))?;
+    let event =
+        Event::decode(event).map_err(|error| wrong(format!("nothing: the event cannot be decoded: {error}")))?;
     let context = EventContext { topic: request.topic, group: request.group, partition, offset, attempt, token };
     let call = CallSpec {
         caller,

@@ -1,4 +1,4 @@
-//! The token of an event that is with a handler.
+//! The token that identifies a delivery to a handler.
 
 use weft_api::error;
 use weft_cluster::delivery::{join_dispatch, split_dispatch};
@@ -38,7 +38,10 @@ impl Token {
         });
         token.ok_or_else(|| {
             let text = weft_cluster::registry::names::shown(text);
-            error(ErrorCode::InvalidArgument, format!("{text} is no token: use that of the event, as it is"))
+            error(
+                ErrorCode::InvalidArgument,
+                format!("{text} is not a valid event token: pass the token delivered with the event unchanged"),
+            )
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Who asks webhooks whether they take events: one at a time for each, whatever many groups and shards of this node wait for it.
+//! Schedules webhook validation: one handshake at a time per URL, shared by all groups and shards of this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One health check: a new connection, and what the instance's settings ask over it.
+//! One health check, made over a new connection as the instance's settings specify.
 
 use std::time::Duration;
 

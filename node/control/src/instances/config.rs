@@ -1,4 +1,4 @@
-//! The keys of `[instances]` in weft.toml.
+//! The `[instances]` section of the configuration.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct InstancesConfig {
-    /// Health checks in flight at a time; more wait.
+    /// Maximum number of concurrent health checks. Further ones wait.
     pub checks_max: u32,
-    /// Registrations in progress at a time; more wait. Each begins with a check.
+    /// Maximum number of concurrent registrations, each of which starts with a health check. Further ones wait.
     pub registrations_max: u32,
 }
 
@@ -19,10 +19,10 @@ impl Default for InstancesConfig {
 }
 
 impl InstancesConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         for (key, value) in [("checks_max", self.checks_max), ("registrations_max", self.registrations_max)] {
             if !(1..=65_536).contains(&value) {

@@ -1,4 +1,4 @@
-//! Instances that the node's configuration names: registered when it starts, with this node as their home.
+//! Registers the instances in the node's configuration at startup, with this node as their home.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
         match inner.host.run_blocking(move || pem(&*disk, &tls_ca)).await {
             Ok(pem) => put.instance.get_or_insert_default().tls_ca_pem = pem,
             Err(error) => {
-                return tracing::error!(service, file, %error, "an instance of the configuration is not registered");
+                return tracing::error!(service, file, %error, "cannot register an instance from the configuration");
             }
         }
     }
@@ -32,11 +32,11 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
         match instances.register(&inner.registry.own(), put.clone()).await {
             Ok(instance) => {
                 let (id, address) = (instance.id, instance.address);
-                return tracing::info!(service, id, address, "registered an instance of the configuration");
+                return tracing::info!(service, id, address, "registered an instance from the configuration");
             }
             Err(refusal) if refusal.retry() == Retry::Never => {
                 let error = refusal.message;
-                return tracing::error!(service, error, "an instance of the configuration is not registered");
+                return tracing::error!(service, error, "cannot register an instance from the configuration");
             }
             Err(refusal) => tracing::debug!(service, error = refusal.message, "registers an instance again"),
         }
@@ -48,7 +48,7 @@ fn pem(disk: &dyn Disk, path: &std::path::Path) -> std::io::Result<String> {
     let file = disk.open(path, Open::Read)?;
     let bytes = file.len()?;
     if bytes > CA_BYTES_MAX {
-        return Err(std::io::Error::other(format!("it has {bytes} bytes, but may have {CA_BYTES_MAX}")));
+        return Err(std::io::Error::other(format!("the file has {bytes} bytes; the limit is {CA_BYTES_MAX}")));
     }
     let pem = file.read_exact_at(usize::try_from(bytes).unwrap_or(0), 0)?;
     String::from_utf8(pem.to_vec()).map_err(|_| std::io::Error::other("it is not a PEM file"))

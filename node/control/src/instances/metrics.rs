@@ -1,4 +1,4 @@
-//! What a home node counts.
+//! Metrics of instances and health checks.
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
@@ -20,24 +20,49 @@ pub struct InstanceMetrics {
 }
 
 impl InstanceMetrics {
-    /// Makes them visible under `weft_instances_*`.
+    /// Registers the metrics as `weft_instances_*`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_instances_home", "Instances whose home this node is", self.at_home.clone());
-        registry.register("weft_instances_healthy", "Of these, those that pass their checks", self.healthy.clone());
-        registry.register("weft_instances_checks_in_flight", "Health checks in flight", self.checking.clone());
+        registry.register("weft_instances_home", "Number of instances whose home is this node", self.at_home.clone());
+        registry.register(
+            "weft_instances_healthy",
+            "Number of healthy instances whose home is this node",
+            self.healthy.clone(),
+        );
+        registry.register(
+            "weft_instances_checks_in_flight",
+            "Number of health checks in flight",
+            self.checking.clone(),
+        );
         registry.register(
             "weft_instances_flips_unwritten",
-            "Flips of health that the registry does not have yet",
+            "Number of instance health changes not yet written to the registry",
             self.unwritten.clone(),
         );
-        registry.register("weft_instances_checks", "Health checks made", self.checks.clone());
-        registry.register("weft_instances_checks_failed", "Health checks that failed", self.checks_failed.clone());
-        registry.register("weft_instances_flips", "Flips of health written", self.flips.clone());
-        registry.register("weft_instances_doubts", "Calls that could not reach an instance", self.doubts.clone());
-        registry.register("weft_instances_leases_ended", "Leases that ran out", self.leases_ended.clone());
+        registry.register("weft_instances_checks", "Number of health checks completed", self.checks.clone());
+        registry.register(
+            "weft_instances_checks_failed",
+            "Number of health checks that failed",
+            self.checks_failed.clone(),
+        );
+        registry.register(
+            "weft_instances_flips",
+            "Number of instance health changes written to the registry",
+            self.flips.clone(),
+        );
+        registry.register(
+            "weft_instances_doubts",
+            "Number of immediate health checks requested because a call could not reach an instance",
+            self.doubts.clone(),
+        );
+        registry.register(
+            "weft_instances_leases_ended",
+            "Number of instances removed because their lease expired",
+            self.leases_ended.clone(),
+        );
         registry.register(
             "weft_instances_rehomed",
-            "Instances given a new home by this node: their own was dead, or this node stops",
+            "Number of instances that this node moved to a new home node because their home node died or this node was \
+             shutting down",
             self.rehomed.clone(),
         );
     }

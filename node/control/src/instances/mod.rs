@@ -1,5 +1,4 @@
-//! Instances of users' services: registered with this node as their home, leased, checked, and given a new home when
-//! theirs dies.
+//! Service instances: registration, leases, health checks, and moving them to a new home node when theirs dies.
 
 mod check;
 mod config;
@@ -58,7 +57,7 @@ const MESSAGES_MAX: usize = 1_024;
 /// Instances that calls have found fault with and that are not looked at yet; more are left to their checks.
 const DOUBTS_MAX: usize = 10_000;
 
-/// The instances of this cluster, as this node serves them. Cheap to clone.
+/// Manages service instances on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct InstanceManager {
     inner: Arc<Inner>,
@@ -71,7 +70,7 @@ struct Inner {
     links: Links,
     dialer: Dialer,
     me: NodeId,
-    doors: Vec<SocketAddr>,
+    listeners: Vec<SocketAddr>,
     config: InstancesConfig,
     metrics: InstanceMetrics,
     messages: mpsc::Sender<Message>,
@@ -88,15 +87,17 @@ impl Inner {
 }
 
 impl InstanceManager {
-    /// Starts checking the instances whose home this node is, and, while it leads the registry, gives those of dead
-    /// homes new ones. `doors`: where this node listens; no instance can be there.
+    /// Starts health-checking the instances whose home is this node. While this node leads the registry, it also moves
+    /// instances away from dead home nodes.
+    ///
+    /// `listeners` are this node's own addresses, which cannot be registered as instances.
     pub fn start(
         host: Arc<dyn Host>,
         tasks: Tasks,
         registry: RegistryHandle,
         links: Links,
         dialer: Dialer,
-        doors: Vec<SocketAddr>,
+        listeners: Vec<SocketAddr>,
         config: InstancesConfig,
     ) -> InstanceManager {
         let (messages, inbox) = mpsc::channel(MESSAGES_MAX);
@@ -107,7 +108,7 @@ impl InstanceManager {
             me: links.me().id,
             links,
             dialer,
-            doors,
+            listeners,
             registrations: Semaphore::new(config.registrations_max as usize),
             config,
             metrics: InstanceMetrics::default(),
@@ -121,19 +122,20 @@ impl InstanceManager {
         instances
     }
 
-    /// Registers an instance of the node's configuration once the registry is there, with this node as its home.
-    /// `tls_ca`: a PEM file for it, or empty.
+    /// Registers a configured instance in the background once the registry is available. `tls_ca` is its CA's PEM file, or
+    /// empty.
     pub fn register_at_start(&self, put: PutInstance, tls_ca: PathBuf) {
         self.inner.tasks.spawn("configured instance", configured::register(self.clone(), put, tls_ca));
     }
 
-    /// What it counts.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &InstanceMetrics {
         &self.inner.metrics
     }
 
-    /// A call could not reach an instance whose home is here: it is checked at once, and one failed check takes it out
-    /// of the rotation. Never blocks.
+    /// Reports that a call could not reach a local instance. Never blocks.
+    ///
+    /// The instance is checked immediately, and one failed check removes it from the load-balancing pool.
     pub fn failed(&self, id: InstanceId, reason: &str) {
         let inner = &self.inner;
         let mut doubts = inner.doubts.lock();
@@ -144,19 +146,23 @@ impl InstanceManager {
         }
     }
 
-    /// Registers an instance for `caller`, or registers it anew with other settings; this node becomes its home, or another if
-    /// this one is drained. `put`: as
-    /// `registry::check_put` returns it, home and health left open. It is checked first: an instance that cannot be
-    /// reached is registered, too, unhealthy and with the reason.
+    /// Registers an instance or updates its settings. This node becomes its home, unless it is drained.
+    ///
+    /// `put` is the result of `registry::check_put`, without home and health. The instance is health-checked first. If it is
+    /// unreachable, it is registered as unhealthy with the reason.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if a node answers at its address; the registry's refusal; `NOT_READY` if this node stops; `NO_OWNER` or `OUTCOME_UNKNOWN` if it did not answer in time: registering again is safe.
+    /// `INVALID_ARGUMENT` if the address belongs to a node. `NOT_READY` if this node is shutting down. `NO_OWNER` or
+    /// `OUTCOME_UNKNOWN` if the registry timed out; a retry is safe. Also returns the registry's rejections.
     pub async fn register(&self, caller: &Caller, put: PutInstance) -> Result<InstanceRecord, v1::Error> {
         self.put(caller, put, home::home_of).await
     }
 
-    /// The same for an instance that is registered at no certain node, as those from Kubernetes: its home is any live node, one
-    /// of its own zone if there is any.
+    /// Registers an instance that is not tied to a node, such as one from Kubernetes. Its home is any live node, preferably in
+    /// its zone.
+    ///
+    /// # Errors
+    /// As for [`InstanceManager::register`].
     pub async fn register_anywhere(&self, put: PutInstance) -> Result<InstanceRecord, v1::Error> {
         self.put(&self.inner.registry.own(), put, home::home_anywhere).await
     }
@@ -184,10 +190,10 @@ impl InstanceManager {
         };
         if instance.healthy && !instance.reason.is_empty() {
             let InstanceRecord { service, address, reason, .. } = &*instance;
-            tracing::warn!(service, address, reason, "an instance is registered whose calls will fail");
+            tracing::warn!(service, address, reason, "registered an instance whose calls will fail");
         }
         if inner.leaving.load(Ordering::Acquire) {
-            return Err(error(ErrorCode::NotReady, "this node is stopping: register at another one"));
+            return Err(error(ErrorCode::NotReady, "this node is shutting down: register through another node"));
         }
         instance.home = home(&inner.registry.view().borrow(), instance).0;
         if instance.zone.is_empty() {
@@ -209,8 +215,8 @@ impl InstanceManager {
             let address = &instance.address;
             let silent = || {
                 let message = format!(
-                    "{address} answers no Thrift call, so what it speaks is not known: start it first, or name its protocol \
-                     and its transport"
+                    "cannot detect the Thrift protocol of {address} because it does not respond: start it first, or specify \
+                     its protocol and transport"
                 );
                 error(ErrorCode::Unreachable, message)
             };
@@ -225,19 +231,19 @@ impl InstanceManager {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, inner.host.resolve(address)).await;
         let found = found.ok().and_then(Result::ok).unwrap_or_default();
         let view = inner.registry.view().borrow().clone();
-        match home::door_at(&view, &inner.doors, address, &found) {
+        match home::door_at(&view, &inner.listeners, address, &found) {
             None => Ok(()),
-            Some(door) => Err(error(
+            Some(listener) => Err(error(
                 ErrorCode::InvalidArgument,
-                format!("{address} is {door}: register the address that the program itself listens on"),
+                format!("{address} is {listener}: register the address that the service instance itself listens on"),
             )),
         }
     }
 
-    /// Keeps an instance's lease for `caller`, at its home; returns the lease's time in milliseconds, 0 if it has none.
+    /// Renews an instance's lease at its home node. Returns the lease's duration in milliseconds, or 0 if it has none.
     ///
     /// # Errors
-    /// `NOT_FOUND`: there is no such instance (any more). `NO_OWNER`: its home does not answer; it will get a new one.
+    /// `NOT_FOUND` if the instance does not exist. `NO_OWNER` if its home node does not respond; it will get a new one.
     pub async fn renew(&self, caller: &Caller, id: InstanceId) -> Result<u32, v1::Error> {
         let inner = &self.inner;
         let known = inner.registry.state().instance(id).cloned();
@@ -257,18 +263,18 @@ impl InstanceManager {
         match answer.map_err(|lost| silent(lost.to_string()))? {
             Some(Response::Done(_)) => Ok(instance.ttl_ms),
             Some(Response::Error(refusal)) => Err(refusal),
-            _ => Err(silent("its answer cannot be read".into())),
+            _ => Err(silent("its response is malformed".into())),
         }
     }
 
-    /// Keeps a lease of an instance whose home is this node: what a peer asks for.
+    /// Renews the lease of an instance whose home is this node.
     ///
     /// # Errors
-    /// `NOT_FOUND`: it has none here, or it has run out. `NO_OWNER`: its home is another node now.
+    /// `NOT_FOUND` if the instance does not exist or its lease has expired. `NO_OWNER` if it has moved to another home node.
     pub async fn renew_here(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
         let inner = &self.inner;
         tracing::trace!(%caller, instance = %id, "a lease is renewed");
-        let moved = || error(ErrorCode::NoOwner, format!("instance {id} has another home node now"));
+        let moved = || error(ErrorCode::NoOwner, format!("instance {id} has moved to another home node"));
         match inner.registry.state().instance(id) {
             None => return Err(gone(id)),
             Some(instance) if instance.home != inner.me.0 => return Err(moved()),
@@ -280,17 +286,18 @@ impl InstanceManager {
         if kept.await.map_err(|_| moved())? { Ok(()) } else { Err(gone(id)) }
     }
 
-    /// Takes an instance out of the registry for `caller`.
+    /// Removes an instance from the registry.
     ///
     /// # Errors
-    /// `NOT_FOUND`: there is no such instance. `NO_OWNER` or `OUTCOME_UNKNOWN`: the registry did not answer in time.
+    /// `NOT_FOUND` if the instance does not exist. `NO_OWNER` or `OUTCOME_UNKNOWN` if the registry timed out.
     pub async fn deregister(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
         let remove = RemoveInstance { id: id.0, reason: "deregistered".into(), ..Default::default() };
         self.change(caller, Command::RemoveInstance(remove), CHANGE_TIMEOUT).await.map(drop)
     }
 
-    /// Gives the instances whose home this node is to other nodes, before it stops; from now on it takes no registrations.
-    /// Ends when all are gone, when there is no other node, or after a few seconds.
+    /// Moves this node's instances to other nodes before shutdown, and rejects further registrations.
+    ///
+    /// Returns when all have moved, if there is no other node, or after a few seconds.
     pub async fn leave(&self) {
         let inner = &self.inner;
         inner.leaving.store(true, Ordering::Release);
@@ -305,7 +312,8 @@ impl InstanceManager {
             if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
                 tracing::warn!(
                     left = here.len(),
-                    "instances stay without a home until another node sees that this one is gone"
+                    "cannot move instances to another home node; they will move when the cluster detects that this node has \
+                     stopped"
                 );
                 return;
             }
@@ -324,11 +332,13 @@ impl InstanceManager {
             let command = Command::RehomeInstances(RehomeInstances { from: from.0, rehomed });
             match self.change(&inner.registry.own(), command, REHOME_TIMEOUT).await {
                 Ok(_) => {
-                    tracing::info!(%from, count, "instances have a new home");
+                    tracing::info!(%from, count, "moved instances to a new home node");
                     inner.metrics.rehomed.inc_by(count as u64);
                     return true;
                 }
-                Err(refusal) => tracing::warn!(%from, error = refusal.message, "instances have no new home yet"),
+                Err(refusal) => {
+                    tracing::warn!(%from, error = refusal.message, "cannot move instances to a new home node yet")
+                }
             }
         }
         tokio::time::sleep(REHOME_PAUSE).await;
@@ -342,16 +352,19 @@ impl InstanceManager {
         let seen = |at: &Arc<_>| weft_cluster::registry::State::applied(at).is_some_and(|at| at.index >= outcome.index);
         let mut states = registry.states();
         if tokio::time::timeout(timeout, states.wait_for(seen)).await.is_err() {
-            tracing::warn!(index = outcome.index, "the change is committed, but this node's copy does not follow");
+            tracing::warn!(
+                index = outcome.index,
+                "a change is committed, but this node's registry replica has not applied it yet"
+            );
         }
         outcome.outcome.ok_or_else(unexpected)
     }
 }
 
 fn gone(id: InstanceId) -> v1::Error {
-    error(ErrorCode::NotFound, format!("there is no instance {id}: its lease has run out, or it was deregistered"))
+    error(ErrorCode::NotFound, format!("instance {id} does not exist: its lease expired or it was deregistered"))
 }
 
 fn unexpected() -> v1::Error {
-    error(ErrorCode::Internal, "the registry's answer does not fit its command")
+    error(ErrorCode::Internal, "the registry's response does not match the command")
 }

@@ -1,4 +1,4 @@
-//! Questions to Thrift instances: whether one answers, and what it speaks.
+//! Health checks and protocol detection for Thrift instances.
 
 use std::time::Duration;
 

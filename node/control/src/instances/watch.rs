@@ -1,4 +1,4 @@
-//! The task that owns the decisions: it feeds the core and does what the core says.
+//! The task that drives the `cluster::home` state machine and performs its effects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -177,7 +177,7 @@ impl Watch {
         for flip in &flips {
             let address = self.home.record(InstanceId(flip.id)).map(|record| record.address.clone());
             let (healthy, reason) = (flip.healthy, &flip.reason);
-            tracing::info!(instance = flip.id, address, healthy, reason, "an instance's health has changed");
+            tracing::info!(instance = flip.id, address, healthy, reason, "instance health changed");
         }
         inner.tasks.clone().spawn("instance flips", async move {
             let count = flips.len() as u64;
@@ -185,7 +185,10 @@ impl Watch {
             let taken = match instances.change(&inner.registry.own(), command, WRITE_TIMEOUT).await {
                 Ok(_) => true,
                 Err(refusal) => {
-                    tracing::warn!(error = refusal.message, "flips of health are not in the registry yet");
+                    tracing::warn!(
+                        error = refusal.message,
+                        "cannot write instance health changes to the registry; retrying"
+                    );
                     false
                 }
             };
@@ -207,7 +210,7 @@ impl Watch {
                 match instances.change(&inner.registry.own(), Command::RemoveInstance(remove), WRITE_TIMEOUT).await {
                     Ok(_) => {
                         inner.metrics.leases_ended.inc();
-                        tracing::info!(instance = %id, "an instance's lease ran out");
+                        tracing::info!(instance = %id, "instance lease expired");
                         true
                     }
                     Err(refusal) => refusal.code() == ErrorCode::NotFound,

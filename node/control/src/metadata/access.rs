@@ -1,4 +1,4 @@
-//! Roles, whom they are granted to, tokens, and quotas of namespaces, in no protocol.
+//! The admin API for roles, grants, tokens and namespace quotas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,69 +18,69 @@ use super::{MetadataStore, unexpected};
 /// Before a node tells the registry again of its administrator's token.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who may do what. Cheap to clone.
+/// Manages roles, grants, tokens and quotas. Cheap to clone.
 ///
-/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method returns `NOT_READY` until this node has caught up with its cluster. Clients then try another node.
 #[derive(Clone)]
 pub struct AccessAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     host: Arc<dyn Host>,
 }
 
 impl AccessAdmin {
-    /// Of this node.
-    pub fn new(catalogue: MetadataStore, host: Arc<dyn Host>) -> AccessAdmin {
-        AccessAdmin { catalogue, host }
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, host: Arc<dyn Host>) -> AccessAdmin {
+        AccessAdmin { store, host }
     }
 
-    /// Makes a role, or changes what it allows.
+    /// Creates a role or replaces its permissions.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`; `FAILED_PRECONDITION`: nobody would be left who may administer the cluster.
+    /// `INVALID_ARGUMENT` if the role is invalid. `FAILED_PRECONDITION` if the cluster would have no administrator left.
     pub async fn set_role(&self, caller: &Caller, role: v1::Role) -> Result<v1::Role, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let name = role.name.clone();
-        self.catalogue.change(caller, Command::SetRole(SetRole { role: Some(role) })).await?;
-        self.catalogue.view().registry.role(&name).cloned().ok_or_else(unexpected)
+        self.store.change(caller, Command::SetRole(SetRole { role: Some(role) })).await?;
+        self.store.view().registry.role(&name).cloned().ok_or_else(unexpected)
     }
 
-    /// All roles.
+    /// Lists all roles.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, as for all that only looks: who may do what is for administrators to see.
+    /// `PERMISSION_DENIED` unless the caller is a cluster administrator.
     pub async fn roles(&self, caller: &Caller) -> Result<Vec<v1::Role>, v1::Error> {
         self.may_look(caller)?;
-        Ok(self.catalogue.newest().await.roles().cloned().collect())
+        Ok(self.store.newest().await.roles().cloned().collect())
     }
 
     /// Deletes a role.
     ///
     /// # Errors
-    /// `NOT_FOUND`, or as of `set_role`.
+    /// `NOT_FOUND`, or as for `set_role`.
     pub async fn delete_role(&self, caller: &Caller, name: String) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
-        self.catalogue.change(caller, Command::DeleteRole(DeleteRole { name })).await.map(drop)
+        self.store.settled()?;
+        self.store.change(caller, Command::DeleteRole(DeleteRole { name })).await.map(drop)
     }
 
-    /// Grants a role, or, with `undo`, takes it away.
+    /// Grants a role, or revokes it if `undo` is set.
     ///
     /// # Errors
-    /// `NOT_FOUND`, or as of `set_role`.
+    /// `NOT_FOUND`, or as for `set_role`.
     pub async fn grant(&self, caller: &Caller, grant: v1::Grant, undo: bool) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
-        self.catalogue.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
+        self.store.settled()?;
+        self.store.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
     }
 
-    /// Who has which roles.
+    /// Lists all grants.
     ///
     /// # Errors
-    /// As of `roles`.
+    /// As for `roles`.
     pub async fn grants(&self, caller: &Caller) -> Result<Vec<v1::Grant>, v1::Error> {
         self.may_look(caller)?;
-        Ok(self.catalogue.newest().await.grants().collect())
+        Ok(self.store.newest().await.grants().collect())
     }
 
-    /// Makes a token, and answers with its text, which nobody can tell again.
+    /// Creates a token. The response contains its secret, which cannot be retrieved later.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`.
@@ -89,64 +89,65 @@ impl AccessAdmin {
         caller: &Caller,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::CreateTokenRequest { principal, groups, ttl_ms } = request;
         let text = new_token(&*self.host);
         let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
         let record = TokenRecord { expires_ms: end(&*self.host, ttl_ms), ..record };
         let id = record.id.clone();
-        self.catalogue.change(caller, Command::PutToken(PutToken { token: Some(record) })).await?;
-        let view = self.catalogue.view();
+        self.store.change(caller, Command::PutToken(PutToken { token: Some(record) })).await?;
+        let view = self.store.view();
         let token = view.registry.token(&id).map(shown).ok_or_else(unexpected)?;
         Ok(v1::CreateTokenResponse { token: Some(token), text })
     }
 
-    /// All tokens, without their texts.
+    /// Lists all tokens, without their secrets.
     ///
     /// # Errors
-    /// As of `roles`.
+    /// As for `roles`.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<v1::Token>, v1::Error> {
         self.may_look(caller)?;
-        Ok(self.catalogue.newest().await.tokens().map(shown).collect())
+        Ok(self.store.newest().await.tokens().map(shown).collect())
     }
 
-    /// Revokes a token, by its id or by all of its text. `last`: also if no administrator has one then.
+    /// Revokes a token by its ID or full text. `last` allows revoking the last administrator token.
     ///
     /// # Errors
-    /// `NOT_FOUND`; `FAILED_PRECONDITION`: it is the last of an administrator.
+    /// `NOT_FOUND`, or `FAILED_PRECONDITION` if it is the last administrator token and `last` is false.
     pub async fn revoke_token(&self, caller: &Caller, id: String, last: bool) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let id = without_secrets(&id);
-        self.catalogue.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
+        self.store.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
     }
 
-    /// Says anew what the clients of a namespace may take.
+    /// Replaces a namespace's quota.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`; `OVERLOADED`: too many namespaces have a quota.
+    /// `INVALID_ARGUMENT`, or `OVERLOADED` if too many namespaces have a quota.
     pub async fn set_quota(&self, caller: &Caller, quota: v1::Quota) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
-        self.catalogue.change(caller, Command::SetQuota(SetQuota { quota: Some(quota) })).await.map(drop)
+        self.store.settled()?;
+        self.store.change(caller, Command::SetQuota(SetQuota { quota: Some(quota) })).await.map(drop)
     }
 
-    /// All quotas.
+    /// Lists all quotas.
     ///
     /// # Errors
-    /// As of `roles`.
+    /// As for `roles`.
     pub async fn quotas(&self, caller: &Caller) -> Result<Vec<v1::Quota>, v1::Error> {
         self.may_look(caller)?;
-        Ok(self.catalogue.newest().await.quotas().cloned().collect())
+        Ok(self.store.newest().await.quotas().cloned().collect())
     }
 
-    /// Sees to it that the holder of a token is an administrator: tells the registry until it has heard. `node`: this one.
-    /// `settled` is cancelled when it has, or has refused for good.
+    /// Stores `token` and grants its principal the admin role, retrying until the registry accepts both.
+    ///
+    /// `node` is this node's identity. `settled` is cancelled on success or on a permanent rejection.
     pub async fn keep_admin(self, node: Caller, token: TokenRecord, settled: CancellationToken) {
         let _ends = settled.clone().drop_guard();
         let grant = v1::Grant { role: ADMIN.into(), to: token.principal.clone() };
         loop {
             let told = async {
                 self.grant(&node, grant.clone(), false).await?;
-                self.catalogue.change(&node, Command::PutToken(PutToken { token: Some(token.clone()) })).await
+                self.store.change(&node, Command::PutToken(PutToken { token: Some(token.clone()) })).await
             };
             match told.await {
                 Ok(_) => return,
@@ -165,12 +166,12 @@ impl AccessAdmin {
     }
 
     fn may_look(&self, caller: &Caller) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
-        self.catalogue.check(caller, Permission::Admin, On::Cluster)
+        self.store.settled()?;
+        self.store.check(caller, Permission::Admin, On::Cluster)
     }
 }
 
-/// The text of a token that nobody has yet.
+/// Generates the text of a new random token.
 pub fn new_token(host: &dyn Host) -> String {
     let mut secret = [0; 32];
     host.entropy(&mut secret);

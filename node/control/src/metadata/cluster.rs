@@ -1,4 +1,4 @@
-//! What operators ask of the cluster, in no protocol. `cluster::operate` decides.
+//! The admin API for cluster operations. `cluster::operate` makes the decisions.
 
 use std::sync::Arc;
 
@@ -23,20 +23,20 @@ use super::{MetadataStore, unexpected};
 /// A plan for an older version of the shard table is made anew so often.
 const PLANS_MAX: usize = 5;
 
-/// What is needed of the node beside the registry.
+/// The node operations that [`ClusterAdmin`] needs besides the registry.
 pub trait ClusterBackend: Send + Sync + 'static {
-    /// Nodes that this one has had no link with for a while, and why.
+    /// Returns the nodes that this node has had no link to for some time, with the reasons.
     fn missing_links(&self) -> Vec<(NodeId, String)>;
-    /// What this node's replica of a shard knows of its leader.
+    /// Returns a shard's leader according to this node's replica.
     fn leader_of(&self, shard: ShardId) -> Leader;
-    /// Moves a shard's leadership.
+    /// Transfers a shard's leadership and returns the new epoch.
     fn transfer<'a>(
         &'a self,
         caller: &'a Caller,
         shard: ShardId,
         to: NodeId,
     ) -> BoxFuture<'a, Result<Epoch, v1::Error>>;
-    /// Why something is as it is.
+    /// Returns the decisions of all nodes that match `request`.
     fn explain<'a>(
         &'a self,
         request: &'a v1::ListDecisionsRequest,
@@ -69,47 +69,47 @@ impl ClusterBackend for ReplicaManager {
     }
 }
 
-/// Nodes, shards, and what operators do with them. Cheap to clone.
+/// Manages nodes and shards. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     backend: Arc<dyn ClusterBackend>,
     topics: TopicAdmin,
 }
 
 impl ClusterAdmin {
-    /// Of this node. `topics`: say what has become of events.
-    pub fn new(catalogue: MetadataStore, backend: Arc<dyn ClusterBackend>, topics: TopicAdmin) -> ClusterAdmin {
-        ClusterAdmin { catalogue, backend, topics }
+    /// Creates the API. `topics` is used to explain the state of individual events.
+    pub fn new(store: MetadataStore, backend: Arc<dyn ClusterBackend>, topics: TopicAdmin) -> ClusterAdmin {
+        ClusterAdmin { store, backend, topics }
     }
 
-    /// What this node knows, once it knows its cluster.
+    /// Returns this node's view of the cluster.
     ///
     /// # Errors
-    /// `NOT_READY`: it does not yet. Its client goes on to another one.
+    /// `NOT_READY` if the node has not caught up with its cluster. Clients then try another node.
     pub fn view(&self) -> Result<Arc<ClusterView>, v1::Error> {
-        self.catalogue.settled()?;
-        Ok(self.catalogue.view())
+        self.store.settled()?;
+        Ok(self.store.view())
     }
 
-    /// What this node knows, however little.
+    /// Returns this node's view of the cluster, even if it has not caught up.
     pub fn present(&self) -> Arc<ClusterView> {
-        self.catalogue.view()
+        self.store.view()
     }
 
-    /// How the cluster is.
+    /// Returns the cluster's status.
     ///
     /// # Errors
-    /// As of `view`.
+    /// As for `view`.
     pub fn status(&self) -> Result<v1::ClusterStatus, v1::Error> {
         let view = self.view()?;
         Ok(operate::summary(&view, &self.backend.missing_links(), &|shard| self.backend.leader_of(shard)))
     }
 
-    /// Why something is as it is: what the live nodes have decided about it, and of an event what groups have made of it.
+    /// Returns the live nodes' decisions about a subject. For an event, also returns its state in each consumer group.
     ///
     /// # Errors
-    /// As of `view`; `INVALID_ARGUMENT`, `NOT_FOUND` or `UNKNOWN_TOPIC`: it is not clear what is meant, or there is none.
+    /// As for `view`. `INVALID_ARGUMENT`, `NOT_FOUND` or `UNKNOWN_TOPIC` if the subject is ambiguous or does not exist.
     pub async fn explain(
         &self,
         caller: &Caller,
@@ -125,10 +125,11 @@ impl ClusterAdmin {
         Ok(told)
     }
 
-    /// The live members at once, or as soon as this node knows them, then at each change of them. A list of nobody but this
-    /// node would have clients forget the others. It ends when the caller may not look any more.
+    /// Streams the live members, initially and after each change, until the caller loses access.
+    ///
+    /// Nothing is sent until the node has caught up, because a list of only this node would make clients forget the others.
     pub fn live_members(&self, caller: Caller) -> impl Stream<Item = Vec<v1::Member>> + Send + use<> {
-        let mut views = self.catalogue.views();
+        let mut views = self.store.views();
         views.mark_changed();
         let cluster = self.clone();
         let next = move |(mut views, mut last): (watch::Receiver<Arc<ClusterView>>, Option<_>)| {
@@ -137,7 +138,7 @@ impl ClusterAdmin {
                 loop {
                     views.changed().await.ok()?;
                     access::check_known(&views.borrow(), &caller).ok()?;
-                    if cluster.catalogue.settled().is_err() {
+                    if cluster.store.settled().is_err() {
                         continue;
                     }
                     let members = operate::live(&views.borrow_and_update());
@@ -151,25 +152,25 @@ impl ClusterAdmin {
         stream::unfold((views, None), next)
     }
 
-    /// Moves a shard's leadership to a node that holds a replica, for good.
+    /// Transfers a shard's leadership to a node that has a replica, and makes that node the preferred leader.
     ///
     /// # Errors
-    /// As of `operate::may_transfer` and `ReplicaManager::transfer`.
+    /// As for `operate::may_transfer` and `ReplicaManager::transfer`.
     pub async fn transfer(&self, caller: &Caller, shard: ShardId, name: &str) -> Result<Epoch, v1::Error> {
         let view = self.view()?;
         let node = operate::may_transfer(&view, shard, name)?;
         // Noted first: who owns it now would take it back from a node that is not the preferred one.
-        self.catalogue.change(caller, Command::PreferLeader(PreferLeader { shard: shard.0, node: node.0 })).await?;
-        match self.catalogue.view().owner_of_shard(shard).filter(|owner| owner.node == node) {
+        self.store.change(caller, Command::PreferLeader(PreferLeader { shard: shard.0, node: node.0 })).await?;
+        match self.store.view().owner_of_shard(shard).filter(|owner| owner.node == node) {
             Some(owner) => Ok(owner.epoch),
             None => self.backend.transfer(caller, shard, node).await,
         }
     }
 
-    /// Has all that a node holds move to others, or no more. Returns what the cluster loses by it.
+    /// Starts draining a node, or stops if `undo` is set. Returns warnings about the redundancy that the cluster loses.
     ///
     /// # Errors
-    /// As of `operate::may_drain`.
+    /// As for `operate::may_drain`.
     pub async fn drain(
         &self,
         caller: &Caller,
@@ -180,32 +181,32 @@ impl ClusterAdmin {
         let view = self.view()?;
         let NodeId(id) = if undo { operate::named(&view, name)? } else { operate::may_drain(&view, name)? };
         let is_replaced = !successor.is_empty();
-        self.catalogue.change(caller, Command::DrainNode(DrainNode { id, undo, successor })).await?;
-        Ok(if undo || is_replaced { Vec::new() } else { operate::losses(&self.catalogue.view()) })
+        self.store.change(caller, Command::DrainNode(DrainNode { id, undo, successor })).await?;
+        Ok(if undo || is_replaced { Vec::new() } else { operate::losses(&self.store.view()) })
     }
 
-    /// Has the cluster forget a node.
+    /// Removes a node from the cluster.
     ///
     /// # Errors
-    /// As of `operate::may_remove`.
+    /// As for `operate::may_remove`.
     pub async fn remove(&self, caller: &Caller, name: &str) -> Result<(), v1::Error> {
         let view = self.view()?;
         let NodeId(id) = operate::may_remove(&view, name)?;
         let reason = format!("asked for by {caller}");
-        self.catalogue.change(caller, Command::RemoveNode(RemoveNode { id, reason })).await.map(drop)
+        self.store.change(caller, Command::RemoveNode(RemoveNode { id, reason })).await.map(drop)
     }
 
-    /// Spreads the leaders evenly over the nodes that are there. Returns how many move.
+    /// Balances shard leaders across the available nodes. Returns the number of shards that move.
     ///
     /// # Errors
-    /// The shard table changed each time before the plan was taken.
+    /// `FAILED_PRECONDITION` if the shard table changed during each of 5 attempts.
     pub async fn spread(&self, caller: &Caller) -> Result<usize, v1::Error> {
         let mut refused = None;
         for _ in 0..PLANS_MAX {
             let view = self.view()?;
             let Some(plan) = operate::spread(&view) else { return Ok(0) };
             let moved = plan.shards.len();
-            match self.catalogue.change(caller, Command::PlanShards(plan)).await {
+            match self.store.change(caller, Command::PlanShards(plan)).await {
                 Ok(_) => return Ok(moved),
                 Err(error) if error.code() == ErrorCode::FailedPrecondition => refused = Some(error),
                 Err(error) => return Err(error),
@@ -214,14 +215,14 @@ impl ClusterAdmin {
         Err(refused.unwrap_or_else(unexpected))
     }
 
-    /// Ends an upgrade: the cluster runs at the newest feature level that all nodes know. Returns it.
+    /// Finalizes an upgrade by raising the feature level to the highest that all nodes support. Returns that level.
     ///
     /// # Errors
-    /// As of `operate::next_level`.
+    /// As for `operate::next_level`.
     pub async fn finalize(&self, caller: &Caller) -> Result<u32, v1::Error> {
         let registry = self.view()?.registry.clone();
         let Some(level) = operate::next_level(&registry)? else { return Ok(registry.level()) };
-        self.catalogue.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
+        self.store.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
         Ok(level)
     }
 }

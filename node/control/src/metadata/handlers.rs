@@ -1,4 +1,4 @@
-//! Which services and webhooks the events of groups are pushed to, in no protocol.
+//! The admin API for handlers: binds consumer groups to services and webhooks.
 
 use std::sync::Arc;
 
@@ -20,27 +20,28 @@ use super::topics::unknown_topic;
 use super::{MetadataStore, unexpected};
 use crate::handlers::HandlerDispatcher;
 
-/// The handlers of all groups. Cheap to clone.
+/// Manages the handlers of consumer groups. Cheap to clone.
 ///
-/// Each method but `finish` is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method except `finish` returns `NOT_READY` until this node has caught up with its cluster. Clients then try another
+/// node.
 #[derive(Clone)]
 pub struct HandlerAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     handlers: HandlerDispatcher,
 }
 
 impl HandlerAdmin {
-    /// Of this node.
-    pub fn new(catalogue: MetadataStore, handlers: HandlerDispatcher) -> HandlerAdmin {
-        HandlerAdmin { catalogue, handlers }
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, handlers: HandlerDispatcher) -> HandlerAdmin {
+        HandlerAdmin { store, handlers }
     }
 
-    /// Binds a group to a handler, in place of the one it had. A group that is new is created.
+    /// Binds a group to a handler, replacing any previous one. Creates the group if it does not exist.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn bind(&self, caller: &Caller, request: v1::BindHandlerRequest) -> Result<v1::Handler, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured } = request;
         checks::topic(&namespace, &topic)?;
         checks::name("group", &group)?;
@@ -49,8 +50,11 @@ impl HandlerAdmin {
         let handler = record(service, method, structured);
         check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
         if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
-            let message =
-                format!("Thrift services get one event at a time: bind {}/{}", handler.service, weft_thrift::HANDLE);
+            let message = format!(
+                "Thrift handlers receive one event at a time: bind {}/{}",
+                handler.service,
+                weft_thrift::HANDLE
+            );
             return Err(error(ErrorCode::InvalidArgument, message));
         }
         let record = self.topic(&namespace, &topic).await?;
@@ -62,55 +66,55 @@ impl HandlerAdmin {
             settings: Some(settings.clone()),
             ack_deadline_ms: 0,
         };
-        let Outcome::Group(known) = self.catalogue.change(caller, Command::CreateGroup(create)).await? else {
+        let Outcome::Group(known) = self.store.change(caller, Command::CreateGroup(create)).await? else {
             return Err(unexpected());
         };
         if settings.filter.is_some() && known.settings.as_ref().is_none_or(|now| now.filter != settings.filter) {
             let change = ConfigureGroup { topic: record.id, name: group.clone(), settings: Some(settings) };
-            self.catalogue.change(caller, Command::ConfigureGroup(change)).await?;
+            self.store.change(caller, Command::ConfigureGroup(change)).await?;
         }
         let bind = BindHandler { topic: record.id, group, handler: Some(handler.clone()), instead_of: None };
-        let Outcome::Group(bound) = self.catalogue.change(caller, Command::BindHandler(bind)).await? else {
+        let Outcome::Group(bound) = self.store.change(caller, Command::BindHandler(bind)).await? else {
             return Err(unexpected());
         };
         let stat = match known.handler.as_ref() == Some(&handler) {
             true => self.handlers.stats().await.remove(&GroupId(bound.id)),
             false => None,
         };
-        let stat = stat.unwrap_or_else(|| fresh(self.catalogue.view().registry.log_time().0));
+        let stat = stat.unwrap_or_else(|| fresh(self.store.view().registry.log_time().0));
         Ok(shown(&record, &bound, &handler, Some(&stat)))
     }
 
-    /// Pushes no more events of a group.
+    /// Unbinds a group from its handler.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
     pub async fn unbind(&self, caller: &Caller, request: v1::UnbindHandlerRequest) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::UnbindHandlerRequest { topic, namespace, group } = request;
         checks::topic(&namespace, &topic)?;
         checks::name("group", &group)?;
         let record = self.topic(&namespace, &topic).await?;
         let bind = BindHandler { topic: record.id, group, handler: None, instead_of: None };
-        self.catalogue.change(caller, Command::BindHandler(bind)).await.map(drop)
+        self.store.change(caller, Command::BindHandler(bind)).await.map(drop)
     }
 
-    /// The handlers of a topic, or of all topics of a namespace, and how they do.
+    /// Lists the handlers of a topic or a namespace, with their status.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn list(&self, caller: &Caller, request: v1::ListHandlersRequest) -> Result<Vec<v1::Handler>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::ListHandlersRequest { namespace, topic } = request;
         checks::name("namespace", names::namespace_or_default(&namespace))?;
         if !topic.is_empty() {
             checks::topic(&namespace, &topic)?;
         }
-        let registry = self.catalogue.newest().await;
+        let registry = self.store.newest().await;
         if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
             return Err(unknown_topic(&namespace, &topic));
         }
-        let (stats, view) = (self.handlers.stats().await, self.catalogue.view());
+        let (stats, view) = (self.handlers.stats().await, self.store.view());
         let listed = registry.handled_groups().filter_map(|(group, handler)| {
             let of = registry.topic_by_id(TopicId(group.topic))?;
             let meant =
@@ -122,24 +126,24 @@ impl HandlerAdmin {
         Ok(listed)
     }
 
-    /// Says what has become of an event that its handler had only accepted.
+    /// Reports the result of an event that a handler accepted for asynchronous processing.
     ///
     /// # Errors
-    /// `STALE_EPOCH` or `FAILED_PRECONDITION`: it is not with the handler any more.
+    /// `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer assigned to the handler.
     pub async fn finish(&self, caller: &Caller, request: v1::FinishEventRequest) -> Result<(), v1::Error> {
         let finished = self.handlers.finish(caller, request).await;
-        finished.inspect_err(|failure| self.catalogue.noted(caller, "finish event", failure))
+        finished.inspect_err(|failure| self.store.noted(caller, "finish event", failure))
     }
 
     async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, v1::Error> {
-        let registry: Arc<State> = self.catalogue.with(|registry| registry.topic(namespace, name).is_some()).await?;
+        let registry: Arc<State> = self.store.with(|registry| registry.topic(namespace, name).is_some()).await?;
         registry.topic(namespace, name).cloned().ok_or_else(|| unknown_topic(namespace, name))
     }
 }
 
 /// How a handler does that nobody has called yet.
 fn fresh(now_ms: i64) -> HandlerStat {
-    let problem = "it was bound just now: its first call is to come".to_owned();
+    let problem = "the handler was just bound and has not been called yet".to_owned();
     HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
 }
 

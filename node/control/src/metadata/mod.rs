@@ -1,4 +1,7 @@
-//! What doors ask of the registry, in no protocol: changes that the next request here sees, and the newest state there is.
+//! The protocol-independent admin API that frontends call.
+//!
+//! Each submodule covers one kind of resource. All of them use [`MetadataStore`], which authorizes and audits changes and makes
+//! them visible to the next request on this node.
 
 pub mod access;
 pub mod cluster;
@@ -32,18 +35,18 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a read waits for the registry's leader before it does without.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is needed of the registry.
+/// The registry operations that [`MetadataStore`] needs.
 pub trait RegistryBackend: Send + Sync + 'static {
-    /// Whether this node knows its cluster well enough, since its start, to speak of it.
+    /// Fails with `NOT_READY` until this node has caught up with its cluster.
     fn settled(&self) -> Result<(), v1::Error>;
-    /// Runs a command of `caller`; a refusal is an `Err`.
+    /// Commits a command for `caller`. A rejection is an `Err`.
     fn propose<'a>(
         &'a self,
         caller: &'a Caller,
         command: RegistryCommand,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<RegistryOutcome, v1::Error>>;
-    /// A state that holds all that was committed before the call.
+    /// Returns a state that includes everything committed before the call.
     fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, v1::Error>>;
 }
 
@@ -66,7 +69,7 @@ impl RegistryBackend for RegistryHandle {
     }
 }
 
-/// The registry, and this node's view of the cluster. Cheap to clone.
+/// Authorized access to the registry and to this node's view of the cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct MetadataStore {
     registry: Arc<dyn RegistryBackend>,
@@ -75,17 +78,17 @@ pub struct MetadataStore {
 }
 
 impl MetadataStore {
-    /// Of this node.
+    /// Creates a store without an audit log.
     pub fn new(registry: Arc<dyn RegistryBackend>, view: watch::Receiver<Arc<ClusterView>>) -> MetadataStore {
         MetadataStore { registry, view, audit: AuditLog::default() }
     }
 
-    /// The same, that has noted what administrators change, and what others may not.
+    /// Records administrative changes and denied requests in `audit`.
     pub fn audited(self, audit: AuditLog) -> MetadataStore {
         MetadataStore { audit, ..self }
     }
 
-    /// What this node knows now.
+    /// Returns this node's current view of the cluster.
     pub fn view(&self) -> Arc<ClusterView> {
         self.view.borrow().clone()
     }
@@ -95,23 +98,23 @@ impl MetadataStore {
         self.view.clone()
     }
 
-    /// Refuses what is asked of a node that does not know its cluster yet: its client goes on to another one.
+    /// Checks that this node has caught up with its cluster.
     ///
     /// # Errors
-    /// `NOT_READY`.
+    /// `NOT_READY` if it has not. Clients then try another node.
     pub fn settled(&self) -> Result<(), v1::Error> {
         self.registry.settled()
     }
 
-    /// Refuses what the caller's roles do not allow.
+    /// Authorizes a request, and audits it if it is denied.
     ///
     /// # Errors
-    /// As of `cluster::access::check`.
+    /// As for `cluster::access::check`.
     pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), v1::Error> {
         self.audit.check(&self.view.borrow(), caller, wants, on)
     }
 
-    /// Notes what another room has refused a caller for want of a right.
+    /// Audits a denial that another component returned.
     fn noted(&self, caller: &Caller, what: &str, failure: &v1::Error) {
         if is_refusal(failure) {
             self.audit.note(caller, what, String::new, Some(failure));
@@ -129,14 +132,18 @@ impl MetadataStore {
             // It may be about what is new.
             registry = self.newest().await;
         }
-        let missing = || error(ErrorCode::NotFound, "what this is about is not there any more");
+        let missing = || error(ErrorCode::NotFound, "the object of this request no longer exists");
         let (wants, on) = rules::needs(&registry, command).ok_or_else(missing)?;
         rules::check(&view, caller, wants, on)?;
         let parks_in = rules::parks_in(&registry, command);
         parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
     }
 
-    /// Runs a command and waits until this node's own copy has it, so that the next request here sees it.
+    /// Authorizes and commits a command, then waits until this node has applied it, so that the next request here sees the
+    /// change.
+    ///
+    /// # Errors
+    /// Returns authorization errors and the registry's rejections and timeouts.
     pub async fn change(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
         if !self.audit.follows(caller) {
             return self.run(caller, command).await;
@@ -161,7 +168,7 @@ impl MetadataStore {
         let mut view = self.view.clone();
         let waited = tokio::time::timeout(CHANGE_TIMEOUT, view.wait_for(seen)).await;
         if !matches!(waited, Ok(Ok(_))) {
-            tracing::warn!(index, "the registry's change is committed, but this node's copy does not follow");
+            tracing::warn!(index, "a change is committed, but this node's registry replica has not applied it yet");
         }
         match outcome {
             Some(Outcome::Error(error)) => Err(error),
@@ -170,17 +177,23 @@ impl MetadataStore {
         }
     }
 
-    /// All that was committed before the call.
+    /// Returns a state that includes everything committed before the call.
+    ///
+    /// # Errors
+    /// Fails if the registry's leader does not respond within 2 seconds.
     pub async fn read(&self) -> Result<Arc<State>, v1::Error> {
         self.registry.read(READ_TIMEOUT).await
     }
 
-    /// The newest registry if its leader answers, else the one that is here.
+    /// Returns the latest state if the registry's leader responds, otherwise the local one.
     pub async fn newest(&self) -> Arc<State> {
         self.read().await.unwrap_or_else(|_| self.view().registry.clone())
     }
 
-    /// This node's copy of the registry, or the newest if what is looked for may be newer than the copy.
+    /// Returns the local state if it satisfies `has`, otherwise the latest state.
+    ///
+    /// # Errors
+    /// As for `read`.
     pub async fn with(&self, has: impl Fn(&State) -> bool) -> Result<Arc<State>, v1::Error> {
         let registry = self.view().registry.clone();
         if has(&registry) { Ok(registry) } else { self.read().await }
@@ -189,7 +202,7 @@ impl MetadataStore {
 
 /// The outcome of another command.
 fn unexpected() -> v1::Error {
-    error(ErrorCode::Internal, "the registry's answer does not fit its command")
+    error(ErrorCode::Internal, "the registry's response does not match the command")
 }
 
 #[cfg(test)]
@@ -206,7 +219,7 @@ mod tests {
         let (name, event_bytes_max) = ("orders".to_owned(), 1 << 20);
         fake.run(Command::CreateTopic(CreateTopic { name, partitions: 1, event_bytes_max, ..CreateTopic::default() }));
         fake.change(|view| view.audit_topic = "audit".into());
-        let (catalogue, anybody) = (fake.catalogue(), Caller::anonymous());
+        let (store, anybody) = (fake.store(), Caller::anonymous());
         let parking = |name: &str| {
             let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
             Command::CreateGroup(CreateGroup {
@@ -217,8 +230,8 @@ mod tests {
                 ack_deadline_ms: 0,
             })
         };
-        let refused = catalogue.change(&anybody, parking("audit")).await.expect_err("its events would be there");
+        let refused = store.change(&anybody, parking("audit")).await.expect_err("its events would be there");
         assert_eq!(refused.code(), ErrorCode::PermissionDenied, "{}", refused.message);
-        catalogue.change(&anybody, parking("parked")).await.expect("any other topic will do");
+        store.change(&anybody, parking("parked")).await.expect("any other topic will do");
     }
 }

@@ -1,4 +1,4 @@
-//! Schedules, and the tickets of delayed events, in no protocol.
+//! The admin API for schedules and the tickets of delayed events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 /// How long a description waits for the owner of the schedule's partition before it does without.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// All schedules and tickets. Cheap to clone.
+/// Manages schedules and tickets. Cheap to clone.
 ///
-/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method returns `NOT_READY` until this node has caught up with its cluster. Clients then try another node.
 #[derive(Clone)]
 pub struct ScheduleAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     forward: Forwarder,
     sessions: SessionManager,
     host: Arc<dyn Host>,
@@ -37,72 +37,72 @@ pub struct ScheduleAdmin {
 }
 
 impl ScheduleAdmin {
-    /// Of this node.
+    /// Creates the API. `interval_min` is `events.schedule_interval_min`.
     pub fn new(
-        catalogue: MetadataStore,
+        store: MetadataStore,
         forward: Forwarder,
         sessions: SessionManager,
         host: Arc<dyn Host>,
         interval_min: Duration,
     ) -> ScheduleAdmin {
-        ScheduleAdmin { catalogue, forward, sessions, host, interval_min }
+        ScheduleAdmin { store, forward, sessions, host, interval_min }
     }
 
-    /// Makes a schedule.
+    /// Creates a schedule.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `SCHEMA_MISMATCH` or `UNKNOWN_TOPIC`; `FAILED_PRECONDITION` if there is one of this name.
+    /// `INVALID_ARGUMENT`, `SCHEMA_MISMATCH` or `UNKNOWN_TOPIC`. `FAILED_PRECONDITION` if the name is in use.
     pub async fn create(&self, caller: &Caller, schedule: v1::Schedule) -> Result<v1::Schedule, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::name("schedule", &schedule.name)?;
         let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
         let interval = i64::try_from(self.interval_min.as_millis()).unwrap_or(i64::MAX);
         checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
         self.sessions.fits(TopicId(topic.0), &schedule.event.clone().unwrap_or_default())?;
         let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };
-        match self.catalogue.change(caller, Command::CreateSchedule(command)).await? {
+        match self.store.change(caller, Command::CreateSchedule(command)).await? {
             Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
             _ => Err(unexpected()),
         }
     }
 
-    /// The schedules of a namespace, by name.
+    /// Lists a namespace's schedules, sorted by name.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: that is no namespace.
+    /// `INVALID_ARGUMENT` if the namespace name is invalid.
     pub async fn list(&self, caller: &Caller, namespace: &str) -> Result<Vec<v1::Schedule>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::name("namespace", names::namespace_or_default(namespace))?;
-        let registry = self.catalogue.newest().await;
-        let view = self.catalogue.view();
+        let registry = self.store.newest().await;
+        let view = self.store.view();
         let seen = |record: &ScheduleRecord| seen_by(caller, &view, record.schedule.clone().unwrap_or_default());
         Ok(registry.schedules(namespace).map(seen).collect())
     }
 
-    /// Stops a schedule for a while, or has it go on.
+    /// Pauses or resumes a schedule.
     ///
     /// # Errors
     /// `NOT_FOUND`.
     pub async fn pause(&self, caller: &Caller, request: v1::PauseScheduleRequest) -> Result<v1::Schedule, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::PauseScheduleRequest { name, namespace, paused } = request;
-        match self.catalogue.change(caller, Command::PauseSchedule(PauseSchedule { namespace, name, paused })).await? {
+        match self.store.change(caller, Command::PauseSchedule(PauseSchedule { namespace, name, paused })).await? {
             Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),
             _ => Err(unexpected()),
         }
     }
 
-    /// Deletes a schedule. What it has published stays.
+    /// Deletes a schedule. Events that it has published are kept.
     ///
     /// # Errors
     /// `NOT_FOUND`.
     pub async fn delete(&self, caller: &Caller, request: v1::ScheduleRequest) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::ScheduleRequest { name, namespace } = request;
-        self.catalogue.change(caller, Command::DeleteSchedule(DeleteSchedule { namespace, name })).await.map(drop)
+        self.store.change(caller, Command::DeleteSchedule(DeleteSchedule { namespace, name })).await.map(drop)
     }
 
-    /// A schedule, how far it is and when it fires next.
+    /// Returns a schedule with its progress and next firing time.
     ///
     /// # Errors
     /// `NOT_FOUND`.
@@ -111,7 +111,7 @@ impl ScheduleAdmin {
         caller: &Caller,
         request: v1::ScheduleRequest,
     ) -> Result<v1::ScheduleDescription, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let (record, partitions) = self.find(&request).await?;
         let place = place_of(&record, partitions);
         let stats = self.forward.stats(caller, &[place], None, STATS_TIMEOUT).await;
@@ -127,16 +127,16 @@ impl ScheduleAdmin {
             next_ms: next.map(|next| next.0),
             ticks: progress.map(|(ticks, _)| ticks),
             last_ms,
-            schedule: record.schedule.map(|schedule| seen_by(caller, &self.catalogue.view(), schedule)),
+            schedule: record.schedule.map(|schedule| seen_by(caller, &self.store.view(), schedule)),
         })
     }
 
-    /// Publishes a schedule's event now.
+    /// Publishes a schedule's event immediately.
     ///
     /// # Errors
-    /// `NOT_FOUND`, and those of a publish.
+    /// `NOT_FOUND`, and the errors of a publish.
     pub async fn fire(&self, caller: Caller, request: v1::ScheduleRequest) -> Result<v1::Receipt, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let (record, _) = self.find(&request).await?;
         let schedule = record.schedule.unwrap_or_default();
         let mut event = schedule.event.unwrap_or_default();
@@ -148,22 +148,22 @@ impl ScheduleAdmin {
         match published.results.into_iter().next().and_then(|result| result.result) {
             Some(publish_result::Result::Receipt(receipt)) => Ok(receipt),
             Some(publish_result::Result::Error(error)) => Err(error),
-            None => Err(error(ErrorCode::Internal, "the publish has no outcome")),
+            None => Err(error(ErrorCode::Internal, "the publish returned no result")),
         }
     }
 
-    /// What has become of a delayed event. `cancel`: it is not to be delivered, unless it has been.
+    /// Returns the state of a delayed event. `cancel` cancels it, unless it has already been delivered.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, or `NOT_FOUND`.
     pub async fn ticket(&self, caller: &Caller, ask: v1::TicketRequest, cancel: bool) -> Result<v1::Ticket, v1::Error> {
         let v1::TicketRequest { topic, namespace, partition, ticket } = ask;
         if cancel {
-            self.catalogue.check(caller, Permission::Publish, On::Topic(&namespace, &topic))?;
+            self.store.check(caller, Permission::Publish, On::Topic(&namespace, &topic))?;
         }
         let (topic, _, partitions) = self.topic(&namespace, &topic).await?;
         if partition >= partitions {
-            let message = format!("the topic has {partitions} partitions, there is no {partition}");
+            let message = format!("partition {partition} does not exist: the topic's partition count is {partitions}");
             return Err(error(ErrorCode::UnknownPartition, message));
         }
         let ask = AskTicket { topic, partition, ticket, cancel, caller: None };
@@ -175,7 +175,7 @@ impl ScheduleAdmin {
         let v1::ScheduleRequest { name, namespace } = request;
         checks::name("schedule", name)?;
         checks::name("namespace", names::namespace_or_default(namespace))?;
-        let registry = self.catalogue.with(|registry| registry.schedule(namespace, name).is_some()).await?;
+        let registry = self.store.with(|registry| registry.schedule(namespace, name).is_some()).await?;
         let found = registry.schedule(namespace, name);
         let found = found.and_then(|record| Some((record, registry.topic_by_id(TopicId(record.topic))?)));
         let unknown = || error(ErrorCode::NotFound, format!("there is no schedule named {name:?}"));
@@ -185,7 +185,7 @@ impl ScheduleAdmin {
     /// A topic's id, largest event and partitions.
     async fn topic(&self, namespace: &str, name: &str) -> Result<(u32, u32, u32), v1::Error> {
         checks::topic(namespace, name)?;
-        let registry = self.catalogue.with(|registry| registry.topic(namespace, name).is_some()).await?;
+        let registry = self.store.with(|registry| registry.topic(namespace, name).is_some()).await?;
         let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
         let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
         Ok((topic.id, topic.event_bytes_max, topic.partitions))
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn the_event_of_a_schedule_is_for_those_who_may_have_the_events_of_its_topic() {
-        let open = FakeRegistry::founded().catalogue().view();
+        let open = FakeRegistry::founded().store().view();
         let guarded = ClusterView { enforces_access: true, ..ClusterView::clone(&open) };
         let schedule = v1::Schedule { event: Some(v1::Event::default()), ..v1::Schedule::default() };
         let sees = |caller, view| seen_by(&caller, view, schedule.clone()).event.is_some();

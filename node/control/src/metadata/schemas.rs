@@ -1,4 +1,4 @@
-//! Schemas of topics, in no protocol.
+//! The admin API for topic schemas.
 
 use std::sync::Arc;
 
@@ -18,28 +18,28 @@ use weft_proto::v1::{self, Compatibility, ErrorCode, ProtobufSchema, SchemaDefin
 use super::topics::unknown_topic;
 use super::{MetadataStore, unexpected};
 
-/// The schemas of all topics. Cheap to clone.
+/// Manages topic schemas. Cheap to clone.
 ///
-/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method returns `NOT_READY` until this node has caught up with its cluster. Clients then try another node.
 #[derive(Clone)]
 pub struct SchemaAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     host: Arc<dyn Host>,
     /// Held while two schemas are compared.
     comparing: Arc<Mutex<()>>,
 }
 
 impl SchemaAdmin {
-    /// Of this node.
-    pub fn new(catalogue: MetadataStore, host: Arc<dyn Host>) -> SchemaAdmin {
-        SchemaAdmin { catalogue, host, comparing: Arc::default() }
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, host: Arc<dyn Host>) -> SchemaAdmin {
+        SchemaAdmin { store, host, comparing: Arc::default() }
     }
 
-    /// Gives a topic a schema, or a new version of it.
+    /// Sets a topic's schema, or adds a version.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: it is none. `SCHEMA_MISMATCH`: it does not go with the version before. `FAILED_PRECONDITION`: that
-    /// version is not the newest any more.
+    /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with the previous version.
+    /// `FAILED_PRECONDITION` if another version was added concurrently.
     pub async fn set(&self, caller: &Caller, request: v1::SetSchemaRequest) -> Result<v1::Schema, v1::Error> {
         let v1::SetSchemaRequest { topic, namespace, definition, compatibility } = request;
         let (topic, record) = self.find(&namespace, &topic).await?;
@@ -49,20 +49,20 @@ impl SchemaAdmin {
         let after = newest.as_ref().map_or(0, |newest| newest.id);
         self.judge(definition.clone(), newest, rule).await?;
         let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
-        let Outcome::Schema(record) = self.catalogue.change(caller, Command::SetSchema(set)).await? else {
+        let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
             return Err(unexpected());
         };
         record.versions.last().map(|newest| described(&topic, &record, newest)).ok_or_else(unexpected)
     }
 
-    /// The newest schemas of a namespace, by topic, without their definitions.
+    /// Lists the latest schema of each topic in a namespace, without definitions.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: that is no namespace.
+    /// `INVALID_ARGUMENT` if the namespace name is invalid.
     pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Schema>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::name("namespace", names::namespace_or_default(namespace))?;
-        let registry = self.catalogue.newest().await;
+        let registry = self.store.newest().await;
         let schemas = registry.topics(namespace).filter_map(|topic| {
             let record = registry.schema_of(TopicId(topic.id))?;
             let schema = described(topic, record, record.versions.last()?);
@@ -71,7 +71,7 @@ impl SchemaAdmin {
         Ok(schemas.collect())
     }
 
-    /// A version of a topic's schema; 0: the newest.
+    /// Returns a version of a topic's schema. Version 0 means the latest.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` or `NOT_FOUND`.
@@ -84,7 +84,11 @@ impl SchemaAdmin {
         let found = found.map(|found| described(&topic, &record, found));
         found.ok_or_else(|| {
             let known: Vec<String> = record.versions.iter().map(|it| it.version.to_string()).collect();
-            let message = format!("the schema of {} has no version {version}; known: {}", topic.name, known.join(", "));
+            let message = format!(
+                "the schema of {} has no version {version}; available versions: {}",
+                topic.name,
+                known.join(", ")
+            );
             error(ErrorCode::NotFound, message)
         })
     }
@@ -96,13 +100,14 @@ impl SchemaAdmin {
     pub async fn delete(&self, caller: &Caller, request: v1::DeleteSchemaRequest) -> Result<(), v1::Error> {
         let (topic, record) = self.find(&request.namespace, &request.topic).await?;
         record.ok_or_else(|| none(&topic))?;
-        self.catalogue.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
+        self.store.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
     }
 
-    /// Whether a topic would take an event or a schema; answers with the version that says so, 0 if there is none.
+    /// Validates an event or a new schema against a topic's latest schema. Returns that schema's version, or 0 if there is
+    /// none.
     ///
     /// # Errors
-    /// `SCHEMA_MISMATCH`, and those of `set`.
+    /// `SCHEMA_MISMATCH`, and the errors of `set`.
     pub async fn check(&self, request: v1::CheckSchemaRequest) -> Result<u32, v1::Error> {
         let v1::CheckSchemaRequest { topic, namespace, what, compatibility } = request;
         let (_, record) = self.find(&namespace, &topic).await?;
@@ -120,7 +125,12 @@ impl SchemaAdmin {
                 };
                 self.host.run_blocking(checked).await?;
             }
-            None => return Err(error(ErrorCode::InvalidArgument, "the request has no event and no schema to check")),
+            None => {
+                return Err(error(
+                    ErrorCode::InvalidArgument,
+                    "the request contains neither an event nor a schema to check",
+                ));
+            }
         }
         Ok(version)
     }
@@ -143,9 +153,9 @@ impl SchemaAdmin {
 
     /// A topic and its schema, as new as the registry's leader has them.
     async fn find(&self, namespace: &str, name: &str) -> Result<(TopicRecord, Option<SchemaRecord>), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::topic(namespace, name)?;
-        let registry = self.catalogue.newest().await;
+        let registry = self.store.newest().await;
         let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
         Ok((topic.clone(), registry.schema_of(TopicId(topic.id)).cloned()))
     }

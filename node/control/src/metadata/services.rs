@@ -1,4 +1,4 @@
-//! Users' services and their instances, as clients register and look them up, in no protocol.
+//! The admin API for services and their instances.
 
 mod describe;
 mod descriptors;
@@ -21,14 +21,14 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 use super::{MetadataStore, unexpected};
 use crate::instances::InstanceManager;
 
-/// Instances and their home nodes.
+/// The instance operations that [`ServiceAdmin`] needs.
 pub trait InstanceBackend: Send + Sync + 'static {
     /// Registers an instance; this node becomes its home.
     fn register<'a>(&'a self, caller: &'a Caller, put: PutInstance)
     -> BoxFuture<'a, Result<InstanceRecord, v1::Error>>;
-    /// Keeps a lease; its time in milliseconds.
+    /// Renews a lease and returns its duration in milliseconds.
     fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<u32, v1::Error>>;
-    /// Takes an instance out.
+    /// Deregisters an instance.
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>>;
 }
 
@@ -50,83 +50,82 @@ impl InstanceBackend for InstanceManager {
     }
 }
 
-/// All services, and the instances whose home this node is. Cheap to clone.
+/// Manages services and their instances. Cheap to clone.
 ///
-/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method returns `NOT_READY` until this node has caught up with its cluster. Clients then try another node.
 #[derive(Clone)]
 pub struct ServiceAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     instances: Arc<dyn InstanceBackend>,
 }
 
 impl ServiceAdmin {
-    /// Of this node.
-    pub fn new(catalogue: MetadataStore, instances: Arc<dyn InstanceBackend>) -> ServiceAdmin {
-        ServiceAdmin { catalogue, instances }
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, instances: Arc<dyn InstanceBackend>) -> ServiceAdmin {
+        ServiceAdmin { store, instances }
     }
 
-    /// Registers an instance, or changes its settings; this node becomes its home.
+    /// Registers an instance or updates its settings. This node becomes its home.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, or as the registry refuses it.
+    /// `INVALID_ARGUMENT`, and the registry's rejections.
     pub async fn register(
         &self,
         caller: &Caller,
         request: v1::RegisterInstanceRequest,
     ) -> Result<v1::RegisterInstanceResponse, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let put = checks::register_instance(request)?;
-        self.catalogue.check(caller, Permission::Register, On::Service(&put.namespace, &put.service))?;
+        self.store.check(caller, Permission::Register, On::Service(&put.namespace, &put.service))?;
         let record = self.instances.register(caller, put).await?;
-        let home = self.catalogue.view().name_of(NodeId(record.home));
+        let home = self.store.view().name_of(NodeId(record.home));
         let InstanceRecord { id, ttl_ms, healthy, reason, .. } = record;
         Ok(v1::RegisterInstanceResponse { instance: id, home, ttl_ms, healthy, reason })
     }
 
-    /// Keeps an instance's lease; its time in milliseconds.
+    /// Renews an instance's lease and returns its duration in milliseconds.
     ///
     /// # Errors
-    /// `NOT_FOUND`: it is registered no more.
+    /// `NOT_FOUND` if the instance is no longer registered.
     pub async fn renew(&self, caller: &Caller, id: InstanceId) -> Result<u32, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         self.check_instance(caller, id).await?;
         self.instances.renew(caller, id).await
     }
 
-    /// Takes an instance out, by its id or by its address.
+    /// Deregisters an instance by ID or address.
     ///
     /// # Errors
-    /// `NOT_FOUND` or `UNKNOWN_SERVICE`: there is none.
+    /// `NOT_FOUND` or `UNKNOWN_SERVICE` if it does not exist.
     pub async fn deregister(&self, caller: &Caller, request: v1::DeregisterInstanceRequest) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::deregister_instance(&request)?;
         let v1::DeregisterInstanceRequest { instance, service, namespace, address } = request;
         if instance != 0 {
             self.check_instance(caller, InstanceId(instance)).await?;
             return self.instances.deregister(caller, InstanceId(instance)).await;
         }
-        let registry = self.catalogue.read().await?;
+        let registry = self.store.read().await?;
         let known = registry.service(&namespace, &service).ok_or_else(|| unknown_service(&namespace, &service))?;
-        self.catalogue.check(caller, Permission::Register, On::Service(&namespace, &known.record().name))?;
+        self.store.check(caller, Permission::Register, On::Service(&namespace, &known.record().name))?;
         let missing = || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
         self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
     }
 
-    /// Sets how calls of a service are balanced, which methods may run more than once for one call, where calls have their key,
-    /// which requests an HTTP service takes, and what a gRPC service says of itself.
+    /// Sets a service's load-balancing policy, idempotent methods, call keys, timeout, HTTP routes or gRPC descriptors.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, or as the registry refuses it.
+    /// `INVALID_ARGUMENT`, and the registry's rejections.
     pub async fn configure(
         &self,
         caller: &Caller,
         request: v1::ConfigureServiceRequest,
     ) -> Result<v1::Service, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let request = checks::configure_service(request)?;
         let descriptors = match request.set_descriptors {
             true => {
-                let registry = self.catalogue.newest().await;
+                let registry = self.store.newest().await;
                 descriptors::checked(&request.descriptors, registry.service(&request.namespace, &request.service))?
             }
             false => Bytes::new(),
@@ -145,20 +144,20 @@ impl ServiceAdmin {
             set_descriptors: request.set_descriptors,
             timeout_ms: request.timeout_ms,
         };
-        let Outcome::Service(record) = self.catalogue.change(caller, Command::ConfigureService(command)).await? else {
+        let Outcome::Service(record) = self.store.change(caller, Command::ConfigureService(command)).await? else {
             return Err(unexpected());
         };
-        let view = self.catalogue.view();
+        let view = self.store.view();
         let known = view.registry.service(&record.namespace, &record.name);
         Ok(describe::service(&view, &record, known))
     }
 
-    /// The services of a namespace, by name; with `*` those of all.
+    /// Lists a namespace's services, sorted by name. `*` means all namespaces.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: that is no namespace.
+    /// `INVALID_ARGUMENT` if the namespace name is invalid.
     pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Service>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let all = namespace == names::ALL_NAMESPACES;
         if !all {
             checks::name("namespace", names::namespace_or_default(namespace))?;
@@ -171,12 +170,12 @@ impl ServiceAdmin {
         })
     }
 
-    /// A service with its instances, by its name or by one of its gRPC service names.
+    /// Returns a service with its instances, looked up by its name or one of its gRPC service names.
     ///
     /// # Errors
     /// `UNKNOWN_SERVICE`.
     pub async fn describe(&self, namespace: &str, service: &str) -> Result<v1::ServiceDescription, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         checks::service(namespace, service)?;
         let view = self.newest().await;
         let registry = &view.registry;
@@ -184,32 +183,32 @@ impl ServiceAdmin {
         Ok(describe::description(&view, known.ok_or_else(|| unknown_service(namespace, service))?))
     }
 
-    /// The descriptors that a service of this name is registered with.
+    /// Returns the protobuf descriptors registered for a service.
     ///
     /// # Errors
-    /// `caller` may not call it; `UNKNOWN_SERVICE`.
+    /// `UNKNOWN_SERVICE`, or an authorization error if `caller` cannot call the service.
     pub fn descriptors(&self, caller: &Caller, namespace: &str, name: &str) -> Result<bytes::Bytes, v1::Error> {
-        self.catalogue.check(caller, Permission::Call, On::Service(namespace, name))?;
-        let view = self.catalogue.view();
+        self.store.check(caller, Permission::Call, On::Service(namespace, name))?;
+        let view = self.store.view();
         let known = view.registry.service(namespace, name).ok_or_else(|| unknown_service(namespace, name))?;
         Ok(known.record().descriptors.clone())
     }
 
     /// Refuses a caller who may not register instances of the service that this one is of.
     async fn check_instance(&self, caller: &Caller, id: InstanceId) -> Result<(), v1::Error> {
-        if !self.catalogue.view().enforces_access {
+        if !self.store.view().enforces_access {
             return Ok(());
         }
-        let registry = self.catalogue.with(|registry| registry.instance(id).is_some()).await?;
-        let missing = || error(ErrorCode::NotFound, format!("no instance has the id {id}"));
+        let registry = self.store.with(|registry| registry.instance(id).is_some()).await?;
+        let missing = || error(ErrorCode::NotFound, format!("no instance has the ID {id}"));
         let InstanceRecord { namespace, service, .. } = &**registry.instance(id).ok_or_else(missing)?;
-        self.catalogue.check(caller, Permission::Register, On::Service(namespace, service))
+        self.store.check(caller, Permission::Register, On::Service(namespace, service))
     }
 
     /// The newest registry that can be had, with this node's view of the members.
     async fn newest(&self) -> ClusterView {
-        let registry = self.catalogue.newest().await;
-        ClusterView { registry, ..ClusterView::clone(&self.catalogue.view()) }
+        let registry = self.store.newest().await;
+        ClusterView { registry, ..ClusterView::clone(&self.store.view()) }
     }
 }
 

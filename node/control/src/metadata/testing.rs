@@ -1,4 +1,4 @@
-//! A registry of one process, and its services over a pipe.
+//! Test fixtures: an in-process registry, and gRPC services over an in-memory connection.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl FakeRegistry {
         fake
     }
 
-    pub fn catalogue(self: &Arc<FakeRegistry>) -> MetadataStore {
+    pub fn store(self: &Arc<FakeRegistry>) -> MetadataStore {
         MetadataStore::new(self.clone(), self.view.subscribe())
     }
 
@@ -153,5 +153,5 @@ where
         let near = near.take().ok_or_else(|| std::io::Error::other("connected once"));
         async move { near.map(TokioIo::new) }
     });
-    Endpoint::from_static("http://n1").connect_with_connector(connector).await.expect("the door is open")
+    Endpoint::from_static("http://n1").connect_with_connector(connector).await.expect("the server is listening")
 }

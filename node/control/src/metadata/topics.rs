@@ -1,4 +1,4 @@
-//! Topics and their groups, as clients create, look at and change them, in no protocol.
+//! The admin API for topics and their consumer groups.
 
 mod groups;
 mod seek;
@@ -35,16 +35,16 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(20);
 
 type Stats = BTreeMap<u32, PartitionStat>;
 
-/// Who owns partitions.
+/// Requests to the leaders (owners) of partitions.
 pub trait PartitionOwners: Send + Sync + 'static {
-    /// What they say of partitions; those that do not answer are left out.
+    /// Returns statistics of partitions, omitting those whose leader does not respond.
     fn stats<'a>(
         &'a self,
         caller: &'a Caller,
         partitions: &'a [PartitionId],
         timeout: Duration,
     ) -> BoxFuture<'a, Vec<PartitionStat>>;
-    /// Settles events of a group at the owner of their partition; returns how many that has changed.
+    /// Settles events of a group at their partition's leader. Returns the number of events affected.
     fn settle<'a>(
         &'a self,
         caller: &'a Caller,
@@ -81,19 +81,19 @@ impl PartitionOwners for Forwarder {
     }
 }
 
-/// All topics and groups. Cheap to clone.
+/// Manages topics and consumer groups. Cheap to clone.
 ///
-/// Each method is `NOT_READY` while this node does not know its cluster: its client goes on to another one.
+/// Every method returns `NOT_READY` until this node has caught up with its cluster. Clients then try another node.
 #[derive(Clone)]
 pub struct TopicAdmin {
-    catalogue: MetadataStore,
+    store: MetadataStore,
     owners: Arc<dyn PartitionOwners>,
 }
 
 impl TopicAdmin {
-    /// Of this node.
-    pub fn new(catalogue: MetadataStore, owners: Arc<dyn PartitionOwners>) -> TopicAdmin {
-        TopicAdmin { catalogue, owners }
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, owners: Arc<dyn PartitionOwners>) -> TopicAdmin {
+        TopicAdmin { store, owners }
     }
 
     /// Creates a topic.
@@ -101,7 +101,7 @@ impl TopicAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT` or `TOPIC_EXISTS`.
     pub async fn create(&self, caller: &Caller, request: v1::CreateTopicRequest) -> Result<v1::Topic, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let request = checks::create_topic(request)?;
         let v1::CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention } =
             request;
@@ -115,7 +115,7 @@ impl TopicAdmin {
             ..CreateTopic::default()
         };
         let command = Command::CreateTopic(create);
-        let Outcome::Topic(record) = self.catalogue.change(caller, command).await? else { return Err(unexpected()) };
+        let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
         self.await_owners(caller, &record).await;
         Ok(topic(&record))
     }
@@ -125,12 +125,12 @@ impl TopicAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn configure(&self, caller: &Caller, request: v1::ConfigureTopicRequest) -> Result<v1::Topic, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention } = request;
         checks::topic(&namespace, &name)?;
         let change = ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention };
         let command = Command::ConfigureTopic(change);
-        let Outcome::Topic(record) = self.catalogue.change(caller, command).await? else { return Err(unexpected()) };
+        let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
         if event_bytes_max.is_some() {
             // Clients do not send again what an owner has refused as too large.
             self.await_owners(caller, &record).await;
@@ -143,23 +143,23 @@ impl TopicAdmin {
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn delete(&self, caller: &Caller, request: v1::DeleteTopicRequest) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::DeleteTopicRequest { name, namespace } = request;
         checks::topic(&namespace, &name)?;
-        self.catalogue.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
+        self.store.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
     }
 
-    /// The topics of a namespace, by name; with `*` those of all, by id.
+    /// Lists a namespace's topics, sorted by name. `*` lists those of all namespaces, sorted by ID.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: that is no namespace.
+    /// `INVALID_ARGUMENT` if the namespace name is invalid.
     pub async fn list(&self, namespace: &str) -> Result<Vec<v1::Topic>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         if namespace == names::ALL_NAMESPACES {
-            return Ok(self.catalogue.newest().await.topics_all().map(topic).collect());
+            return Ok(self.store.newest().await.topics_all().map(topic).collect());
         }
         checks::name("namespace", names::namespace_or_default(namespace))?;
-        Ok(self.catalogue.newest().await.topics(namespace).map(topic).collect())
+        Ok(self.store.newest().await.topics(namespace).map(topic).collect())
     }
 
     /// Waits until the owners serve the partitions, and take events as large as the topic has, so that a publish that
@@ -179,11 +179,11 @@ impl TopicAdmin {
             }
         };
         if tokio::time::timeout(SETTLE_TIMEOUT, asked).await.is_err() {
-            tracing::warn!(topic = record.name, "not all owners of the topic's partitions know of it yet");
+            tracing::warn!(topic = record.name, "some partition leaders have not applied the topic's settings yet");
         }
     }
 
-    /// A topic, where its partitions are, and who takes its events.
+    /// Returns a topic with its partitions, consumer groups and observers.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
@@ -192,11 +192,11 @@ impl TopicAdmin {
         caller: &Caller,
         request: v1::DescribeTopicRequest,
     ) -> Result<v1::TopicDescription, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::DescribeTopicRequest { name, namespace } = request;
         checks::topic(&namespace, &name)?;
-        let view = self.catalogue.view();
-        let registry = self.catalogue.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
+        let view = self.store.view();
+        let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
         let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
         let stats = self.stats(caller, record).await;
         let described = partitions(record).into_iter().map(|id| partition(&view, id, stats.get(&id.index)));
@@ -211,8 +211,7 @@ impl TopicAdmin {
         })
     }
 
-    /// What the owners of these topics' partitions say, as far as they answer. Of many partitions only the first
-    /// `TOTALS_OF_MAX` are asked for.
+    /// Returns statistics of the topics' partitions from the leaders that respond. Only the first 4,096 partitions are queried.
     pub async fn totals(&self, caller: &Caller, topics: &[v1::Topic]) -> Vec<PartitionStat> {
         let of_topic = |topic: &v1::Topic| {
             let id = TopicId(topic.id);

@@ -1,4 +1,4 @@
-//! Connections to webhooks, as hyper's client wants them.
+//! The connector that hyper's client uses for webhooks.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ impl Connector {
         let Connection { io, remote } = self.host.connect_to(&address).await?;
         // A name may lead anywhere, and elsewhere each time: what counts is where the connection has come to.
         if !self.local && is_local(remote) {
-            return Err(format!("{remote} is local to this machine, and handlers.webhook_local is false"));
+            return Err(format!("{remote} is a loopback or link-local address, but handlers.webhook_local is false"));
         }
         if !tls {
             return Ok(TokioIo::new(OpenConnection::new(io, ())));
@@ -61,10 +61,10 @@ impl Connector {
     }
 }
 
-/// Who may sign the certificates of webhooks: those in `tls_ca`, a PEM file, or, if it is empty, whom this machine trusts.
+/// Loads the CAs trusted for webhooks from the PEM file `tls_ca`, or from the system's trust store if the path is empty.
 ///
 /// # Errors
-/// One sentence with the key to look at.
+/// Returns a message that names `handlers.webhook_tls_ca` if they cannot be loaded.
 pub fn roots(host: &dyn Host, tls_ca: &Path) -> Result<RootCertStore, String> {
     let roots = match tls_ca.as_os_str().is_empty() {
         true => weft_tls::system_roots(),

@@ -1,4 +1,4 @@
-//! Handlers that are webhooks: each event is a CloudEvent that is posted to a URL, and the answer's status says what became of it.
+//! Webhook handlers. Each event is posted to a URL as a CloudEvent, and the response status is its result.
 //!
 //! Source: CloudEvents, HTTP 1.1 Web Hooks for Event Delivery, 1.0.
 
@@ -43,7 +43,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// A connection without requests is closed after this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The way to webhooks. Cheap to clone.
+/// The HTTP client for webhooks. Cheap to clone.
 #[derive(Clone)]
 pub struct WebhookClient {
     client: Client<Connector, Full<Bytes>>,
@@ -54,7 +54,7 @@ pub struct WebhookClient {
 }
 
 impl WebhookClient {
-    /// Those that this node calls.
+    /// Creates a client. It uses `registry` and `caller` to unbind webhooks that return 410.
     pub fn new(
         host: Arc<dyn Host>,
         registry: RegistryHandle,
@@ -86,14 +86,14 @@ impl WebhookClient {
             return Ok(());
         }
         Err(format!(
-            "{address} does not say that it takes events: it has to answer OPTIONS with WebHook-Allowed-Origin: {} and a status \
-             of 2xx, and its status is {}",
+            "{address} failed webhook validation: it must respond to OPTIONS with WebHook-Allowed-Origin: {} and a 2xx \
+             status; the status was {}",
             self.origin,
             answer.status()
         ))
     }
 
-    /// The same for whoever pushes.
+    /// Returns a validator that runs the handshake with this client.
     pub fn asking(&self) -> WebhookValidator {
         let webhooks = self.clone();
         Arc::new(move |url| {
@@ -128,7 +128,10 @@ impl WebhookClient {
             tracing::debug!(address, group, error = error.message, "a webhook is gone, and its binding stays for now");
         }
         // The event stays with its group, and counts no failure.
-        Err(InvokeError { sent: false, reason: format!("{address} is gone (410): its group is pushed no more") })
+        Err(InvokeError {
+            sent: false,
+            reason: format!("{address} is gone (410): unbinding the webhook from its consumer group"),
+        })
     }
 
     async fn exchange(
@@ -143,7 +146,7 @@ impl WebhookClient {
                 let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);
                 Err(InvokeError { sent: !failure.is_connect(), reason: format!("{address}: {why}") })
             }
-            Err(_) => Err(InvokeError { sent: true, reason: format!("{address} has not answered in time") }),
+            Err(_) => Err(InvokeError { sent: true, reason: format!("{address} did not respond before the timeout") }),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What webhooks are sent.
+//! Builds requests to webhooks.
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
@@ -32,7 +32,7 @@ pub(super) fn post(
     trace: &Trace,
 ) -> Result<Request<Full<Bytes>>, String> {
     let one = pushed.events.first().ok_or("there is no event")?;
-    let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be read: {error}"))?;
+    let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
     let delivered = Delivered {
         namespace: &pushed.namespace,
         topic: &pushed.topic,
@@ -61,7 +61,7 @@ pub(super) fn post(
     // Of an event without data hyper would say no length, and many servers answer that with 411 or fail.
     headers.insert(CONTENT_LENGTH, body.len().into());
     let request = Request::post(&handler.service).body(Full::new(body));
-    let mut request = request.map_err(|error| format!("the webhook's URL cannot be used: {error}"))?;
+    let mut request = request.map_err(|error| format!("invalid webhook URL: {error}"))?;
     *request.headers_mut() = headers;
     Ok(request)
 }

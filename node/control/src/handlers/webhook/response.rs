@@ -1,4 +1,4 @@
-//! What the answers of webhooks mean.
+//! Interprets responses from webhooks.
 
 use std::time::Duration;
 
@@ -63,12 +63,12 @@ fn reason(address: &str, head: &Parts, body: &[u8]) -> String {
     if status.is_redirection() {
         let to = shown(&shown_url(text(&head.headers, LOCATION)));
         return format!(
-            "{address} answers {status} to {to}, and redirects are not followed: bind the group to where it is"
+            "{address} returned {status} to {to}, but redirects are not followed: bind the group to the final URL"
         );
     }
     match body.is_empty() {
-        true => format!("{address} answers {status}"),
-        false => format!("{address} answers {status}: {}", shown(&String::from_utf8_lossy(body))),
+        true => format!("{address} returned {status}"),
+        false => format!("{address} returned {status}: {}", shown(&String::from_utf8_lossy(body))),
     }
 }
 
@@ -135,11 +135,11 @@ mod tests {
             assert_eq!((later.verdict(), later.delay_ms), (Verdict::Retry, delay_ms), "{headers:?}");
         }
         for (status, headers, reason) in [
-            (500, vec![("retry-after", "7")], "h:1 answers 500 Internal Server Error: \"no\""),
+            (500, vec![("retry-after", "7")], "h:1 returned 500 Internal Server Error: \"no\""),
             (503, vec![], "503"),
             (429, vec![("retry-after", "soon")], "429"),
             (404, vec![], "404"),
-            (302, vec![("location", "https://b/?key=5ec2e7")], "\"https://b/?(left out)\", and redirects"),
+            (302, vec![("location", "https://b/?key=5ec2e7")], "\"https://b/?(left out)\", but redirects"),
         ] {
             let found = said(status, &headers, "no").expect_err(reason);
             assert!(found.contains(reason), "{found}");

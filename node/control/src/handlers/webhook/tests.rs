@@ -1,4 +1,4 @@
-//! Webhooks of a whole node without its doors: a server on this machine gets the events.
+//! Tests of webhooks on a node without frontends. A local server receives the events.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 

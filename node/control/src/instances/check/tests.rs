@@ -1,4 +1,4 @@
-//! Checks of instances over TCP, HTTP and gRPC.
+//! Tests of TCP, HTTP and gRPC health checks.
 
 use std::sync::Arc;
 

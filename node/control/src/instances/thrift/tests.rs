@@ -1,4 +1,4 @@
-//! What is found out about Thrift instances.
+//! Tests of protocol detection and health checks for Thrift instances.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 

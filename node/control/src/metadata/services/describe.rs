@@ -1,4 +1,4 @@
-//! Records of the registry as clients see them.
+//! Converts service and instance records to their API types.
 
 use weft_cluster::ids::NodeId;
 use weft_cluster::registry::{Service, names};
@@ -53,7 +53,7 @@ fn instance(view: &ClusterView, record: &InstanceRecord) -> v1::Instance {
     let home = view.name_of(NodeId(record.home));
     let reason = match record.healthy {
         true if callable(view, record) => String::new(),
-        true => format!("its home node {home} does not answer"),
+        true => format!("its home node {home} is unreachable"),
         false => record.reason.clone(),
     };
     v1::Instance {

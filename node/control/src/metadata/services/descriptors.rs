@@ -1,4 +1,4 @@
-//! What a gRPC service is registered with, so that its instances need no reflection.
+//! Validates the protobuf descriptors of a gRPC service, which make reflection on its instances unnecessary.
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,21 +16,21 @@ pub(super) fn checked(set: &Bytes, known: Option<&Service>) -> Result<Bytes, Err
     if set.is_empty() {
         return Ok(Bytes::new());
     }
-    let unreadable = |_| invalid("the descriptors are no google.protobuf.FileDescriptorSet".to_owned());
+    let unreadable = |_| invalid("the descriptors are not a valid google.protobuf.FileDescriptorSet".to_owned());
     let mut read = FileDescriptorSet::decode(&set[..]).map_err(unreadable)?;
     for file in &mut read.file {
         file.source_code_info = None;
     }
     let kept = read.encode_to_vec().into();
     let pool = weft_schemas::pool(read.file).map_err(|fault| {
-        invalid(format!("the descriptors cannot be used: {fault}; write them with `protoc --include_imports`"))
+        invalid(format!("the descriptors are invalid: {fault}; generate them with `protoc --include_imports`"))
     })?;
     let services: Vec<String> = pool.services().map(|service| service.full_name().to_owned()).collect();
     let called = known.map(Service::grpc_services).unwrap_or_default();
     // What is wrong with another service the registry says.
     let is_grpc = known.is_some_and(|known| names::is_grpc(&known.record().name));
     if is_grpc && !called.iter().any(|name| services.contains(name)) {
-        return Err(invalid(format!("the descriptors are of {services:?}, and calls name {called:?}")));
+        return Err(invalid(format!("the descriptors define {services:?}, but the service is called as {called:?}")));
     }
     Ok(kept)
 }

@@ -1,4 +1,4 @@
-//! The groups of topics.
+//! The admin API for consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -23,18 +23,18 @@ use super::super::handlers::method;
 use super::{CHANGE_TIMEOUT, Stats, TopicAdmin, unexpected, unknown_topic};
 
 impl TopicAdmin {
-    /// The groups of a topic, or of all topics of a namespace, by topic and name.
+    /// Lists the groups of a topic or a namespace, sorted by topic and name.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn groups(&self, request: v1::ListGroupsRequest) -> Result<Vec<v1::Group>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::ListGroupsRequest { namespace, topic } = request;
         checks::name("namespace", names::namespace_or_default(&namespace))?;
         if !topic.is_empty() {
             checks::topic(&namespace, &topic)?;
         }
-        let registry = self.catalogue.newest().await;
+        let registry = self.store.newest().await;
         let topics: Vec<&TopicRecord> = if topic.is_empty() {
             registry.topics(&namespace).collect()
         } else {
@@ -46,7 +46,7 @@ impl TopicAdmin {
         Ok(topics.iter().flat_map(of).collect())
     }
 
-    /// A group, how far it is, and who consumes from it.
+    /// Returns a group with its cursors and members.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
@@ -55,25 +55,25 @@ impl TopicAdmin {
         caller: &Caller,
         request: v1::DescribeGroupRequest,
     ) -> Result<v1::GroupDescription, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::DescribeGroupRequest { topic, namespace, group } = request;
         check(&namespace, &topic, &group)?;
-        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
         let (record, group) = find(&registry, &namespace, &topic, &group)?;
         let stats = self.stats(caller, record).await;
-        Ok(described_group(&self.catalogue.view(), group, record, &stats))
+        Ok(described_group(&self.store.view(), group, record, &stats))
     }
 
-    /// How events flow through the groups of a topic, or through one.
+    /// Returns flow statistics for one group or all groups of a topic.
     ///
     /// # Errors
-    /// As of `describe_group`.
+    /// As for `describe_group`.
     pub async fn flow(
         &self,
         caller: &Caller,
         request: v1::DescribeFlowRequest,
     ) -> Result<Vec<v1::GroupFlow>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::DescribeFlowRequest { topic, namespace, group, response_ms } = request;
         checks::topic(&namespace, &topic)?;
         let one = (!group.is_empty()).then_some(group);
@@ -82,13 +82,13 @@ impl TopicAdmin {
             Some(group) => find(registry, &namespace, &topic, group).is_ok(),
             None => registry.topic(&namespace, &topic).is_some(),
         };
-        let registry = self.catalogue.with(is_there).await?;
+        let registry = self.store.with(is_there).await?;
         let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
         let groups: Vec<&GroupRecord> = match &one {
             Some(group) => vec![find(&registry, &namespace, &topic, group)?.1],
             None => registry.groups_of(TopicId(record.id)).collect(),
         };
-        let (view, stats) = (self.catalogue.view(), self.stats(caller, record).await);
+        let (view, stats) = (self.store.view(), self.stats(caller, record).await);
         let flow = |group: &GroupRecord| {
             let described = described_group(&view, group, record, &stats);
             let lag = described.cursors.iter().map(|cursor| cursor.lag).sum();
@@ -105,38 +105,41 @@ impl TopicAdmin {
         Ok(groups.into_iter().map(flow).collect())
     }
 
-    /// Deletes a group: where it was is forgotten.
+    /// Deletes a group and its cursors.
     ///
     /// # Errors
-    /// As of `describe_group`.
+    /// As for `describe_group`.
     pub async fn delete_group(&self, caller: &Caller, request: v1::DeleteGroupRequest) -> Result<(), v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::DeleteGroupRequest { topic, namespace, group } = request;
         check(&namespace, &topic, &group)?;
-        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
+        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
         let (record, _) = find(&registry, &namespace, &topic, &group)?;
         let delete = DeleteGroup { topic: record.id, name: group };
-        self.catalogue.change(caller, Command::DeleteGroup(delete)).await.map(drop)
+        self.store.change(caller, Command::DeleteGroup(delete)).await.map(drop)
     }
 
-    /// Creates a group before it has a consumer.
+    /// Creates a group without consumers.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`; `FAILED_PRECONDITION` if there is one of this name.
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`. `FAILED_PRECONDITION` if the group exists.
     pub async fn create_group(&self, caller: &Caller, request: v1::CreateGroupRequest) -> Result<v1::Group, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
         check(&namespace, &topic, &name)?;
         let start = checks::group_start(start)? as u32;
         check_accept(settings.as_ref())?;
-        let registry = self.catalogue.read().await?;
+        let registry = self.store.read().await?;
         let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
         if registry.group(TopicId(record.id), &name).is_some() {
-            let message = format!("topic {topic} has a group {name:?}: it can be configured, and begins where it did");
+            let message = format!(
+                "topic {topic} already has a group {name:?}: configure the group to change its settings; \
+             its start position is unchanged"
+            );
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
         let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0 };
-        match self.catalogue.change(caller, Command::CreateGroup(command)).await? {
+        match self.store.change(caller, Command::CreateGroup(command)).await? {
             Outcome::Group(made) => Ok(group(&made, record)),
             _ => Err(unexpected()),
         }
@@ -145,36 +148,36 @@ impl TopicAdmin {
     /// Changes a group's settings.
     ///
     /// # Errors
-    /// As of `describe_group`.
+    /// As for `describe_group`.
     pub async fn configure_group(
         &self,
         caller: &Caller,
         request: v1::ConfigureGroupRequest,
     ) -> Result<v1::Group, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
         check(&namespace, &topic, &name)?;
         check_accept(settings.as_ref())?;
-        let registry = self.catalogue.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
+        let registry = self.store.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
         let (record, _) = find(&registry, &namespace, &topic, &name)?;
         let command = ConfigureGroup { topic: record.id, name, settings };
-        match self.catalogue.change(caller, Command::ConfigureGroup(command)).await? {
+        match self.store.change(caller, Command::ConfigureGroup(command)).await? {
             Outcome::Group(changed) => Ok(group(&changed, record)),
             _ => Err(unexpected()),
         }
     }
 
-    /// Skips events for a group, or has them given out again. Returns how many that has changed.
+    /// Skips or redelivers events for a group. Returns the number of events affected.
     ///
     /// # Errors
-    /// As of `describe_group`, and those of the owners.
+    /// As for `describe_group`, and errors from the partition leaders.
     pub async fn settle(&self, caller: &Caller, request: v1::SettleEventsRequest) -> Result<u64, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::SettleEventsRequest { topic, namespace, group, .. } = &request;
         check(namespace, topic, group)?;
-        let registry = self.catalogue.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+        let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
         let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.catalogue.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
         let settlement = checks::settle_events(&request, topic.partitions)?;
         let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
         for v1::OffsetRange { partition, first, last, .. } in request.ranges {
@@ -219,7 +222,10 @@ fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
     let accept = accept.map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))?;
     let Some(unwritten) = accept.unwritten() else { return Ok(()) };
     let formats = "application/json, application/msgpack, application/cbor, application/xml or application/protobuf";
-    Err(error(ErrorCode::InvalidArgument, format!("accept: nothing is converted to {unwritten:.64}; use {formats}")))
+    Err(error(
+        ErrorCode::InvalidArgument,
+        format!("accept: conversion to {unwritten:.64} is not supported; use {formats}"),
+    ))
 }
 
 fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {

@@ -1,4 +1,4 @@
-//! A group is told to go on somewhere else.
+//! Moves a consumer group to another position.
 
 use weft_api::error;
 use weft_cluster::access::On;
@@ -14,25 +14,27 @@ use super::{CHANGE_TIMEOUT, TopicAdmin};
 const SEEK_LEVEL: u32 = 2;
 
 impl TopicAdmin {
-    /// Has a group go on at the start, the end, an offset or a time, on one partition or on all. Returns where.
+    /// Moves a group to the start, the end, an offset or a time, on one partition or on all. Returns the new positions.
     ///
     /// # Errors
-    /// As of `describe_group`; `UNKNOWN_PARTITION`; those of the owners: then some partitions may have been changed.
+    /// As for `describe_group`, and `UNKNOWN_PARTITION`. After an error from a partition leader, other partitions may have
+    /// moved.
     pub async fn seek_group(
         &self,
         caller: &Caller,
         request: v1::SeekGroupRequest,
     ) -> Result<Vec<v1::GroupPosition>, v1::Error> {
-        self.catalogue.settled()?;
+        self.store.settled()?;
         let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
         check(namespace, topic, group)?;
-        let registry = self.catalogue.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
+        let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
         registry.knows(SEEK_LEVEL)?;
         let (topic, group) = find(&registry, namespace, topic, group)?;
-        self.catalogue.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
         let (seek, seek_ms) = target(&request)?;
         if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
-            let message = format!("the topic has {} partitions, there is no {index}", topic.partitions);
+            let message =
+                format!("partition {index} does not exist: the topic's partition count is {}", topic.partitions);
             return Err(error(ErrorCode::UnknownPartition, message));
         }
         let partitions = request.partition.map_or(0..topic.partitions, |index| index..index + 1);
