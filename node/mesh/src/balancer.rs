@@ -1,4 +1,4 @@
-//! Which instances a service's calls go to now, and what was seen of each.
+//! The load-balancing pool of each service, and per-instance statistics.
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! The two ends of a body: where it comes from and where it goes. Connections and links have the same two ends,
-//! so that one loop (`pass`) carries any to any, as fast as the receiving end has room.
+//! Sources and sinks of bodies.
+//!
+//! Connections and links implement the same two traits, so one loop (`pass`) relays between any pair with backpressure.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,57 +22,57 @@ pub(super) const KEPT_BYTES_MAX: usize = 64 << 10;
 /// Less than this cannot be said to an instance.
 const LEFT_MIN: Duration = Duration::from_micros(1);
 
-/// A piece of a body.
+/// A part of a body.
 pub enum BodyPart<P: Protocol> {
-    /// Bytes; true: they are the last, and nothing follows.
+    /// Data. The flag is true if it ends the body.
     Data(Bytes, bool),
-    /// The end, with trailers.
+    /// The end of the body, with trailers.
     Trailers(P::Trailers),
-    /// The end.
+    /// The end of the body, without trailers.
     End,
 }
 
-/// Where a body comes from.
+/// The reading end of a body.
 pub trait BodySource<P: Protocol>: Send {
-    /// The next part, until the end. Cancel-safe.
+    /// Returns the next part. Cancel-safe.
     ///
     /// # Errors
-    /// It will not come to its end.
+    /// Fails if the body cannot be completed.
     fn next(&mut self) -> impl Future<Output = Result<BodyPart<P>, CallError>> + Send;
 
-    /// So many bytes have been passed on: as many more may come.
+    /// Releases flow-control credit for `bytes` that have been forwarded.
     fn release(&mut self, bytes: usize);
 
-    /// Takes in what comes while nobody can take parts. Ends only if there will be no more. Cancel-safe.
+    /// Buffers incoming data while the sink is blocked. Resolves only if the body fails. Cancel-safe.
     fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
         pending()
     }
 }
 
-/// Where a body goes.
+/// The writing end of a body.
 pub trait BodySink<P: Protocol>: Send {
-    /// Sends a part; waits for room.
+    /// Sends a part, waiting for capacity.
     ///
     /// # Errors
-    /// The other end takes no more.
+    /// Fails if the receiver accepts no more data.
     fn put(&mut self, part: BodyPart<P>) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// Resolves when there is something to do for this end: an error if it takes no more, else `attend` is due.
+    /// Resolves when `attend` must be called, or with an error if the receiver accepts no more data.
     /// Cancel-safe.
     fn due(&mut self) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// Does what is due. Not cancel-safe.
+    /// Performs the pending work. Not cancel-safe.
     fn attend(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
         async { Ok(()) }
     }
 }
 
-/// Who made the call: where the answer goes.
+/// The client of a call, which receives the response.
 pub trait CallClient<P: Protocol>: BodySink<P> {
-    /// Begins the answer; `end`: there is no body.
+    /// Sends the response headers. `end` means that there is no body.
     fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// Whether a part of the answer has gone out.
+    /// Returns whether any part of the response has been sent.
     fn is_answered(&self) -> bool;
 }
 
@@ -160,7 +161,7 @@ enum End<T> {
     Trailers(T),
 }
 
-/// A request whose head and first bytes are kept, so that it can be sent again.
+/// A request that buffers up to 64 KiB of its body, so that it can be retried.
 pub struct ReplayableRequest<'a, P: Protocol, S> {
     head: &'a P::Request,
     deadline: Option<Instant>,

@@ -1,4 +1,4 @@
-//! Calls that the node itself makes: the request and the answer are in memory.
+//! Calls made by the node itself, with the request and the response in memory.
 
 use std::future::pending;
 
@@ -11,21 +11,21 @@ use super::{CallError, CallProxy, CallSpec, Protocol};
 /// The largest answer that is taken.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// An answer with all of its body.
+/// A complete response.
 pub struct BufferedResponse<P: Protocol> {
-    /// Its head.
+    /// The response headers.
     pub head: P::Response,
-    /// Its body, as the protocol frames it.
+    /// The body, with the protocol's framing.
     pub data: Bytes,
-    /// What came after it.
+    /// The trailers, if any.
     pub trailers: Option<P::Trailers>,
 }
 
 impl<P: Protocol> CallProxy<P> {
-    /// Makes a call whose request is `head` and `body`, as the protocol frames it.
+    /// Makes a call and buffers the response. `body` must have the protocol's framing.
     ///
     /// # Errors
-    /// As of `carry`; TOO_LARGE for an answer over 4 MiB.
+    /// As for [`CallProxy::carry`], and `TOO_LARGE` if the response exceeds 4 MiB.
     pub async fn exchange(
         &self,
         call: &CallSpec<'_>,
@@ -61,7 +61,7 @@ impl<P: Protocol> BodySink<P> for Answer<P> {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
             BodyPart::Data(data, _) if self.data.len() + data.len() > ANSWER_BYTES_MAX => {
-                let message = format!("the answer has more than {ANSWER_BYTES_MAX} bytes");
+                let message = format!("the response exceeds the limit of {ANSWER_BYTES_MAX} bytes");
                 return Err(CallError::refused(ErrorCode::TooLarge, message));
             }
             BodyPart::Data(data, _) => self.data.extend_from_slice(&data),

@@ -1,30 +1,30 @@
-//! A call, as far as anything is decided by it.
+//! The protocol-independent description of a call.
 
 use tokio::time::Instant;
 use weft_cluster::caller::{ANONYMOUS, Caller, Trace};
 
-/// Whom a call is for, and what its client allows. Its head and its body go beside it.
+/// The target and options of a call. Its headers and body are passed separately.
 #[derive(Clone, Debug)]
 pub struct CallSpec<'a> {
-    /// Who asks.
+    /// The caller's identity.
     pub caller: Caller,
-    /// What its client calls itself; empty: it does not say.
+    /// The name that the client reports for itself, or empty.
     pub client: &'a str,
-    /// Where the service is looked up; empty: "default".
+    /// The namespace of the service. Empty means `default`.
     pub namespace: &'a str,
-    /// The service whose instances it is for, by the name that clients call: "shop.Cart".
+    /// The service name that clients call, such as `shop.Cart`.
     pub service: &'a str,
-    /// The method: "Get".
+    /// The method name, such as `Get`.
     pub method: &'a str,
-    /// When its client stops waiting.
+    /// The client's deadline.
     pub deadline: Option<Instant>,
-    /// Its client says that it may run more than once.
+    /// Whether the client marked the call as idempotent.
     pub idempotent: bool,
-    /// It must not run twice, whatever is said of its method: nobody waits for an answer that would tell.
+    /// Whether the call must run at most once even if its method is idempotent, because it has no response.
     pub once: bool,
-    /// By which an instance is chosen where the service is balanced so: `route::key_hash`.
+    /// The `route::key_hash` of the call's key, for keyed load balancing.
     pub key: Option<u64>,
-    /// How often it has gone through Weft before.
+    /// The number of times that the call has already passed through Weft.
     pub hops: u32,
 }
 

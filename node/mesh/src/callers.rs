@@ -1,4 +1,4 @@
-//! Who calls a service, by the names that clients go by: for people who want to see what depends on what.
+//! Counts calls per client name, to show the dependencies between services.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ const NAMES_MAX: usize = 100;
 /// Bytes of a name: as many as a service's may have.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Calls of a service by one client.
+/// The calls from one client to one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallerStats {
-    /// The name that the client goes by.
+    /// The client's name.
     pub caller: String,
-    /// The service, as it is registered.
+    /// The service's registered name.
     pub service: String,
-    /// Its calls since this node started, retries left out.
+    /// Number of calls since this node started, excluding retries.
     pub made: u64,
 }
 

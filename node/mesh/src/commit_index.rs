@@ -1,5 +1,7 @@
-//! How far the registry is. A service that this node does not know may have been registered a moment ago, through another
-//! node: only with all that was committed can it be said that there is none.
+//! Fetches the registry's commit index.
+//!
+//! A service may just have been registered through another node. This node can report it as unknown only after applying
+//! everything committed.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use weft_proto::v1::Error;
 
 type Index = Result<u64, Error>;
 
-/// Asks the registry's leader for the index of the newest committed entry.
+/// Requests the commit index from the registry's leader.
 pub type CommitIndexSource = Arc<dyn Fn() -> BoxFuture<'static, Index> + Send + Sync>;
 
 /// Questions to the leader: one at a time, however many calls wait for an answer.

@@ -1,4 +1,4 @@
-//! Room at an instance that takes one call at a time on each of its connections.
+//! Limits concurrent calls to an instance whose connections carry one call at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,7 +52,10 @@ impl ConcurrencyLimit {
         };
         let _waiting = Waiting::enter(self, shared);
         if self.waiting.load(Ordering::Relaxed) > config.waiting_max {
-            let message = format!("{} calls wait for {endpoint} already: calls.waiting_max", config.waiting_max);
+            let message = format!(
+                "the queue of calls waiting for {endpoint} is full (calls.waiting_max is {})",
+                config.waiting_max
+            );
             return Err(overloaded("calls.waiting_max", config.waiting_max, message));
         }
         match timeout(config.room_timeout, self.places.clone().acquire_owned()).await {
@@ -60,7 +63,8 @@ impl ConcurrencyLimit {
             Err(_) => {
                 let (max, limit, waited) = (self.max, self.limit, config.room_timeout);
                 let message = format!(
-                    "{endpoint} has {max} calls, and none ended within {waited:?}: {limit}, calls.room_timeout"
+                    "{endpoint} is at its limit of concurrent calls ({limit} is {max}), and none finished within {waited:?} \
+                     (calls.room_timeout)"
                 );
                 Err(overloaded(limit, max, message))
             }

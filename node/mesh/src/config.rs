@@ -1,4 +1,4 @@
-//! The `[calls]` table of the configuration.
+//! The `[calls]` section of the configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,75 +11,75 @@ pub(super) const HOPS_MOST: u32 = 99;
 /// The most that `header_bytes_max` may be.
 pub(super) const HEADER_BYTES_MOST: u64 = 128 << 10;
 
-/// How calls of users' services are brought to their instances.
+/// Limits and timeouts for proxying calls to instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CallsConfig {
-    /// How long it may take to open a connection to an instance: its name, TCP, TLS, and the first answer over HTTP/2;
-    /// and to wait for a link to its home node. Nothing else of a call has a limit of its own: its client sets the
-    /// deadline.
+    /// Time limit for connecting to an instance (DNS, TCP, TLS and the first HTTP/2 response), and for waiting for a peer
+    /// connection to its home node. The call itself is limited by the client's deadline or the service's timeout.
     #[serde(with = "humantime_serde")]
     pub connect_timeout: Duration,
-    /// HTTP/2 connections to one instance: more calls than it allows on them wait.
+    /// Maximum number of HTTP/2 connections per instance. Calls beyond their capacity wait.
     pub connections_max: usize,
-    /// Connections to one instance on which it does not read what calls send; they come on top of `connections_max`. When
-    /// one more is needed, the requests that have waited longest to be read are ended.
+    /// Maximum number of connections per instance on which it has stopped reading requests. They do not count towards
+    /// `calls.connections_max`. At the limit, the requests that have waited longest are aborted.
     pub stalled_connections_max: usize,
-    /// Connections to all instances whose home is this node; fewer if `ulimit -n` leaves fewer. Calls that need one more
-    /// wait for it as long as for room on the others.
+    /// Maximum number of connections to all instances whose home is this node. A call that needs another one waits for up to
+    /// `calls.room_timeout`. Reduced if `ulimit -n` is too low.
     pub connections_total_max: u32,
-    /// Connections to one Thrift instance, each with one call at a time: more calls wait.
+    /// Maximum number of connections per Thrift instance. Each carries one call at a time, and further calls wait.
     pub thrift_connections_max: usize,
-    /// Connections to one instance of an HTTP service, each with one request at a time: more requests wait.
+    /// Maximum number of connections per HTTP instance. Each carries one request at a time, and further requests wait.
     pub http_connections_max: usize,
-    /// How long a call waits for room on them; then it is refused.
+    /// How long a call waits for capacity on the connections to an instance before it is rejected.
     #[serde(with = "humantime_serde")]
     pub room_timeout: Duration,
-    /// One more connection is opened when each has so many calls.
+    /// Another HTTP/2 connection to an instance is opened when every existing one has this many calls.
     pub connection_calls: usize,
-    /// Calls that wait for room on the connections to one instance; more are refused. As many may wait at this node for
-    /// any instance of their service.
+    /// Maximum number of calls that wait for capacity on the connections to one instance. Further calls are rejected. The same
+    /// limit applies to calls that wait on this node for any instance of a service.
     pub waiting_max: usize,
-    /// A connection that had no call for this long is closed.
+    /// A connection to an instance is closed after this long without calls.
     #[serde(with = "humantime_serde")]
     pub idle_timeout: Duration,
-    /// An instance that said nothing on a connection for so long is asked for a sign of life; if it gives none for as long
-    /// again, new calls go over other connections.
+    /// A connection to an instance that is silent for this long is pinged. If it stays silent for as long again, new calls use
+    /// other connections.
     #[serde(with = "humantime_serde")]
     pub keepalive_interval: Duration,
-    /// A connection on which an instance said nothing for so long, though it was asked, is closed: its calls end.
+    /// A connection to an instance that is silent for this long despite pings is closed, and its calls fail. More than twice
+    /// `calls.keepalive_interval`.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// The names of instances are looked up again so often; connections that lead elsewhere take no new calls. Those of Thrift
-    /// and HTTP/1 are opened anew for that.
+    /// Interval between DNS lookups of an instance's host name. Connections to outdated addresses get no new calls. Thrift and
+    /// HTTP/1 connections to a host name are reopened at this interval.
     #[serde(with = "humantime_serde")]
     pub resolve_interval: Duration,
-    /// Bytes that an instance may send on one call before they have been passed on.
+    /// Flow-control window of a call: the bytes that an instance can send before the node has forwarded them. 64 KiB to 1 GiB.
     pub stream_window: ByteSize,
-    /// Bytes that all calls may hold of what a client or an instance does not read, beside 64 KiB of each. A call that
-    /// would hold more is ended.
+    /// Memory limit for call data that a client or an instance is not reading, across all calls and not counting 64 KiB per
+    /// call. A call that would exceed it is aborted.
     pub unread_bytes_max: ByteSize,
-    /// The metadata of an instance's answer, and its trailers: bytes of each as HTTP/2 counts them (names, values and 32
-    /// for each entry).
+    /// Maximum size of an instance's response headers, and separately of its trailers, counted as in HTTP/2: names, values and
+    /// 32 bytes per header. 8 KiB to 128 KiB.
     pub header_bytes_max: ByteSize,
-    /// PEM file of the certificates that are trusted to sign those of instances with TLS that bring none of their own;
-    /// empty: none.
+    /// PEM file of the CAs trusted for TLS instances that are registered without a CA of their own. If empty, no CA is trusted
+    /// for them.
     pub tls_ca: PathBuf,
-    /// How often a call is tried at most, on one instance after the other.
+    /// Maximum number of attempts per call, including the first. A retry moves on to the next instance.
     pub attempts_max: u32,
-    /// Of all calls of a service, how many may be repeats of calls that may have run, in percent. Only methods that are
-    /// marked as idempotent are repeated so.
+    /// Retry budget: the percentage of a service's calls that can be retries of calls that may already have run. Only methods
+    /// marked as idempotent are retried in that case.
     pub retry_percent: u32,
-    /// So many of these repeats per second are allowed in any case.
+    /// Number of retries per second that the retry budget always allows, regardless of `calls.retry_percent`.
     pub retry_per_second_min: u32,
-    /// How long a call waits, within its deadline, while no instance of its service can be reached that passes its
-    /// checks: its home node has died and it is to get another, or this node has just started.
+    /// How long a call waits, within its deadline, if no healthy instance is reachable. This covers a node's startup and the
+    /// replacement of a failed home node.
     #[serde(with = "humantime_serde")]
     pub instance_wait: Duration,
-    /// How often one call may come back to Weft, from an instance that is a node or passes its metadata on with calls of
-    /// its own; one more is refused as a loop.
+    /// Maximum number of times that a call can re-enter Weft, through an instance that is itself a node or that forwards the
+    /// call's metadata. A further hop is rejected as a loop.
     pub hops_max: u32,
-    /// An instance that could not be reached is left out for so long, if there are others.
+    /// How long an unreachable instance is excluded from load balancing, if the service has other instances.
     #[serde(with = "humantime_serde")]
     pub instance_backoff: Duration,
 }
@@ -115,10 +115,10 @@ impl Default for CallsConfig {
 }
 
 impl CallsConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         for (key, value) in [
             ("connect_timeout", self.connect_timeout),

@@ -1,29 +1,29 @@
-//! Why a call has no answer of its instance's.
+//! Errors of proxied calls.
 
 use weft_cluster::errors::{error, over};
 use weft_proto::v1::{Error, ErrorCode};
 
-/// Why a call has no answer, or no whole one.
+/// The reason why a call has no complete response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CallError {
-    /// Weft's own refusal or failure.
+    /// Weft rejected the call or failed to proxy it.
     Failed(ProxyFailure),
-    /// The instance has cut the call off, with this code of its protocol.
+    /// The instance reset the call, with this protocol-specific code.
     Reset(u32),
-    /// Whoever made the call takes no answer any more.
+    /// The client cancelled the call or disconnected.
     Gone,
 }
 
-/// A failure of Weft's own.
+/// A failure reported by Weft itself.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProxyFailure {
-    /// What the client is told.
+    /// The error returned to the client.
     pub error: Error,
-    /// Not a byte of the call has come to an instance.
+    /// Whether it is certain that no byte of the call reached an instance, so a retry is safe.
     pub not_sent: bool,
-    /// The instance could not be reached: others should be tried first.
+    /// Whether the instance was unreachable, so others should be tried first.
     pub unreachable: bool,
-    /// There was no link to its home node, or the node did not know of it: the view will say so.
+    /// Whether the home node was unreachable or did not know the instance. The cluster view is then about to change.
     pub homeless: bool,
 }
 
@@ -62,9 +62,9 @@ impl CallError {
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
     }
 
-    /// The deadline has passed.
+    /// Returns the error for an expired deadline.
     pub fn late() -> CallError {
-        let error = error(ErrorCode::Deadline, "the call's deadline passed before its answer had come");
+        let error = error(ErrorCode::Deadline, "the call's deadline passed before the response arrived");
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
     }
 }

@@ -1,4 +1,4 @@
-//! Calls as frames on links: heads are written straight from their fields, bodies are parts of their own that are not copied.
+//! Encodes calls as frames on links. Headers are written directly from their fields, and bodies are not copied.
 
 use std::time::Duration;
 
@@ -206,7 +206,7 @@ pub(super) fn trailers_of<H: Head>(headers: Vec<CallHeader>) -> Result<H, String
 
 fn read<H: Head>(fields: Fields<String, Vec<CallHeader>>) -> Result<H, String> {
     match fields.headers.len() {
-        count if count > HEADERS_MAX => Err(format!("{count} headers are more than {HEADERS_MAX}")),
+        count if count > HEADERS_MAX => Err(format!("{count} headers exceed the limit of {HEADERS_MAX}")),
         _ => H::read(fields),
     }
 }

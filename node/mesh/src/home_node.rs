@@ -1,4 +1,4 @@
-//! The home node's side: calls that other nodes bring for instances whose home is here. They go to no other node.
+//! Serves calls that other nodes forward to this node's instances. They are never forwarded again.
 
 use std::future::pending;
 use std::pin::pin;
@@ -33,7 +33,7 @@ const WHOLE_ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
 type Accepted<P> = (<P as Protocol>::Request, Option<Instant>, Arc<InstanceRecord>, Option<TraceSpan>);
 
 impl<P: Protocol> CallProxy<P> {
-    /// Serves a whole call of another node: a request of the call lane.
+    /// Serves a single-frame call from another node. The result is the encoded response, which may report a failure.
     pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
         let calls = self.clone();
         Box::pin(Stage::Call.of(async move {
@@ -64,12 +64,12 @@ impl<P: Protocol> CallProxy<P> {
         }))
     }
 
-    /// Goes on with a whole call of this node, whose answer from `home` needs a stream.
+    /// Attaches the stream on which `home` sends the response to this node's single-frame call `id`.
     pub fn go_on(&self, home: NodeId, id: u64, stream: LinkStream) {
         self.router.continuations.give(home, id, stream);
     }
 
-    /// Serves a call of another node on its own stream, which began with `head`.
+    /// Serves a call from another node on its own stream, whose first frame was `head`.
     pub async fn serve_stream(&self, head: CallHead, stream: LinkStream) {
         let (source, target) = link_stream::ends(stream, true);
         let mut client = LinkClient::new(target);
@@ -98,7 +98,7 @@ impl<P: Protocol> CallProxy<P> {
             // A box of its own, so that it takes no room in calls that do not wait.
             None => Box::pin(self.router.learn(id, now, deadline)).await.ok_or_else(|| {
                 tracing::debug!(%caller, instance = %id, "a call comes for an instance that is not known here");
-                CallError::homeless(format!("instance {id} is not known at its home node (any more)"))
+                CallError::homeless(format!("instance {id} is unknown to its home node; it may have been deregistered"))
             })?,
         };
         let request = frames::request_of(&mut head);

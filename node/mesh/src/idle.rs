@@ -1,5 +1,4 @@
-//! When connections that carry one call at a time are given up. Their protocols have no pings: only a call finds out whether the
-//! other end is still there.
+//! Expires connections that carry one call at a time. Their protocols have no pings, so only a call can detect a dead peer.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Since when a call waits for its instance alone. A large request takes its client's time; that says nothing of how quick the
-//! instance is.
+//! Measures an instance's latency from the last request byte, so that a slow upload does not count against the instance.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,10 +1,11 @@
-//! Calls: brings a call of a user's service to one of its instances, and the answer back.
+//! The service mesh: load balancing, retries and connection pools for gRPC, Thrift and HTTP calls.
 //!
-//! The client's node chooses the instance and makes the call again where that is honest (P8). An instance at home here
-//! is reached over a connection in its protocol; any other over the link to its home node, which never forwards again.
-//! Bodies are opaque and pass as they come, as fast as the receiving end takes them.
+//! The client's node selects an instance and retries the call if that is safe (P8). It reaches an instance whose home is this
+//! node over a pooled connection, and any other over the link to its home node, which never forwards the call again. Bodies are
+//! opaque and are streamed with backpressure.
 //!
-//! All of that is the same for every [`Protocol`]. What only one of them understands is in its folder.
+//! [`CallRouter`] holds the state that all protocols share. Frontends call a [`CallProxy`] for their [`Protocol`], which is
+//! implemented by [`Http2Pool`], [`Http1Pool`] and [`ThriftPool`].
 
 mod balancer;
 mod body;
@@ -88,45 +89,45 @@ use sampling::Turns;
 /// fails its checks before it passes them again.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// What calls need of the node.
+/// The dependencies of [`CallRouter::new`].
 pub struct MeshParts {
-    /// The world.
+    /// The I/O abstraction.
     pub host: Arc<dyn Host>,
-    /// Where its tasks run.
+    /// Spawns the mesh's tasks.
     pub tasks: Tasks,
-    /// The way to other nodes.
+    /// Connections to other nodes.
     pub links: Links,
-    /// The way to instances.
+    /// Opens connections to instances.
     pub dialer: Dialer,
-    /// Who is there, and who serves what.
+    /// The current members, services and instances.
     pub view: watch::Receiver<Arc<ClusterView>>,
-    /// The way to the registry's leader.
+    /// Fetches the registry's commit index.
     pub newest: CommitIndexSource,
-    /// Settings.
+    /// The `[calls]` settings.
     pub config: CallsConfig,
-    /// `thrift.message_bytes_max`.
+    /// Maximum size of a Thrift message in bytes (`thrift.message_bytes_max`).
     pub thrift_bytes_max: u64,
-    /// How they are seen from outside.
+    /// The label limit and the tracer.
     pub telemetry: Telemetry,
-    /// Told when an instance whose home is here could not be reached, or a connection to it broke. Must not block.
+    /// Called when a connection to a local instance cannot be opened or fails. Must not block.
     pub failed: OnFailed,
-    /// Where a few calls are noted.
+    /// Records a sample of calls for `weft why`.
     pub decisions: DecisionLog,
-    /// Notes calls that their callers may not make.
+    /// Records denied calls.
     pub audit: AuditLog,
 }
 
-/// How the room of the instances is told that one could not be reached.
+/// A callback that reports an unreachable instance and the reason.
 pub type OnFailed = Arc<dyn Fn(InstanceId, &str) + Send + Sync>;
 
-/// Calls in one protocol. Cheap to clone.
+/// Proxies calls of one protocol. Cheap to clone.
 pub struct CallProxy<P: Protocol> {
     router: Arc<CallRouter>,
     /// The connections to instances whose home is here.
     pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
 }
 
-/// What decides about calls, in whatever protocol they are: all choose by the same state and keep the same limits.
+/// The load-balancing state and limits that all protocols share.
 pub struct CallRouter {
     me: NodeId,
     /// `access.mode`.
@@ -150,7 +151,7 @@ pub struct CallRouter {
     started: Instant,
 }
 
-/// What connections need.
+/// The dependencies and limits that all connection pools share.
 pub struct PoolContext {
     dialer: Dialer,
     tasks: Tasks,
@@ -166,7 +167,7 @@ pub struct PoolContext {
 }
 
 impl CallRouter {
-    /// A router that has seen nothing yet.
+    /// Creates a router without statistics.
     pub fn new(parts: MeshParts) -> Arc<CallRouter> {
         let MeshParts {
             host,
@@ -241,7 +242,7 @@ impl<P: Protocol> Clone for CallProxy<P> {
 }
 
 impl<P: Protocol> CallProxy<P> {
-    /// Starts to carry calls as `router` decides.
+    /// Creates a proxy, and starts the task that closes its idle connections.
     pub fn start(router: Arc<CallRouter>) -> CallProxy<P> {
         let tasks = router.shared.tasks.clone();
         let calls = CallProxy { router, pools: Arc::default() };
@@ -249,30 +250,30 @@ impl<P: Protocol> CallProxy<P> {
         calls
     }
 
-    /// What it counts.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &MeshMetrics {
         &self.router.shared.metrics
     }
 
-    /// Who has called the services of a namespace through this node, in whatever protocol; clients without a name left out.
+    /// Returns the named clients that have called a namespace's services through this node, in any protocol.
     pub fn callers(&self, namespace: &str) -> Vec<CallerStats> {
         self.router.rotations.callers(names::namespace_or_default(namespace))
     }
 
-    /// Calls of this node whose answer may still come on a stream of its own.
+    /// Returns the number of single-frame calls whose response may still arrive on its own stream.
     #[cfg(any(test, feature = "testing"))]
     pub fn continuing(&self) -> usize {
         self.router.continuations.count()
     }
 
-    /// The fields that lead to the key of a call in its arguments, where its service says so: see `Service::key_fields`.
+    /// Returns the field path to a call's key in its arguments, if the service defines one. See `Service::key_fields`.
     pub fn key_fields(&self, call: &CallSpec<'_>) -> Option<Vec<i16>> {
         let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service).ok()?;
         service.key_fields(call.service, call.method)
     }
 
-    /// When a call that begins now has taken too long, if its client names no deadline and its service has a timeout.
+    /// Returns the deadline of a call that starts now without one of its own, if the service has a timeout.
     pub fn default_deadline(&self, namespace: &str, service: &str) -> Option<Instant> {
         let timeout_ms = route::service(&self.router.view.borrow(), namespace, service).ok()?.record().timeout_ms;
         (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms.into()))

@@ -1,7 +1,7 @@
-//! The two ends of a call's own stream on a link.
+//! The two halves of a call's own stream on a link.
 //!
-//! Who sends data keeps within the credit that the receiver gives, so that a receiver always takes in what comes:
-//! a client that does not read holds up its own call, never the link.
+//! A sender stays within the receiver's credit, so the receiver can always read what arrives. A client that does not read
+//! blocks only its own call, never the link.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -86,7 +86,7 @@ impl<P: Protocol> LinkSource<P> {
         match self.item().await? {
             Item::Head(head, end) => Ok((head, end)),
             Item::Failure(failure) => Err(failure),
-            Item::Part(_) => Err(broken("the answer began without its head")),
+            Item::Part(_) => Err(broken("the response began without headers")),
         }
     }
 
@@ -113,7 +113,7 @@ impl<P: Protocol> LinkSource<P> {
         match self.receive.next().await {
             Ok(Some(frame)) => {
                 if let Err(reason) = self.take(frame) {
-                    tracing::warn!(reason, "a peer broke the rules of calls");
+                    tracing::warn!(reason, "a peer violated the call protocol");
                     self.items.push_back(Item::Failure(broken(&reason)));
                     self.closed = true;
                 }
@@ -123,23 +123,23 @@ impl<P: Protocol> LinkSource<P> {
     }
 
     fn take(&mut self, frame: Bytes) -> Result<(), String> {
-        let frame = CallFrame::decode(frame).map_err(|error| format!("a call's frame is not readable: {error}"))?;
-        let frame = frame.frame.ok_or("a call's frame is empty")?;
+        let frame = CallFrame::decode(frame).map_err(|error| format!("malformed call frame: {error}"))?;
+        let frame = frame.frame.ok_or("empty call frame")?;
         if let call_frame::Frame::Credit(bytes) = frame {
             let bytes = bytes as usize;
             if self.credit.granted.available_permits() + bytes > WINDOW_BYTES {
-                return Err("more credit than the window".into());
+                return Err("credit exceeds the flow-control window".into());
             }
             self.credit.granted.add_permits(bytes);
             return Ok(());
         }
         if self.ended {
-            return Err("a frame after the end".into());
+            return Err("frame after the end of the stream".into());
         }
         let item = match frame {
             call_frame::Frame::Data(data) if data.is_empty() => return Ok(()),
             call_frame::Frame::Data(data) => {
-                self.window = self.window.checked_sub(data.len()).ok_or("more data than its credit")?;
+                self.window = self.window.checked_sub(data.len()).ok_or("data exceeds the granted credit")?;
                 Item::Part(BodyPart::Data(data, false))
             }
             call_frame::Frame::Trailers(trailers) => {
@@ -171,13 +171,15 @@ impl<P: Protocol> LinkSource<P> {
     fn lost(&self) -> CallError {
         match self.from_client {
             true => CallError::Gone,
-            false => CallError::unknown("the link to the instance's home node was lost before the answer was whole"),
+            false => {
+                CallError::unknown("the link to the instance's home node was lost before the response was complete")
+            }
         }
     }
 }
 
 fn broken(reason: &str) -> CallError {
-    CallError::unknown(format!("the instance's home node broke the rules of calls: {reason}"))
+    CallError::unknown(format!("the instance's home node violated the call protocol: {reason}"))
 }
 
 impl<P: Protocol> BodySource<P> for LinkSource<P> {
@@ -185,7 +187,7 @@ impl<P: Protocol> BodySource<P> for LinkSource<P> {
         match self.item().await? {
             Item::Part(part) => Ok(part),
             Item::Failure(failure) => Err(failure),
-            Item::Head(..) => Err(broken("the answer has two heads")),
+            Item::Head(..) => Err(broken("the response has two sets of headers")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! One attempt at an instance whose home is this node, or was when the call was sent here.
+//! One attempt on an instance whose home is this node, or was when the call was forwarded here.
 
 use weft_proto::internal::v1::InstanceRecord;
 

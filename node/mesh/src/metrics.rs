@@ -1,4 +1,4 @@
-//! What is called, and how it ends.
+//! Metrics of calls and of connections to instances.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -20,12 +20,12 @@ use super::outcome::OK;
 /// Seconds until an answer begins.
 const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 
-/// A service, by the name it is registered under.
+/// The metric labels of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub struct ServiceLabel {
-    /// Its namespace.
+    /// The service's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The service's registered name.
     pub service: String,
 }
 
@@ -77,62 +77,62 @@ impl Times {
     }
 }
 
-/// A code of docs/errors.md.
+/// The metric label for an error code in docs/reference/errors.md.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct CodeLabel {
-    /// Its name.
+    /// The name of the code.
     pub code: String,
 }
 
 /// Metrics of calls. Cheap to clone.
 #[derive(Clone)]
 pub struct MeshMetrics {
-    /// Calls of clients of this node, by service.
+    /// Calls made by clients of this node, by service.
     pub calls: Family<ServiceLabel, Counter>,
     /// Until calls were over, by service and code.
     seconds: Family<OutcomeLabels, Histogram>,
     services: LabelLimiter<ServiceLabel>,
-    /// Calls tried again, by service.
+    /// Retries, by service.
     pub retries: Family<ServiceLabel, Counter>,
-    /// Calls whose client is not kept among its service's callers.
+    /// Calls omitted from caller statistics.
     pub callers_left_out: Counter,
-    /// Calls that Weft itself ended, by code.
+    /// Calls that failed with an error from Weft itself, by code.
     pub failures: Family<CodeLabel, Counter>,
-    /// Calls that their client gave up.
+    /// Calls cancelled by their client.
     pub cancelled: Counter,
     /// Calls reset by their instance.
     pub reset: Counter,
-    /// Answers that broke behind a part of their body, at the instance's home node.
+    /// Responses that failed after part of the body, counted on the instance's home node.
     pub broken: Counter,
-    /// Calls of clients of this node that are not over.
+    /// Calls in flight from clients of this node.
     pub open: Gauge,
-    /// Calls that wait until an instance of their service can be reached.
+    /// Calls waiting for an instance of their service to become reachable.
     pub waiting: Gauge,
-    /// Calls served here for other nodes.
+    /// Calls proxied on behalf of other nodes.
     pub served: Counter,
-    /// Calls served for other nodes that are not over.
+    /// Calls in flight on behalf of other nodes.
     pub served_open: Gauge,
-    /// Whole calls whose answer needed a stream of its own.
+    /// Single-frame calls whose response needed its own stream.
     pub continued: Counter,
-    /// Time until the answer began, as the client's node sees it.
+    /// Seconds until the response headers arrived, measured on the client's node.
     pub head_seconds: Histogram,
-    /// Connections to instances opened.
+    /// Connections opened to instances.
     pub connects: Counter,
-    /// Connections to instances that could not be opened.
+    /// Failed attempts to connect to an instance.
     pub connect_failures: Counter,
-    /// Connections to instances that are open.
+    /// Open connections to instances.
     pub connections_open: Gauge,
-    /// Of these, those on which the instance does not read.
+    /// Open connections on which the instance has stopped reading.
     pub connections_stalled: Gauge,
-    /// Stalled connections whose requests were ended, since others needed the room.
+    /// Stalled connections whose requests were aborted to free capacity.
     pub connections_shed: Counter,
-    /// Calls refused because too many waited for a connection, or for too long.
+    /// Calls rejected because the queue for a connection was full or the wait timed out.
     pub overloaded: Counter,
-    /// Calls refused because the quota of their namespace was used up.
+    /// Calls rejected by their namespace's quota.
     pub over_quota: Counter,
-    /// Calls that wait for room on the connections to their instance.
+    /// Calls waiting for capacity on the connections to their instance.
     pub queued: Gauge,
-    /// Bytes taken from `calls.unread_bytes_max`.
+    /// Bytes counted against `calls.unread_bytes_max`.
     pub unread_bytes: Gauge,
 }
 
@@ -186,87 +186,108 @@ impl MeshMetrics {
         }
     }
 
-    /// Makes them visible under `weft_calls_*`.
+    /// Registers the metrics as `weft_calls_*`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_calls_made", "Calls of clients of this node", self.calls.clone());
-        registry.register("weft_calls_seconds", "Time until a call was over, by outcome", self.seconds.clone());
+        registry.register(
+            "weft_calls_made",
+            "Number of calls made by clients of this node, by service",
+            self.calls.clone(),
+        );
+        registry.register(
+            "weft_calls_seconds",
+            "Duration of calls in seconds, by service and result code",
+            self.seconds.clone(),
+        );
         registry.register(
             "weft_calls_services_left_out",
-            "Services counted as `other`: telemetry.label_sets_max",
+            "Number of services aggregated under the label `other` because of telemetry.label_sets_max",
             self.services.left_out(),
         );
-        registry.register("weft_calls_retries", "Calls tried again", self.retries.clone());
+        registry.register("weft_calls_retries", "Number of call retries, by service", self.retries.clone());
         registry.register(
             "weft_calls_callers_left_out",
-            "Calls whose client has no place among its service's callers",
+            "Number of calls omitted from caller statistics because the service has too many callers or the caller's \
+             name is too long",
             self.callers_left_out.clone(),
         );
-        registry.register("weft_calls_failures", "Calls that Weft itself ended, by code", self.failures.clone());
-        registry.register("weft_calls_cancelled", "Calls that their client gave up", self.cancelled.clone());
-        registry.register("weft_calls_reset", "Calls reset by their instance", self.reset.clone());
+        registry.register(
+            "weft_calls_failures",
+            "Number of calls that failed with an error from Weft itself, by error code",
+            self.failures.clone(),
+        );
+        registry.register("weft_calls_cancelled", "Number of calls cancelled by their client", self.cancelled.clone());
+        registry.register("weft_calls_reset", "Number of calls reset by their instance", self.reset.clone());
         registry.register(
             "weft_calls_broken",
-            "Answers of instances that broke behind a part of their body",
+            "Number of responses from instances that failed after part of the body was forwarded",
             self.broken.clone(),
         );
-        registry.register("weft_calls_open", "Calls that are not over", self.open.clone());
+        registry.register("weft_calls_open", "Number of calls in flight from clients of this node", self.open.clone());
         registry.register(
             "weft_calls_waiting",
-            "Calls that wait until an instance can be reached",
+            "Number of calls waiting for an instance of their service to become reachable",
             self.waiting.clone(),
         );
         registry.register(
             "weft_calls_over_quota",
-            "Calls refused for their namespace's quota",
+            "Number of calls rejected by their namespace's quota",
             self.over_quota.clone(),
         );
-        registry.register("weft_calls_served", "Calls served for other nodes", self.served.clone());
+        registry.register(
+            "weft_calls_served",
+            "Number of calls proxied to instances on behalf of other nodes",
+            self.served.clone(),
+        );
         registry.register(
             "weft_calls_served_open",
-            "Calls served for other nodes that are not over",
+            "Number of calls in flight on behalf of other nodes",
             self.served_open.clone(),
         );
-        registry.register("weft_calls_continued", "Whole calls with a long answer", self.continued.clone());
-        registry.register("weft_calls_head_seconds", "Time until the answer began", self.head_seconds.clone());
-        registry.register("weft_calls_connects", "Connections to instances opened", self.connects.clone());
+        registry.register("weft_calls_continued", "Number of single-frame calls from other nodes whose response was large or slow enough to need its own stream", self.continued.clone());
+        registry.register(
+            "weft_calls_head_seconds",
+            "Time in seconds until the response headers of a call arrived, measured on the client's node",
+            self.head_seconds.clone(),
+        );
+        registry.register("weft_calls_connects", "Number of connections opened to instances", self.connects.clone());
         registry.register(
             "weft_calls_connect_failures",
-            "Connections to instances that could not be opened",
+            "Number of failed attempts to connect to an instance",
             self.connect_failures.clone(),
         );
         registry.register(
             "weft_calls_connections_open",
-            "Connections to instances that are open",
+            "Number of open connections to instances",
             self.connections_open.clone(),
         );
         registry.register(
             "weft_calls_connections_stalled",
-            "Connections on which an instance does not read what calls send",
+            "Number of connections on which the instance has stopped reading requests",
             self.connections_stalled.clone(),
         );
         registry.register(
             "weft_calls_connections_shed",
-            "Stalled connections whose requests were ended to make room for other calls",
+            "Number of stalled connections whose requests were aborted to free capacity for other calls",
             self.connections_shed.clone(),
         );
         registry.register(
             "weft_calls_overloaded",
-            "Calls refused because too many waited for a connection, or for too long",
+            "Number of calls rejected because the queue for a connection was full or the wait exceeded calls.room_timeout",
             self.overloaded.clone(),
         );
         registry.register(
             "weft_calls_queued",
-            "Calls that wait for room on the connections to their instance",
+            "Number of calls waiting for capacity on the connections to their instance",
             self.queued.clone(),
         );
         registry.register(
             "weft_calls_unread_bytes",
-            "Bytes taken from calls.unread_bytes_max",
+            "Bytes of buffered call data counted against calls.unread_bytes_max",
             self.unread_bytes.clone(),
         );
     }
 
-    /// Counts how a call has ended.
+    /// Counts the result of a call.
     pub fn ended(&self, ended: &Result<(), CallError>) {
         match ended {
             Ok(()) => {}
@@ -280,7 +301,7 @@ impl MeshMetrics {
         }
     }
 
-    /// Counts a call that Weft itself has ended.
+    /// Counts a call that failed with an error from Weft itself.
     pub fn failed(&self, code: ErrorCode) {
         self.failures.get_or_create(&CodeLabel { code: reason(code).to_owned() }).inc();
     }

@@ -1,4 +1,4 @@
-//! How a call has ended, for those who count and trace calls: what the instance has said, or why it has said nothing.
+//! The result code and duration of a call, for metrics and traces.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl<'a, C> Told<'a, C> {
         Told { client, code: OK }
     }
 
-    /// How the call has ended: a code of the instance's protocol, or of docs/errors.md.
+    /// How the call has ended: a code of the instance's protocol, or of docs/reference/errors.md.
     pub(super) fn code(&self, ended: &Result<(), CallError>) -> &'static str {
         match ended {
             Ok(()) => self.code,

@@ -1,5 +1,4 @@
-//! What `calls` asks of a protocol. Which instance a call goes to, whether it is made again and how long it may wait is
-//! decided for all of them alike.
+//! The traits that a protocol implements. Instance selection, retries and timeouts are the same for all protocols.
 
 use std::sync::Arc;
 
@@ -10,26 +9,26 @@ use super::PoolContext;
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::failure::CallError;
 
-/// A protocol that calls are carried in: its connections to one instance, and the heads that nobody else understands.
+/// A protocol for calls: its connection pool for one instance, and its header types.
 pub trait Protocol: Sized + Send + Sync + 'static {
-    /// What goes before the body of a request.
+    /// The request headers.
     type Request: Head;
-    /// What goes before the body of an answer.
+    /// The response headers.
     type Response: Head;
-    /// What may come behind a body.
+    /// The trailers that can follow a body.
     type Trailers: Head + Clone;
 
-    /// No connection yet: they are opened when they are needed.
+    /// Creates an empty pool. Connections are opened on demand.
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Self>;
 
-    /// Whether its connections go where the record says.
+    /// Returns whether the pool's endpoint still matches the instance's record.
     fn fits(&self, instance: &InstanceRecord) -> bool;
 
-    /// Sends a request to the instance and passes the answer on to `client`; `on_head` is told when that begins. Both ends
-    /// want to be looked after until it is over: `relay` does so.
+    /// Sends a request to the instance and the response to `client`, and calls `on_head` when the response begins.
+    /// Both ends must be polled until the call ends, which `relay` does.
     ///
     /// # Errors
-    /// Honest about what came to the instance.
+    /// The error must state accurately whether any byte may have reached the instance.
     fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
@@ -37,47 +36,47 @@ pub trait Protocol: Sized + Send + Sync + 'static {
         on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// The regular look at the connections: closes those that are idle, and all of an instance that is not `healthy`.
-    /// What comes back after that may be another process.
+    /// Called periodically. Closes idle connections, or all of them if the instance is not `healthy`,
+    /// because it may come back as another process.
     fn sweep(self: &Arc<Self>, healthy: bool);
 }
 
-/// What goes before a body or behind it. Links carry it in the fields of call.proto.
+/// The headers or trailers of a message, which links carry in the fields of call.proto.
 pub trait Head: Sized + Send + Sync {
-    /// Its fields.
+    /// Returns the fields to encode.
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>>;
 
-    /// What a call with this head is carried in: its home node tells by it who reads the rest.
+    /// Returns the call's protocol, by which the home node selects the proxy.
     fn protocol(&self) -> CallProtocol {
         CallProtocol::Unspecified
     }
 
-    /// Of a request: the same as part of this trace; `None` where the protocol has no place for it.
+    /// Returns a copy of a request with this trace context, or `None` if the protocol cannot carry it.
     fn traced(&self, _trace: &Trace) -> Option<Self> {
         None
     }
 
-    /// Of an answer or its trailers: the code that the instance has ended the call with, if this says so.
+    /// Returns the call's result code, if these response headers or trailers contain it.
     fn code(&self) -> Option<&'static str> {
         None
     }
 
-    /// Reads what a peer has sent.
+    /// Decodes fields received from a peer.
     ///
     /// # Errors
-    /// The peer broke the protocol's rules: one sentence.
+    /// Returns a message if the fields violate the protocol.
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String>;
 }
 
-/// The fields of a head or of trailers. Headers are names with values.
+/// The protocol-independent fields of headers or trailers.
 #[derive(Default)]
 pub struct Fields<T, H> {
-    /// Of a request: what is called.
+    /// The path of a request.
     pub path: T,
-    /// Of a request: whom its client has called.
+    /// The authority of a request.
     pub authority: T,
-    /// Of an answer.
+    /// The status of a response.
     pub status: u32,
-    /// Of all.
+    /// The header names and values.
     pub headers: H,
 }

@@ -1,4 +1,4 @@
-//! One call of a client of this node, from its first try to its outcome.
+//! Proxies one call from a client of this node, from the first attempt to its result.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,11 +57,10 @@ impl Tries {
 }
 
 impl<P: Protocol> CallProxy<P> {
-    /// Brings a call, which begins with `head`, to an instance of its service, and the answer to `client`. Dropped, it
-    /// cancels the call.
+    /// Proxies a call to an instance of its service, and the response to `client`. Dropping the future cancels the call.
     ///
     /// # Errors
-    /// Why there is no answer, or no whole one; `client` may have had a part of it.
+    /// Returns the reason why there is no complete response. `client` may have received part of it.
     pub async fn carry(
         &self,
         call: &CallSpec<'_>,
@@ -111,9 +110,10 @@ impl<P: Protocol> CallProxy<P> {
         };
         match ended {
             // That the last try has not run says nothing of those before it.
-            Err(CallError::Failed(last)) if last.not_sent && tries.sent => {
-                Err(CallError::unknown(format!("a first try may have run; the last one: {}", last.error.message)))
-            }
+            Err(CallError::Failed(last)) if last.not_sent && tries.sent => Err(CallError::unknown(format!(
+                "an earlier attempt may have run; the last attempt failed: {}",
+                last.error.message
+            ))),
             ended => ended,
         }
     }
@@ -265,8 +265,8 @@ impl CallRouter {
             return Ok(());
         }
         let message = format!(
-            "the call has gone through Weft {} times (calls.hops_max is {hops_max}): an instance of {} is a node, or calls \
-             itself",
+            "call loop detected: the hop count is {} (calls.hops_max is {hops_max}); an instance of {} is a Weft node \
+             or calls itself",
             call.hops, call.service,
         );
         Err(CallError::refused(ErrorCode::Loop, message))
@@ -333,7 +333,7 @@ impl CallRouter {
         let config = &self.shared.config;
         let Some(_waiting) = self.wait_in_line() else {
             let max = config.waiting_max;
-            let message = format!("{max} calls wait for an instance already (calls.waiting_max)");
+            let message = format!("the queue of calls waiting for an instance is full (calls.waiting_max is {max})");
             return Err(over(ErrorCode::Overloaded, "calls.waiting_max", max as u64, message));
         };
         let until = Instant::now() + config.instance_wait;
@@ -373,7 +373,7 @@ fn unsure(refusal: Error) -> Error {
     match refusal.retry() {
         Retry::Never => {
             let message =
-                format!("{}, as far as this node knows: the registry's leader does not answer", refusal.message);
+                format!("{}, as far as this node knows: the registry's leader is not responding", refusal.message);
             error(ErrorCode::NotReady, message)
         }
         _ => refusal,

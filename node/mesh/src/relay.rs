@@ -1,6 +1,6 @@
-//! One call between two ends: its request goes up, its answer comes down, both at once.
+//! Relays a call's request and response concurrently.
 //!
-//! Futures come in pinned: moved from hand to hand, each would be in a call's memory several times.
+//! Futures are passed pinned, because each move would add another copy to the call's memory.
 
 use std::future::Future;
 use std::pin::{Pin, pin};

@@ -1,4 +1,4 @@
-//! One attempt at an instance whose home is another node, over the link to it.
+//! One attempt on an instance whose home is another node, over the link to that node.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -127,7 +127,7 @@ impl<P: Protocol> CallProxy<P> {
             Some(call_answer::Answer::Continued(_)) => {
                 let stream = tokio::time::timeout(router.shared.config.connect_timeout, &mut place.stream);
                 let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
-                    return Err(unreadable("its answer was to go on in a stream, and none came"));
+                    return Err(unreadable("the stream for the rest of the response did not arrive"));
                 };
                 let (answer, mut target) = link_stream::ends(stream, false);
                 let mut no_more = NoMore;
@@ -151,7 +151,8 @@ impl<P: Protocol> CallProxy<P> {
         let (answer, mut target) = link_stream::ends(opened, false);
         let left = request.left(Instant::now())?;
         let head = frames::open(InstanceId(member.instance.id), caller, request.head(), left);
-        let lost = |_| CallError::unknown("the link to the instance's home node was lost while the call was sent");
+        let lost =
+            |_| CallError::unknown("the link to the instance's home node was lost while the call was being sent");
         target.say(head).await.map_err(lost)?;
         relay(pin!(pass_and_stay(request, &mut target, false)), pin!(answer.begin()), client, on_head).await
     }
@@ -179,7 +180,7 @@ impl<P: Protocol> BodySource<P> for NoMore {
 }
 
 fn unreadable(reason: &str) -> CallError {
-    CallError::unknown(format!("the answer of the instance's home node is not readable: {reason}"))
+    CallError::unknown(format!("invalid response from the instance's home node: {reason}"))
 }
 
 impl CallRouter {
@@ -189,10 +190,12 @@ impl CallRouter {
         match error {
             LinkError::NotSent(_) => CallError::homeless(format!("there is no link to {}", home())),
             LinkError::Refused(_, why) => {
-                CallError::refused(ErrorCode::Unreachable, format!("{} refused: {why}", home()))
+                CallError::refused(ErrorCode::Unreachable, format!("{} rejected the call: {why}", home()))
             }
             LinkError::TooLarge { .. } => CallError::refused(ErrorCode::TooLarge, error.to_string()),
-            LinkError::Lost(_) => CallError::unknown(format!("the link to {} was lost before the answer", home())),
+            LinkError::Lost(_) => {
+                CallError::unknown(format!("the link to {} was lost before the response arrived", home()))
+            }
             LinkError::Deadline(_) => CallError::late(),
         }
     }

@@ -1,5 +1,5 @@
-//! The calls that are noted for whoever asks why: one of each service now and then, and a few of those that fail. All others pay for
-//! it with a look at a clock's reading that is there already.
+//! Samples calls for `weft why`: one per service at intervals, and some failed ones. Other calls only compare an existing
+//! timestamp.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,15 +43,16 @@ impl CallRouter {
         }
         let (view, member) = (self.view.borrow().clone(), &rotation.members[chosen]);
         let why = match (rotation.members.len(), rotation.service.record().balance()) {
-            (1, _) => "it is the only one that takes calls".to_owned(),
-            (count, Balance::Keyed) if call.key.is_some() => format!("of {count} it is the one for the call's key"),
-            (count, Balance::RoundRobin) => format!("of {count} it was next in turn"),
-            (count, Balance::Random) => format!("one of {count}, by chance"),
-            (count, Balance::Weighted) => format!("one of {count}, by chance and weight"),
-            (count, _) => format!("the less busy one of two, taken by chance from {count}"),
+            (1, _) => "it is the only available instance".to_owned(),
+            (count, Balance::Keyed) if call.key.is_some() => {
+                format!("selected from {count} instances by the call's key")
+            }
+            (count, Balance::RoundRobin) => format!("selected from {count} instances by round robin"),
+            (count, Balance::Random) => format!("selected from {count} instances at random"),
+            (count, Balance::Weighted) => format!("selected from {count} instances at random by weight"),
+            (count, _) => format!("the less loaded of two picked at random from {count} instances"),
         };
-        let text =
-            format!("sends a call to {} by way of {}: {why}", member.instance.address, view.name_of(member.home));
+        let text = format!("sends a call to {} via {}: {why}", member.instance.address, view.name_of(member.home));
         self.note(&view, call, text);
     }
 
@@ -101,9 +102,8 @@ impl<'a> Open<'a> {
         let view = router.view.borrow().clone();
         let address = |id| view.registry.instance(id).map(|instance| instance.address.clone());
         let tried: Vec<String> = self.tries.tried().filter_map(address).collect();
-        let at =
-            if tried.is_empty() { "no instance was tried".into() } else { format!("tried at {}", tried.join(", ")) };
-        router.note(&view, self.call, format!("has no answer for a call: {why}; {at}"));
+        let at = if tried.is_empty() { "no instance was tried".into() } else { format!("tried {}", tried.join(", ")) };
+        router.note(&view, self.call, format!("got no response to a call: {why}; {at}"));
     }
 }
 

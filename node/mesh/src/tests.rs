@@ -1,4 +1,4 @@
-//! Calls in a protocol that is not HTTP/2: they find their instance, are made again and fail by the same rules.
+//! Tests of instance selection, retries and failures with a protocol other than HTTP/2.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -96,7 +96,10 @@ async fn a_few_calls_are_noted_with_where_they_went_and_why() {
     let noted = node.calls.router.decisions.here(&asked, node.id());
     assert!((2..50).contains(&noted.len()), "{noted:?}");
     let (sent, failed) = (&noted[0], &noted[noted.len() - 1]);
-    assert!(sent.method == "Echo" && sent.text.ends_with("by way of n1: of 2 it was next in turn"), "{sent:?}");
+    assert!(
+        sent.method == "Echo" && sent.text.ends_with("via n1: selected from 2 instances by round robin"),
+        "{sent:?}"
+    );
     let tried = |port| failed.text.contains(&address(port).to_string());
     assert!(failed.method == "Vanish" && tried(1) && tried(2), "{failed:?}");
 }

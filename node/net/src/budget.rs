@@ -1,11 +1,11 @@
-//! A budget of bytes that many take from and give back to.
+//! A shared memory budget in bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use prometheus_client::metrics::gauge::Gauge;
 
-/// Bytes that may be taken. Cheap to clone.
+/// A limit on the bytes that its grants can hold in total. Cheap to clone.
 #[derive(Clone)]
 pub struct MemoryBudget {
     bytes_max: i64,
@@ -14,47 +14,47 @@ pub struct MemoryBudget {
     shown: Gauge,
 }
 
-/// Bytes taken from a budget; given back when it drops.
+/// Bytes reserved from a budget, which are released on drop.
 pub struct MemoryGrant {
     budget: MemoryBudget,
     bytes: i64,
 }
 
 impl MemoryBudget {
-    /// A budget of `bytes_max`; `shown` shows what is taken.
+    /// Creates a budget of `bytes_max` bytes. The gauge `shown` reports the reserved bytes.
     pub fn new(bytes_max: u64, shown: Gauge) -> MemoryBudget {
         MemoryBudget { bytes_max: i64::try_from(bytes_max).unwrap_or(i64::MAX), used: Arc::default(), shown }
     }
 
-    /// A grant of nothing yet.
+    /// Returns an empty grant.
     pub fn grant(&self) -> MemoryGrant {
         MemoryGrant { budget: self.clone(), bytes: 0 }
     }
 
-    /// So many bytes, if there are.
+    /// Reserves `bytes`, or returns `None` if they are not available.
     pub fn take(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut grant = self.grant();
         grant.resize(bytes).then_some(grant)
     }
 
-    /// All bytes that there are, taken or not.
+    /// Returns the size of the budget in bytes.
     pub fn bytes_max(&self) -> i64 {
         self.bytes_max
     }
 
-    /// Shows what is taken.
+    /// Returns the gauge of reserved bytes.
     pub fn shown(&self) -> Gauge {
         self.shown.clone()
     }
 
-    /// Bytes that nobody has taken.
+    /// Returns the unreserved bytes.
     pub fn left(&self) -> i64 {
         self.bytes_max - self.used.load(Ordering::Relaxed)
     }
 }
 
 impl MemoryGrant {
-    /// Takes or gives back, so that it holds so many bytes. False if there are not so many: then it stays as it is.
+    /// Resizes the grant to `bytes`. Returns false and leaves it unchanged if they are not available.
     pub fn resize(&mut self, bytes: u64) -> bool {
         let Ok(bytes) = i64::try_from(bytes) else { return false };
         let more = bytes - self.bytes;
@@ -71,18 +71,18 @@ impl MemoryGrant {
         true
     }
 
-    /// Takes so many more, if that leaves a quarter of the budget to others.
+    /// Reserves `bytes` more if a quarter of the budget stays free. Returns whether it did.
     pub fn grow(&mut self, bytes: u64) -> bool {
         let leaves = i64::try_from(bytes).map_or(i64::MIN, |bytes| self.budget.left().saturating_sub(bytes));
         leaves >= self.budget.bytes_max / 4 && self.resize(self.bytes() + bytes)
     }
 
-    /// Bytes that it holds.
+    /// Returns the size of the grant in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes.unsigned_abs()
     }
 
-    /// Where it was taken.
+    /// Returns the budget that the grant belongs to.
     pub fn budget(&self) -> &MemoryBudget {
         &self.budget
     }

@@ -1,4 +1,4 @@
-//! The ends of calls that are HTTP bodies, not streams of a connection.
+//! Adapters between HTTP bodies and the sources and sinks of calls.
 
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
@@ -14,14 +14,14 @@ use weft_host::BoxFuture;
 
 use crate::{BodyPart, BodySink, BodySource, CallClient, CallError, Protocol};
 
-/// A body that a call takes.
+/// An HTTP body as the source of a call's body.
 pub struct HttpBodySource<B: Body> {
     body: B,
     failure: fn(B::Error) -> CallError,
 }
 
 impl<B: Body> HttpBodySource<B> {
-    /// `failure` says what it means when the body breaks.
+    /// Wraps `body`. `failure` converts its errors.
     pub fn new(body: B, failure: fn(B::Error) -> CallError) -> HttpBodySource<B> {
         HttpBodySource { body, failure }
     }
@@ -60,11 +60,11 @@ enum Piece {
 /// What a call has given and nobody has read. The call goes on only while it is read, in the same task: so nobody has to be woken.
 type PieceSlot = Arc<Mutex<Option<Piece>>>;
 
-/// Makes a call by `work`, which answers to the client that it is given. The body that is returned drives it on as it is read, and
-/// cancels it when it is dropped.
+/// Runs the call `work` until its response headers arrive. Reading the returned body drives the call, and dropping it cancels
+/// the call.
 ///
 /// # Errors
-/// `work` has failed before there was an answer.
+/// Returns the error of `work` if it fails before the response begins.
 pub async fn answer<W>(work: impl FnOnce(HttpResponseSink) -> W) -> Result<Response<PendingResponse>, CallError>
 where
     W: Future<Output = Result<(), CallError>> + Send + 'static,
@@ -78,7 +78,7 @@ where
     }
 }
 
-/// Passes an answer on, as fast as it is read.
+/// A sink that passes a response to its reader with backpressure.
 pub struct HttpResponseSink {
     place: PieceSlot,
     answered: bool,
@@ -127,7 +127,7 @@ impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> f
     }
 }
 
-/// A call and what has come of it: the one goes on while the other is waited for.
+/// A response body that drives its call while it is polled.
 pub struct PendingResponse {
     work: Option<BoxFuture<'static, Result<(), CallError>>>,
     place: PieceSlot,
@@ -166,7 +166,7 @@ impl Body for PendingResponse {
                 return Poll::Pending;
             }
             // What has come must not look whole.
-            None => self.failure.take().map(|_| Err("the answer broke off")),
+            None => self.failure.take().map(|_| Err("the response was cut short")),
         })
     }
 }

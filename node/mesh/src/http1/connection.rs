@@ -1,7 +1,7 @@
-//! One connection to an instance, with one request at a time.
+//! One HTTP/1.1 connection to an instance, with one request at a time.
 //!
-//! No task of its own drives it: who waits for something that comes on it does. A task would cost each request two wake-ups of
-//! another thread.
+//! The connection has no task of its own and is driven by the request that waits on it. A task would cost each request two
+//! wake-ups of another thread.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

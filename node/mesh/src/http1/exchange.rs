@@ -1,4 +1,4 @@
-//! One request over a connection to an instance, and what came of it.
+//! One HTTP/1.1 request to an instance, and its result.
 
 use std::error::Error;
 use std::future::pending;
@@ -64,7 +64,7 @@ async fn ask(
         let (head, body) = answer.map_err(|error| failure(&error))?.into_parts();
         probe.passed();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
-            return Err(CallError::unknown("the instance has changed to another protocol unasked"));
+            return Err(CallError::unknown("the instance switched protocols without an upgrade request"));
         }
         let mut answer = Response::new(());
         (*answer.status_mut(), *answer.headers_mut()) = (head.status, head.headers);
@@ -149,16 +149,20 @@ pub(super) fn frame(request: &mut http::Request<()>, ended: bool) {
 pub(super) fn failure(error: &hyper::Error) -> CallError {
     let reason = reason(error);
     match error.is_canceled() {
-        true => {
-            CallError::refused(ErrorCode::Unreachable, format!("the connection to the instance had ended: {reason}"))
-        }
-        false => CallError::unknown(format!("the instance has not answered: {reason}")),
+        true => CallError::refused(
+            ErrorCode::Unreachable,
+            format!("the connection to the instance was already closed: {reason}"),
+        ),
+        false => CallError::unknown(format!("the instance did not respond: {reason}")),
     }
 }
 
 /// An answer that has begun does not come to its end.
 fn broken(error: hyper::Error) -> CallError {
-    CallError::unknown(format!("the connection to the instance broke before its answer was whole: {}", reason(&error)))
+    CallError::unknown(format!(
+        "the connection to the instance failed before the response was complete: {}",
+        reason(&error)
+    ))
 }
 
 /// What is at the bottom of an error.

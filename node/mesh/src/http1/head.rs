@@ -1,4 +1,4 @@
-//! Heads of HTTP requests as links carry them. Answers have the same as those of gRPC.
+//! Encodes HTTP request headers for links. Responses use the same encoding as gRPC.
 
 use http::{Method, Uri};
 use weft_cluster::caller::Trace;
@@ -9,7 +9,7 @@ use crate::protocol::{Fields, Head};
 /// The name of the first header.
 const METHOD: &[u8] = b":method";
 
-/// What goes before the body of a request. Its target is a path; `host` is a header.
+/// The request line and headers of an HTTP request. The target is a path, and `host` is a header.
 #[derive(Debug)]
 pub struct HttpRequest(pub http::Request<()>);
 
@@ -31,10 +31,10 @@ impl Head for HttpRequest {
 
     fn read(mut fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         if fields.headers.first().is_none_or(|first| first.name != METHOD) {
-            return Err("the first header is no :method".into());
+            return Err("the first header is not :method".into());
         }
         let method = Method::from_bytes(&fields.headers.remove(0).value).map_err(|error| format!("method: {error}"))?;
-        let path = Uri::try_from(fields.path).map_err(|error| format!("the path is not good: {error}"))?;
+        let path = Uri::try_from(fields.path).map_err(|error| format!("invalid path: {error}"))?;
         let mut request = http::Request::new(());
         *request.headers_mut() = Head::read(Fields { headers: fields.headers, ..Fields::default() })?;
         (*request.method_mut(), *request.uri_mut()) = (method, path);

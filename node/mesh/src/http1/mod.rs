@@ -1,4 +1,4 @@
-//! HTTP: requests to instances over HTTP/1.1, with one on each connection at a time, and WebSockets.
+//! Proxies HTTP/1.1 requests and WebSockets to instances, with one request per connection at a time.
 
 pub(super) mod bodies;
 mod connection;
@@ -24,25 +24,25 @@ pub use pool::Http1Pool;
 
 use super::CallProxy;
 
-/// The client's deadline, as "1500ms" or "5s"; an instance is told what is left of it.
+/// The header with the client's timeout, such as `1500ms` or `5s`. The instance receives the remaining time.
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
 /// The namespace in which the service is looked up.
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
 /// Requests with the same key go to the same instance, where the service is balanced so.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
 
-/// The service that a request is for.
+/// The service that matches an HTTP request.
 pub struct HttpRoute {
-    /// Its namespace.
+    /// The service's namespace.
     pub namespace: String,
-    /// Its name, "http:shop".
+    /// The service's name, such as `http:shop`.
     pub service: String,
-    /// By which an instance is chosen where the service is balanced so.
+    /// The hash of the request's key, for keyed load balancing.
     pub key: Option<u64>,
 }
 
 impl CallProxy<Http1Pool> {
-    /// The service that takes a request, if one does: see `route::http_service`.
+    /// Returns the service whose route matches a request. See `route::http_service`.
     pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let namespace = text(NAMESPACE).unwrap_or_default();
@@ -59,16 +59,17 @@ impl CallProxy<Http1Pool> {
         })
     }
 
-    /// The same where `find` has found none: the service may have been registered a moment ago, through another node.
+    /// Repeats [`find`](Self::find) after catching up with the registry, in case the service was just registered through
+    /// another node.
     ///
     /// # Errors
-    /// It is not known whether there is one.
+    /// `NOT_READY` if nothing matches and the registry's leader does not respond. `OVERLOADED` if too many calls are waiting.
     pub async fn find_newest(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
         let is_newest = self.router.catch_up(None).await?;
         match self.find(uri, headers) {
             None if !is_newest => {
                 let message =
-                    "no service is known here that takes this request, and the registry's leader does not answer";
+                    "this node knows no service that matches the request, and the registry's leader is not responding";
                 Err(error(ErrorCode::NotReady, message))
             }
             found => Ok(found),

@@ -1,4 +1,4 @@
-//! The connections to one instance: opened when they are needed, closed when idle.
+//! Pools HTTP/1.1 connections to one instance: opened on demand and closed when idle.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::failure::CallError;
 use crate::idle::{Age, Probe};
 use crate::{PoolContext, Protocol};
 
-/// HTTP servers close what is idle after 5 s and less, and would meet the next request with a closed door.
+/// HTTP servers close idle connections after 5 s or less, which would fail the next request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// HTTP: the connections to one instance.
+/// The HTTP/1.1 connections to one instance.
 pub struct Http1Pool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,

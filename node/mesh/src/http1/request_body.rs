@@ -1,4 +1,4 @@
-//! The body of a request on its way to an instance.
+//! The body of an HTTP/1.1 request to an instance.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -74,7 +74,7 @@ impl Body for Sent {
             Some(BodyPart::Trailers(trailers)) => Some(Ok(Frame::trailers(trailers))),
             Some(BodyPart::End) => None,
             // The instance must not take a part for the whole.
-            None => Some(Err("the call is given up")),
+            None => Some(Err("the call was cancelled")),
         })
     }
 

@@ -1,4 +1,4 @@
-//! An HTTP instance.
+//! An HTTP instance for tests.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 

@@ -1,4 +1,4 @@
-//! Requests to instances, over connections of memory.
+//! Tests of HTTP/1.1 requests to instances over in-memory connections.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 

@@ -1,4 +1,4 @@
-//! WebSockets and other protocols that begin as HTTP: once an instance has agreed, the connection carries bytes both ways, which are the bodies of the call.
+//! HTTP upgrades such as WebSockets. Once the instance accepts, the bytes in each direction are the bodies of the call.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The two ends of a body that are HTTP/2 streams.
+//! HTTP/2 streams as sources and sinks of bodies.
 
 use std::future::{Future, pending, poll_fn};
 use std::task::{Context, Poll, ready};
@@ -13,7 +13,7 @@ use super::read_ahead::Ahead;
 use crate::body::{BodyPart, BodySink, BodySource};
 use crate::failure::CallError;
 
-/// The body of an HTTP/2 message that comes in.
+/// The body of an incoming HTTP/2 message.
 pub struct H2Source {
     stream: RecvStream,
     /// What was read ahead.
@@ -26,7 +26,7 @@ pub struct H2Source {
 }
 
 impl H2Source {
-    /// `failure` says what it means when the stream breaks; `unread` is what all calls may hold of what nobody takes.
+    /// Wraps `stream`. `failure` converts its errors, and `unread` limits the data buffered across all calls.
     pub fn new(stream: RecvStream, unread: &MemoryBudget, failure: fn(h2::Error) -> CallError) -> Self {
         H2Source { stream, ahead: Ahead::new(unread), trailers: false, broken: None, failure }
     }

@@ -1,5 +1,5 @@
-//! Opens an HTTP/2 connection to an instance and waits for a first answer, so that no call is sent to what takes
-//! connections and says nothing.
+//! Opens an HTTP/2 connection to an instance and waits for a ping response, so that no call is sent to a server that accepts
+//! connections but never responds.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const FRAME_BYTES_MAX: u32 = 128 << 10;
 const WINDOW_BYTES_MOST: u32 = u32::MAX >> 1;
 /// The largest header block taken from an instance, as it is sent.
 const BLOCK_BYTES_MAX: usize = 256 << 10;
-const BLOCK_RULE: &str = "headers of more than 256 KiB came: calls.header_bytes_max says how many may";
+const BLOCK_RULE: &str = "received more than 256 KiB of headers; see calls.header_bytes_max";
 /// Where h2 cuts headers: of trailers it then passes on what came before, without a sign. One header of a block is not
 /// longer than Huffman's code makes of the whole block (5 bits of it are a byte), or than h2's table of 4 KiB. So what
 /// h2 leaves of headers that it cuts is more than the limit, and is found to be too large.
@@ -30,14 +30,14 @@ const _: () = assert!(BLOCK_BYTES_MAX * 8 / 5 + HEADER_BYTES_MOST as usize + (8 
 /// A connection that is up.
 pub(super) struct Opened {
     pub sender: SendRequest<Bytes>,
-    /// Where it leads.
+    /// The instance's address.
     pub remote: SocketAddr,
     pub connection: h2::client::Connection<MeteredIo, Bytes>,
-    /// Counts the bytes written: they tell whether a call can have been sent.
+    /// Counts written bytes, which show whether a call may have been sent.
     pub stats: Arc<IoStats>,
-    /// Bytes that the instance may send on each stream.
+    /// The receive window of each stream in bytes.
     pub stream_window: u32,
-    /// What it sends.
+    /// The connection's write buffer.
     pub outbox: WriteBuffer,
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> R
 
 async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
     let Connection { io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
-    greet(io, remote, &shared.config).await.map_err(|reason| format!("it does not speak HTTP/2: {reason}"))
+    greet(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
 }
 
 /// The handshake, and a ping that must be answered: only what speaks HTTP/2 does. Its answer comes after the

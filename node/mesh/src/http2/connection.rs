@@ -31,9 +31,9 @@ const RESETS_AT_ONCE: usize = 10;
 pub(super) struct Connection {
     pub sender: SendRequest<Bytes>,
     pub stats: Arc<IoStats>,
-    /// What its calls may send together.
+    /// The send window that the calls share.
     pub window: Arc<SendWindow>,
-    /// Where it leads.
+    /// The instance's address.
     pub remote: SocketAddr,
     calls: AtomicUsize,
     closed: AtomicBool,
@@ -225,7 +225,7 @@ pub(super) async fn run(
                 Effect::Ask if running.set_initial_window_size(stream_window).is_ok() => cx.waker().wake_by_ref(),
                 Effect::Ask => {}
                 Effect::Drain => connection.upgrade().iter().for_each(|it| it.close()),
-                Effect::Close => return Poll::Ready(Err("the instance says nothing any more".into())),
+                Effect::Close => return Poll::Ready(Err("the instance stopped responding".into())),
             }
         }
         turn.sleeps();

@@ -1,8 +1,7 @@
-//! The connections to one instance that take calls, and how many there may be.
+//! The set of HTTP/2 connections to one instance, and its limits.
 //!
-//! An instance that does not read what one call sends takes no data of any call on that connection. Such a connection is
-//! *stalled*: it counts under a limit of its own, so that requests which nobody reads do not use up the connections of all
-//! other calls.
+//! If an instance stops reading one call's data, it eventually accepts no data on that connection. Such a connection is
+//! *stalled*. It counts towards a separate limit, so that unread requests do not use up the connections of other calls.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

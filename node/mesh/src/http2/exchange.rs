@@ -1,4 +1,4 @@
-//! One call over a connection to an instance, and what came of it.
+//! One gRPC call to an instance, and its result.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -73,8 +73,8 @@ fn not_taken(error: h2::Error) -> CallError {
     if error.is_io() || error.is_go_away() {
         return CallError::refused(
             ErrorCode::Unreachable,
-            format!("the connection to the instance has ended: {error}"),
+            format!("the connection to the instance was closed: {error}"),
         );
     }
-    CallError::refused(ErrorCode::Internal, format!("the call cannot be sent on: {error}"))
+    CallError::refused(ErrorCode::Internal, format!("the call cannot be forwarded: {error}"))
 }

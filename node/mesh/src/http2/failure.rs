@@ -1,4 +1,4 @@
-//! What it means that an HTTP/2 stream broke.
+//! Maps HTTP/2 stream errors to call errors.
 
 use h2::Reason;
 use weft_proto::v1::ErrorCode;
@@ -14,7 +14,7 @@ pub(crate) fn of_client(_: h2::Error) -> CallError {
 pub(crate) fn of_instance(error: h2::Error) -> CallError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         // RFC 9113 §6.8 and §8.7: streams above the last one named by GOAWAY, and refused ones, were not processed.
-        return CallError::refused(ErrorCode::Unreachable, format!("the instance did not take the call: {error}"));
+        return CallError::refused(ErrorCode::Unreachable, format!("the instance did not accept the call: {error}"));
     }
     of_answer(error)
 }
@@ -27,9 +27,9 @@ pub(crate) fn of_answer(error: h2::Error) -> CallError {
     if error.is_reset() && !error.is_library() {
         // By `SendWindow::shed`.
         return CallError::unknown(
-            "the instance does not read the request, and so many do that to it that the room is needed for other calls: \
-             calls.stalled_connections_max",
+            "call aborted: the instance is not reading the request, and other calls need the connection capacity \
+             (calls.stalled_connections_max)",
         );
     }
-    CallError::unknown(format!("the connection to the instance broke before its answer was whole: {error}"))
+    CallError::unknown(format!("the connection to the instance failed before the response was complete: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Heads and trailers of HTTP as links carry them.
+//! Encodes HTTP/2 headers and trailers for links.
 
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
@@ -32,8 +32,8 @@ impl Head for Request<()> {
         }
         let mut request = Request::new(());
         *request.headers_mut() = map(fields.headers)?;
-        *request.uri_mut() = uri.build().map_err(|error| format!("the path or the authority is not good: {error}"))?;
-        route::method_of(request.uri().path()).ok_or("the path names no method")?;
+        *request.uri_mut() = uri.build().map_err(|error| format!("invalid path or authority: {error}"))?;
+        route::method_of(request.uri().path()).ok_or("the path does not name a method")?;
         Ok(request)
     }
 }
@@ -54,7 +54,7 @@ impl Head for Response<()> {
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         let code = u16::try_from(fields.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
         let mut response = Response::new(());
-        *response.status_mut() = code.ok_or_else(|| format!("{} is no HTTP status", fields.status))?;
+        *response.status_mut() = code.ok_or_else(|| format!("{} is not a valid HTTP status", fields.status))?;
         *response.headers_mut() = map(fields.headers)?;
         Ok(response)
     }
@@ -105,7 +105,7 @@ fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
 fn map(headers: Vec<CallHeader>) -> Result<HeaderMap, String> {
     let mut map = HeaderMap::with_capacity(headers.len());
     for header in headers {
-        let name = HeaderName::from_bytes(&header.name).map_err(|error| format!("a header's name: {error}"))?;
+        let name = HeaderName::from_bytes(&header.name).map_err(|error| format!("invalid header name: {error}"))?;
         let value = HeaderValue::from_maybe_shared(header.value).map_err(|error| format!("header {name}: {error}"))?;
         map.append(name, value);
     }

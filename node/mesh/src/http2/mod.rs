@@ -1,4 +1,4 @@
-//! gRPC over HTTP/2: connections to instances that many calls share, and its rules for answers.
+//! Proxies gRPC over HTTP/2: multiplexed connections to instances, and validation of responses.
 
 mod body;
 mod connect;
@@ -23,7 +23,7 @@ use body::H2Source;
 const _: () = assert!(HOPS_MOST <= hops::HOPS_MAX);
 
 impl CallProxy<Http2Pool> {
-    /// The body of a client's request.
+    /// Wraps the body of a client's request.
     pub fn source(&self, body: RecvStream) -> H2Source {
         H2Source::new(body, &self.router.shared.unread, failure::of_client)
     }

@@ -1,4 +1,4 @@
-//! The HTTP/2 connections to one instance: opened when they are needed, shared by many calls, closed when idle.
+//! Pools HTTP/2 connections to one instance: opened on demand, shared by many calls and closed when idle.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ use crate::{PoolContext, Protocol};
 /// A call that waits for room looks for it so often, whatever it is told.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// gRPC over HTTP/2: the connections to one instance.
+/// The HTTP/2 connections to one gRPC instance.
 pub struct Http2Pool {
     id: InstanceId,
     endpoint: InstanceEndpoint,
@@ -169,7 +169,7 @@ impl Http2Pool {
         if self.waiting.fetch_add(1, Ordering::Relaxed) < most {
             return Ok(waiting);
         }
-        let message = format!("{most} calls wait for {} already: calls.waiting_max", self.endpoint);
+        let message = format!("the queue of calls waiting for {} is full (calls.waiting_max is {most})", self.endpoint);
         Err(self.overloaded("calls.waiting_max", most, message))
     }
 
@@ -179,14 +179,14 @@ impl Http2Pool {
         if open < config.connections_max && self.shared.places.available_permits() == 0 {
             let (limit, max) = ("calls.connections_total_max", config.connections_total_max);
             let message = format!(
-                "this node has {max} connections to instances, which is all that it may have ({limit}), and none more for \
-                 {endpoint} within {timeout:?}"
+                "no connection to {endpoint} became available within {timeout:?}: this node is at its limit of connections \
+                 to instances ({limit} is {max})"
             );
             return self.overloaded(limit, max as usize, message);
         }
         let message = format!(
-            "{endpoint} takes no more calls on any of {open} connections, and took none within {timeout:?}: \
-             calls.connections_max, calls.room_timeout"
+            "{endpoint} had no capacity for another call within {timeout:?} (open connections: {open}); see \
+             calls.connections_max and calls.room_timeout"
         );
         self.overloaded("calls.connections_max", config.connections_max, message)
     }
@@ -263,7 +263,7 @@ impl Http2Pool {
             Err(error) => {
                 tracing::debug!(instance = %id, %error, "a connection to an instance broke");
                 if let Some(pool) = pool.upgrade() {
-                    (pool.shared.failed)(id, &format!("{}: the connection broke: {error}", pool.endpoint));
+                    (pool.shared.failed)(id, &format!("{}: the connection failed: {error}", pool.endpoint));
                 }
             }
         }
@@ -353,7 +353,7 @@ impl Lease {
             return Ok(());
         }
         let endpoint = &self.pool.endpoint;
-        let message = format!("the call's metadata has {bytes} bytes, and {endpoint} takes {max} at most ({LIMIT})");
+        let message = format!("the call's metadata has {bytes} bytes, but {endpoint} accepts at most {max} ({LIMIT})");
         Err(over(ErrorCode::TooLarge, LIMIT, max.into(), message).into())
     }
 

@@ -1,7 +1,7 @@
-//! Data of a call that has come before it can be passed on.
+//! Buffers call data that arrives before it can be forwarded.
 //!
-//! It is taken out of HTTP/2 at once: there, each small frame costs as much as a page of text, and too many of them end the
-//! connection with all of its calls. The stream's window bounds what a call holds, a budget what all of them do.
+//! Data is taken from h2 immediately, because there each small frame costs as much memory as a large one, and too many of them
+//! close the connection with all its calls. The stream window limits each call's buffer, and a budget limits the total.
 
 use std::collections::VecDeque;
 
@@ -54,8 +54,9 @@ impl Ahead {
     pub(super) fn refusal(&self) -> CallError {
         const LIMIT: &str = "calls.unread_bytes_max";
         let max = self.grant.budget().bytes_max().unsigned_abs();
-        let message =
-            format!("nobody reads what the call has brought, and all of {LIMIT} ({max}) is held by such calls");
+        let message = format!(
+            "call aborted: the receiver is not reading, and buffered call data has reached {LIMIT} ({max} bytes)"
+        );
         CallError::over(LIMIT, max, message)
     }
 

@@ -1,4 +1,4 @@
-//! The head of a request on its way to an instance.
+//! Builds the headers of a gRPC request to an instance.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What an instance answers, checked before it goes to anybody: a status that is none, or metadata that no gRPC library
-//! can read, would break more at the client than this one call.
+//! Validates an instance's gRPC response. An invalid status or malformed metadata could break more at the client than this
+//! call.
 //!
-//! An answer that breaks behind a part of its body ends with a status that says so, like one that ends in order. A reset
-//! would overtake what still waits to be sent, and the client would never see it.
+//! A response that fails after part of its body ends with an error status in its trailers. A reset would overtake buffered
+//! data, which the client would then never receive.
 //!
 //! Source: the gRPC over HTTP/2 specification, "Responses", "Custom-Metadata" and "Errors".
 
@@ -119,9 +119,12 @@ fn trailers(failure: CallError) -> HeaderMap {
         CallError::Failed(failed) => status(failed.error),
         CallError::Reset(code) => {
             let reason = Reason::from(code);
-            Status::new(code_of(reason), format!("the instance reset the call before its answer was whole: {reason}"))
+            Status::new(
+                code_of(reason),
+                format!("the instance reset the call before the response was complete: {reason}"),
+            )
         }
-        CallError::Gone => Status::new(Code::Internal, "the instance's answer is not whole"),
+        CallError::Gone => Status::new(Code::Internal, "the instance's response is incomplete"),
     };
     let mut trailers = HeaderMap::new();
     // Refused only if the message is no header value, and it is percent-encoded.
@@ -141,7 +144,7 @@ fn code_of(reason: Reason) -> Code {
 }
 
 fn no_status() -> CallError {
-    CallError::unknown("the instance ended its answer without a grpc-status")
+    CallError::unknown("the instance ended its response without a grpc-status")
 }
 
 /// Refuses what is larger than `calls.header_bytes_max`.
@@ -151,7 +154,7 @@ fn measure(what: &str, headers: &HeaderMap, bytes_max: u64) -> Result<(), CallEr
         return Ok(());
     }
     let message =
-        format!("the instance answered with {what} of {bytes} bytes, more than calls.header_bytes_max ({bytes_max})");
+        format!("the instance responded with {what} of {bytes} bytes, more than calls.header_bytes_max ({bytes_max})");
     Err(CallError::over("calls.header_bytes_max", bytes_max, message))
 }
 
@@ -162,12 +165,12 @@ fn check(headers: &HeaderMap) -> Result<(), CallError> {
         let is_status = name == STATUS;
         statuses += usize::from(is_status);
         let rule = match is_status {
-            true if statuses > 1 => "there is one",
+            true if statuses > 1 => "only one is allowed",
             true if !is_status_code(value.as_bytes()) => "use a number from 0 to 16",
-            false if name.as_str().ends_with(BINARY) && !is_base64(value.as_bytes()) => "it is base64",
+            false if name.as_str().ends_with(BINARY) && !is_base64(value.as_bytes()) => "the value must be base64",
             _ => continue,
         };
-        return Err(CallError::unknown(format!("the instance answered with {name} {}: {rule}", shown(value))));
+        return Err(CallError::unknown(format!("the instance responded with {name} {}: {rule}", shown(value))));
     }
     Ok(())
 }

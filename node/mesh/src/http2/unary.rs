@@ -1,4 +1,4 @@
-//! Unary gRPC calls that the node itself makes: one message there, one back.
+//! Unary gRPC calls made by the node itself.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::Request;
@@ -15,19 +15,19 @@ use crate::{BufferedResponse, CallError, CallProxy, CallSpec, Http2Pool};
 /// Bytes of a message's head: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 
-/// Why a unary call has no message for an answer.
+/// The reason why a unary call returned no message.
 pub enum UnaryError {
-    /// What happened on the way.
+    /// The call failed in transit.
     Failed(CallError),
-    /// What the instance says: its status, or INTERNAL where its answer is no whole message.
+    /// The instance's error status, or `INTERNAL` if its response is not a complete message.
     Refused(Status),
 }
 
 impl CallProxy<Http2Pool> {
-    /// Sends a message to a gRPC path of an instance, and returns the encoded message that it answers with.
+    /// Sends a message to a gRPC path and returns the encoded response message.
     ///
     /// # Errors
-    /// It has not answered, or not with a message; late after the call's deadline.
+    /// Fails if the call fails, its deadline passes, or the instance does not return one message.
     pub async fn unary(&self, call: &CallSpec<'_>, path: &str, message: &impl Message) -> Result<Bytes, UnaryError> {
         let head = Request::post(path)
             .header(CONTENT_TYPE, "application/grpc")
@@ -35,7 +35,9 @@ impl CallProxy<Http2Pool> {
             .header(hops::NAME, hops::write(call.hops + 1))
             .body(())
             .map(|head| head.traced(&call.caller.trace).unwrap_or(head))
-            .map_err(|_| UnaryError::Failed(CallError::refused(ErrorCode::Internal, format!("{path:?} is no path"))))?;
+            .map_err(|_| {
+                UnaryError::Failed(CallError::refused(ErrorCode::Internal, format!("{path:?} is not a valid path")))
+            })?;
         let exchange = Box::pin(self.exchange(call, &head, framed(message)));
         let whole = match call.deadline {
             Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late())),
@@ -60,7 +62,7 @@ fn answer(whole: &BufferedResponse<Http2Pool>) -> Result<Bytes, Status> {
             return Err(status);
         }
     }
-    let wrong = || Status::internal("the instance's answer is no whole message");
+    let wrong = || Status::internal("the instance's response is not a complete message");
     let mut data = whole.data.clone();
     if data.len() < HEAD_BYTES || data.get_u8() != 0 {
         return Err(wrong());

@@ -1,4 +1,4 @@
-//! A small world for calls: nodes with links on loopback, and instances behind connections of memory.
+//! Test fixtures for calls: nodes with links on loopback, and instances behind in-memory connections.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -40,7 +40,7 @@ pub const PIPE_BYTES: usize = 64 << 10;
 /// `thrift.message_bytes_max` towards instances.
 pub const THRIFT_BYTES_MAX: usize = 17 << 20;
 
-/// The door for peers, as far as calls need it.
+/// Dispatches the peer requests that calls use.
 struct PeerDoor<P: Protocol>(CallProxy<P>);
 
 impl<P: Protocol> Inbound for PeerDoor<P> {

@@ -1,4 +1,4 @@
-//! A host whose connections are made of memory.
+//! A test host with in-memory connections.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,12 +13,12 @@ use weft_host::{BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Work
 
 use super::PIPE_BYTES;
 
-type Doors = Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<DuplexStream>>>>;
+type Listeners = Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<DuplexStream>>>>;
 
 /// A host whose connections are made of memory.
 pub struct MemoryNet {
     host: Arc<TestHost>,
-    doors: Doors,
+    listeners: Listeners,
     names: Mutex<BTreeMap<String, Vec<SocketAddr>>>,
 }
 
@@ -29,7 +29,7 @@ impl MemoryNet {
     pub fn new() -> Arc<MemoryNet> {
         Arc::new(MemoryNet {
             host: TestHost::new(MemoryDisk::default(), 7),
-            doors: Doors::default(),
+            listeners: Listeners::default(),
             names: Mutex::default(),
         })
     }
@@ -42,8 +42,8 @@ impl MemoryNet {
 
     /// Takes the connections made to a port; none are taken any more when the receiver is dropped.
     pub fn take(&self, port: u16) -> mpsc::UnboundedReceiver<DuplexStream> {
-        let (door, taken) = mpsc::unbounded_channel();
-        self.doors.lock().insert(address(port), door);
+        let (listener, taken) = mpsc::unbounded_channel();
+        self.listeners.lock().insert(address(port), listener);
         taken
     }
 
@@ -92,14 +92,14 @@ impl Host for MemoryNet {
         self.host.listen(bind)
     }
     fn connect<'a>(&'a self, to: SocketAddr) -> BoxFuture<'a, io::Result<Connection>> {
-        let door = self.doors.lock().get(&to).cloned();
+        let listener = self.listeners.lock().get(&to).cloned();
         Box::pin(async move {
             if to.port() >= SILENT {
                 return std::future::pending().await;
             }
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
             let refused = |_| io::Error::from(io::ErrorKind::ConnectionRefused);
-            door.ok_or(()).and_then(|door| door.send(far).map_err(drop)).map_err(refused)?;
+            listener.ok_or(()).and_then(|listener| listener.send(far).map_err(drop)).map_err(refused)?;
             Ok(Connection { io: Box::new(near), remote: to })
         })
     }

@@ -1,4 +1,4 @@
-//! A protocol of lines, to show what a protocol has to bring: "method body" there, "ok body" or "cut code" back.
+//! A minimal line-based `Protocol` for tests. A request is "method body", and a response is "ok body" or "cut code".
 
 use parking_lot::Mutex;
 use std::iter;

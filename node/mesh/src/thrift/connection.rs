@@ -1,4 +1,4 @@
-//! One connection to an instance, with one call at a time.
+//! One Thrift connection to an instance, with one call at a time.
 
 use std::time::Duration;
 
@@ -74,14 +74,20 @@ impl Connection {
                 Ok(bytes) if bytes > 0 => sent += bytes,
                 ended if sent == 0 => {
                     let why = ended.map_or_else(|error| error.to_string(), |_| "closed".into());
-                    let message = format!("the connection to the instance had ended: {why}");
+                    let message = format!("the connection to the instance was already closed: {why}");
                     return Err(CallError::refused(ErrorCode::Unreachable, message));
                 }
-                _ => return Err(CallError::unknown("the connection to the instance broke while the call was sent")),
+                _ => {
+                    return Err(CallError::unknown(
+                        "the connection to the instance failed while the call was being sent",
+                    ));
+                }
             }
         }
         let flushed = self.io.flush().await;
-        flushed.map_err(|error| CallError::unknown(format!("the connection broke while the call was sent: {error}")))
+        flushed.map_err(|error| {
+            CallError::unknown(format!("the connection failed while the call was being sent: {error}"))
+        })
     }
 
     /// The answer. What it holds beside the first 64 KiB is taken from `unread` until the grant drops.
@@ -103,12 +109,13 @@ impl Connection {
             match self.io.read_buf(&mut self.buffer).await {
                 Ok(0) => {
                     let last = self.messages.closed(&mut self.buffer);
-                    let early = |_| CallError::unknown("the instance ended the connection before its answer was whole");
+                    let early =
+                        |_| CallError::unknown("the instance closed the connection before the response was complete");
                     return last.map(|message| (message, grant)).map_err(early);
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return Err(CallError::unknown(format!("the connection to the instance broke: {error}")));
+                    return Err(CallError::unknown(format!("the connection to the instance failed: {error}")));
                 }
             }
         }
@@ -125,10 +132,10 @@ impl AsRef<Age> for Connection {
 pub(super) fn unreadable(error: Error) -> CallError {
     match error {
         Error::TooLarge { max, what, .. } if what != "an HTTP head" => {
-            let message = format!("the call has run, but its answer is too large: {error} ({BYTES_MAX})");
+            let message = format!("the call ran, but its response is too large: {error} ({BYTES_MAX})");
             CallError::over(BYTES_MAX, max as u64, message)
         }
-        _ => CallError::unknown(format!("the instance's answer cannot be read: {error}")),
+        _ => CallError::unknown(format!("the instance's response cannot be decoded: {error}")),
     }
 }
 
@@ -136,7 +143,7 @@ pub(super) fn unreadable(error: Error) -> CallError {
 pub(super) fn no_room(unread: &MemoryBudget) -> CallError {
     const LIMIT: &str = "calls.unread_bytes_max";
     let max = unread.bytes_max().unsigned_abs();
-    CallError::over(LIMIT, max, format!("all of {LIMIT} ({max}) is held by other calls"))
+    CallError::over(LIMIT, max, format!("buffered call data has reached {LIMIT} ({max} bytes)"))
 }
 
 /// Bytes that are gathered until a message is whole.

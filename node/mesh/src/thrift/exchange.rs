@@ -1,4 +1,4 @@
-//! One call over a connection to an instance, and what came of it.
+//! One Thrift call to an instance, and its result.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ async fn gather(
         };
         let bytes = data.len();
         if bytes > 0 && !arguments.push(data) {
-            return Err(error(ErrorCode::Overloaded, "calls hold all of calls.unread_bytes_max").into());
+            return Err(error(ErrorCode::Overloaded, "buffered call data has reached calls.unread_bytes_max").into());
         }
         request.release(bytes);
         if end {
@@ -90,7 +90,8 @@ async fn gather(
 fn message(pool: &ThriftPool, request: &ThriftRequest, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, CallError> {
     let (from, to) = (request.protocol, thrift::protocol(&pool.speaks));
     let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
-        let message = format!("the arguments are not good for {}, which speaks {}: {reason}", pool.endpoint, to.name());
+        let message =
+            format!("the arguments cannot be converted for {}, which uses {}: {reason}", pool.endpoint, to.name());
         match reason {
             Error::TooLarge { max, .. } => {
                 over(ErrorCode::TooLarge, BYTES_MAX, max as u64, format!("{message} ({BYTES_MAX})"))
@@ -114,7 +115,7 @@ async fn receive(
     let (Message { payload, envelope }, grant) = lease.connection.receive(pool.unread()).await?;
     let (info, keeps) = match envelope {
         Envelope::Http(http) if http.status != 200 => {
-            return Err(CallError::unknown(format!("the instance answered with the HTTP status {}", http.status)));
+            return Err(CallError::unknown(format!("the instance responded with HTTP status {}", http.status)));
         }
         Envelope::Http(http) => (Vec::new(), http.keep_alive),
         Envelope::Header(header) => (header.info, true),
@@ -140,7 +141,7 @@ fn check(head: &Head<'_>, request: &ThriftRequest, seqid: i32) -> Result<(), Cal
         _ if head.seqid != seqid => "to another call",
         _ => return Ok(()),
     };
-    Err(CallError::unknown(format!("the instance has answered {wrong}: {:?} with seqid {}", head.name, head.seqid)))
+    Err(CallError::unknown(format!("the instance responded {wrong}: {:?} with seqid {}", head.name, head.seqid)))
 }
 
 /// A result that is all here, with its room.

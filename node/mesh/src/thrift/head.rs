@@ -1,4 +1,4 @@
-//! Heads of Thrift calls as links carry them.
+//! Encodes the headers of Thrift calls for links.
 
 use std::iter;
 
@@ -15,26 +15,26 @@ const TYPE: &str = "type";
 const CALL: &str = "call";
 const ONEWAY: &str = "oneway";
 
-/// What goes before the arguments of a call.
+/// The message header of a Thrift call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ThriftRequest {
     /// "Service/method".
     path: String,
-    /// What the arguments are written in, and the answer is to be.
+    /// The protocol of the arguments and of the expected response.
     pub protocol: Protocol,
-    /// No answer is wanted.
+    /// Whether the call is oneway and has no response.
     pub is_oneway: bool,
-    /// What came with it in THeader, for an instance that speaks that.
+    /// THeader key-value pairs, which are forwarded if the instance uses THeader.
     pub info: Vec<(String, String)>,
 }
 
 impl ThriftRequest {
-    /// A call of a method of a service, by their names in the IDL.
+    /// Creates the header for a method and a service, named as in the IDL.
     pub fn new(service: &str, method: &str, protocol: Protocol, is_oneway: bool) -> ThriftRequest {
         ThriftRequest { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new() }
     }
 
-    /// The same as part of a trace, if there is one.
+    /// Adds the trace context, if there is one.
     pub fn within(self, trace: &Trace) -> ThriftRequest {
         self.traced(trace).unwrap_or(self)
     }
@@ -76,22 +76,24 @@ impl Head for ThriftRequest {
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         let mut headers = texts(fields.headers)?.into_iter();
         let mut own = |name: &str| headers.next().filter(|header| header.0 == name).map(|header| header.1);
-        let protocol = own(PROTOCOL).and_then(|name| Protocol::of_name(&name)).ok_or("it names no Thrift protocol")?;
+        let protocol = own(PROTOCOL)
+            .and_then(|name| Protocol::of_name(&name))
+            .ok_or("the request does not name a Thrift protocol")?;
         let is_oneway = match own(TYPE).as_deref() {
             Some(CALL) => false,
             Some(ONEWAY) => true,
-            _ => return Err("it is neither a call nor oneway".into()),
+            _ => return Err("the message type is neither call nor oneway".into()),
         };
         Ok(ThriftRequest { path: fields.path, protocol, is_oneway, info: headers.collect() })
     }
 }
 
-/// What goes before the result of a call.
+/// The message header of a Thrift response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ThriftAnswer {
-    /// A reply, or an exception of Thrift's own. Oneway: there is no answer.
+    /// A reply or an application exception. `Oneway` means that there is no response.
     pub kind: MessageType,
-    /// What came with it in THeader.
+    /// THeader key-value pairs of the response.
     pub info: Vec<(String, String)>,
 }
 
@@ -101,13 +103,13 @@ impl Head for ThriftAnswer {
     }
 
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
-        let kind = u8::try_from(fields.status).map_err(|_| "no type of a Thrift message".to_owned());
+        let kind = u8::try_from(fields.status).map_err(|_| "invalid Thrift message type".to_owned());
         let kind = MessageType::of(kind?).map_err(|error| error.to_string())?;
         Ok(ThriftAnswer { kind, info: texts(fields.headers)? })
     }
 }
 
-/// Nothing comes behind a struct.
+/// The trailer type of Thrift, which has no trailers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoTrailers;
 

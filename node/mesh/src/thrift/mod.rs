@@ -1,5 +1,6 @@
-//! Thrift: connections to an instance with one call on each, since its clients and servers cannot tell answers apart. A
-//! message is written in what the instance speaks, and its answer in what the client does.
+//! Proxies Thrift calls, translating messages between the protocols of the client and the instance.
+//!
+//! Each connection carries one call at a time, because Thrift clients and servers cannot match interleaved responses.
 
 mod connection;
 mod exchange;

@@ -1,4 +1,4 @@
-//! The connections to one instance: opened when they are needed, closed when idle.
+//! Pools Thrift connections to one instance: opened on demand and closed when idle.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::failure::CallError;
 use crate::idle::{Age, Probe};
 use crate::{PoolContext, Protocol};
 
-/// HTTP servers close what is idle after 5 s and less, and would meet the next call with a closed door.
+/// HTTP servers close idle connections after 5 s or less, which would fail the next call.
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Nobody says when a oneway call has ended, and most servers take the next call of a connection only then.
 const ONEWAY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Thrift: the connections to one instance.
+/// The Thrift connections to one instance.
 pub struct ThriftPool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,

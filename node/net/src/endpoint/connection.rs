@@ -1,4 +1,4 @@
-//! Connections as hyper's client keeps them.
+//! Adapters for hyper's client: connections and an executor.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,20 +9,20 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use weft_host::{Io, Tasks};
 
-/// An open connection, and what lasts as long as it does.
+/// An open connection, with a guard that lives as long as it does.
 pub struct OpenConnection<T = ()> {
     io: Box<dyn Io>,
     _held: T,
 }
 
 impl<T> OpenConnection<T> {
-    /// `held`: is dropped with it.
+    /// Wraps `io`. `held` is dropped with the connection.
     pub fn new(io: Box<dyn Io>, held: T) -> OpenConnection<T> {
         OpenConnection { io, _held: held }
     }
 }
 
-/// Runs what keeps connections going, as tasks of this name.
+/// An executor that runs hyper's connection tasks under the given task name.
 #[derive(Clone)]
 pub struct TaskSpawner(pub Tasks, pub &'static str);
 

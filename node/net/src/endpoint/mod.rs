@@ -1,5 +1,6 @@
-//! Connections to instances: name, TCP, and TLS for those that want it. Calls and health checks open theirs here, so that
-//! a check finds what a call would.
+//! Opens connections to instances: DNS, TCP and optional TLS.
+//!
+//! Calls and health checks share this code, so that a check fails whenever a call would fail to connect.
 
 mod connection;
 #[cfg(any(test, feature = "testing"))]
@@ -20,27 +21,27 @@ use weft_proto::internal::v1::InstanceRecord;
 
 pub use connection::{OpenConnection, TaskSpawner};
 
-/// Where an instance is, and how it is spoken to.
+/// The address and TLS settings of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceEndpoint {
-    /// host:port.
+    /// The address, as `host:port`.
     pub address: String,
-    /// Whether it is spoken to over TLS.
+    /// Whether to connect with TLS.
     pub tls: bool,
-    /// Who may have signed its certificate; empty: those of `calls.tls_ca`.
+    /// PEM certificates of the CAs trusted for the instance. If empty, `calls.tls_ca` is used.
     pub tls_ca_pem: String,
-    /// The name in its certificate; empty: the host of `address`.
+    /// The name expected in the certificate. If empty, the host of `address` is used.
     pub tls_name: String,
 }
 
-/// What is to be spoken over a connection.
+/// The application protocol to offer by ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppProtocol {
     /// HTTP/2.
     Http2,
     /// HTTP/1.1.
     Http1,
-    /// What has no name in TLS.
+    /// A protocol without an ALPN identifier.
     Other,
 }
 
@@ -52,7 +53,7 @@ pub struct Dialer {
 }
 
 impl InstanceEndpoint {
-    /// That of an instance.
+    /// Returns the endpoint of an instance.
     pub fn of(instance: &InstanceRecord) -> InstanceEndpoint {
         InstanceEndpoint {
             address: instance.address.clone(),
@@ -62,7 +63,7 @@ impl InstanceEndpoint {
         }
     }
 
-    /// Whether it is that of an instance.
+    /// Returns whether this endpoint matches an instance's record.
     pub fn is_of(&self, instance: &InstanceRecord) -> bool {
         self.address == instance.address
             && self.tls == instance.tls
@@ -70,7 +71,7 @@ impl InstanceEndpoint {
             && self.tls_name == instance.tls_name
     }
 
-    /// Whether its address has a name that is looked up.
+    /// Returns whether the address has a host name that needs a DNS lookup.
     pub fn is_named(&self) -> bool {
         self.address.parse::<SocketAddr>().is_err()
     }
@@ -78,7 +79,7 @@ impl InstanceEndpoint {
     fn server_name(&self) -> Result<ServerName<'static>, String> {
         let host = names::host_and_port(&self.address).map_or(&*self.address, |(host, _)| host);
         let name = if self.tls_name.is_empty() { host } else { &self.tls_name };
-        ServerName::try_from(name.to_owned()).map_err(|_| format!("`{name}` is no name that a certificate can have"))
+        ServerName::try_from(name.to_owned()).map_err(|_| format!("`{name}` is not a valid TLS server name"))
     }
 }
 
@@ -89,10 +90,10 @@ impl fmt::Display for InstanceEndpoint {
 }
 
 impl Dialer {
-    /// A dialer that believes the certificates in `tls_ca`, a PEM file that it reads; none if it is empty.
+    /// Creates a dialer that trusts the CAs in the PEM file `tls_ca`, or none if the path is empty.
     ///
     /// # Errors
-    /// `calls.tls_ca` is not readable: one sentence that names it.
+    /// Returns a message that names `calls.tls_ca` if the file cannot be loaded.
     pub fn new(host: Arc<dyn Host>, tls_ca: &Path) -> Result<Dialer, String> {
         let roots = match tls_ca.as_os_str().is_empty() {
             true => RootCertStore::empty(),
@@ -101,22 +102,22 @@ impl Dialer {
         Ok(Dialer::believing(host, roots))
     }
 
-    /// A dialer that believes the certificates that `roots` have signed.
+    /// Creates a dialer that trusts `roots`.
     pub fn believing(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
         Dialer { host, roots: Arc::new(roots) }
     }
 
-    /// Opens a connection over which `speaks` is spoken.
+    /// Opens a connection for the protocol `speaks`.
     ///
     /// # Errors
-    /// One sentence: what did not work.
+    /// Returns a message if the lookup, the connection or the TLS handshake fails.
     pub async fn open(&self, endpoint: &InstanceEndpoint, speaks: AppProtocol) -> Result<Connection, String> {
         let Connection { io, remote } = self.host.connect_to(&endpoint.address).await?;
         let io = if endpoint.tls { self.secure(io, endpoint, speaks).await? } else { io };
         Ok(Connection { io, remote })
     }
 
-    /// The addresses that an instance's name has now; none if it is an address itself, or cannot be looked up.
+    /// Resolves an endpoint's host name. Returns nothing if it is an IP address or the lookup fails.
     pub async fn look_up(&self, endpoint: &InstanceEndpoint) -> Vec<SocketAddr> {
         match endpoint.is_named() {
             false => Vec::new(),
@@ -124,7 +125,10 @@ impl Dialer {
         }
     }
 
-    /// TLS over a connection.
+    /// Performs the TLS handshake on an open connection.
+    ///
+    /// # Errors
+    /// Returns a message if no CA is trusted, the server name is invalid or the handshake fails.
     pub async fn secure(
         &self,
         io: Box<dyn Io>,
@@ -145,7 +149,8 @@ impl Dialer {
     fn believed(&self, endpoint: &InstanceEndpoint) -> Result<Arc<RootCertStore>, String> {
         match endpoint.tls_ca_pem.is_empty() {
             true if self.roots.is_empty() => Err(
-                "nobody is trusted to sign its certificate: register it with tls_ca_pem, or set calls.tls_ca at its home node"
+                "no CA is trusted for the instance's certificate: register it with tls_ca_pem, or set calls.tls_ca on its \
+                 home node"
                     .into(),
             ),
             true => Ok(self.roots.clone()),

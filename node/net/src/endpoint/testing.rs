@@ -1,4 +1,4 @@
-//! An instance's side of TLS.
+//! The server side of TLS for test instances.
 
 use std::sync::Arc;
 

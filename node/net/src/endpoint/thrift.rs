@@ -1,4 +1,4 @@
-//! How a Thrift instance is spoken to, by calls and by checks.
+//! The wire format of a Thrift instance, shared by calls and health checks.
 
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{Envelope, Header, Http, Protocol, Transport};
@@ -6,7 +6,7 @@ use weft_thrift_wire::{Envelope, Header, Http, Protocol, Transport};
 /// THeader's number of the compact protocol; binary has 0.
 const HEADER_COMPACT: u32 = 2;
 
-/// What it reads and writes.
+/// Returns the instance's Thrift protocol. The default is binary.
 pub fn protocol(speaks: &ThriftInstance) -> Protocol {
     match speaks.protocol() {
         ThriftProtocol::Unspecified | ThriftProtocol::Binary => Protocol::Binary,
@@ -15,7 +15,7 @@ pub fn protocol(speaks: &ThriftInstance) -> Protocol {
     }
 }
 
-/// What is around that.
+/// Returns the instance's Thrift transport. The default is framed.
 pub fn transport(speaks: &ThriftInstance) -> Transport {
     match speaks.transport() {
         ThriftTransport::Unspecified | ThriftTransport::Framed => Transport::Framed,
@@ -25,12 +25,12 @@ pub fn transport(speaks: &ThriftInstance) -> Transport {
     }
 }
 
-/// The name by which it knows a method of a service.
+/// Returns a method's name on the wire, prefixed with the service if the instance is multiplexed.
 pub fn method(speaks: &ThriftInstance, service: &str, method: &str) -> String {
     if speaks.multiplexed { format!("{service}:{method}") } else { method.to_owned() }
 }
 
-/// A message with what its transport wants around it. `info`: for THeader.
+/// Wraps a message in the instance's transport. `info` is sent only with THeader.
 pub fn wrap(
     speaks: &ThriftInstance,
     address: &str,

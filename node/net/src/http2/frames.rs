@@ -1,4 +1,4 @@
-//! Reads the HTTP/2 frames that pass by, for what the h2 crate does not tell.
+//! Inspects passing HTTP/2 frames for information that the h2 crate does not expose.
 
 /// Length, type, flags, stream. Source: RFC 9113 §4.1.
 pub(super) const HEAD_BYTES: usize = 9;

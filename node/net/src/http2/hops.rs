@@ -1,27 +1,27 @@
-//! `weft-hops`: how often a call has gone through Weft to an instance.
+//! The `weft-hops` header, which counts how often a call has passed through Weft to an instance.
 //!
-//! The node that takes a call counts one more and sends that on with it. An instance that is a node, or a program that
-//! passes metadata on with calls of its own, brings it back; so a call that goes round is told from one that does not.
+//! The node that accepts a call increments the count. It returns to Weft if the instance is a node or forwards metadata with
+//! its own calls, which is how loops are detected.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The header's name.
 pub const NAME: HeaderName = HeaderName::from_static("weft-hops");
-/// The most that can be counted.
+/// The largest hop count that the header can hold.
 pub const HOPS_MAX: u32 = 99;
 
-/// The count that a request bears; 0 without one.
+/// Returns a request's hop count, or 0 if the header is absent.
 ///
 /// # Errors
-/// One sentence: what is wrong, and what would be right.
+/// Returns a message if the value is not a number of 1 or 2 digits.
 pub fn read(headers: &HeaderMap) -> Result<u32, String> {
     let Some(value) = headers.get(NAME) else { return Ok(0) };
     let digits = value.to_str().ok().filter(|text| text.len() <= 2 && text.bytes().all(|byte| byte.is_ascii_digit()));
     let count = digits.and_then(|digits| digits.parse().ok());
-    count.ok_or_else(|| format!("{NAME} is not a number of 1 or 2 digits: nodes write it, leave it out"))
+    count.ok_or_else(|| format!("{NAME} is not a number of 1 or 2 digits: nodes set this header, so omit it"))
 }
 
-/// A count as a header's value.
+/// Encodes a hop count as a header value.
 pub fn write(count: u32) -> HeaderValue {
     HeaderValue::from(count)
 }

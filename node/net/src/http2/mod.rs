@@ -1,4 +1,4 @@
-//! The plumbing of HTTP/2 connections, to clients and to instances: what is counted on them, gathered, sent and held.
+//! HTTP/2 support for connections to clients and instances: traffic statistics, write coalescing and flow control.
 
 mod frames;
 pub mod headers;

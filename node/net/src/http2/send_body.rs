@@ -1,4 +1,4 @@
-//! Sends on an HTTP/2 stream, as fast as the other end takes it and no faster.
+//! Sends a body on an HTTP/2 stream with backpressure.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,12 +16,12 @@ use super::SendWindow;
 /// What is taken at once of a window that streams share.
 const PART_BYTES_MAX: usize = 16 << 10;
 
-/// Why no more can be sent.
+/// The reason why a body cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodySendError {
-    /// The other end has reset the stream, or the connection is over.
+    /// The peer reset the stream, or the connection closed.
     Gone,
-    /// The other end made no room for longer than the timeout, or than others would wait.
+    /// The peer granted no window before the timeout, or before other streams needed the capacity.
     Stalled,
 }
 
@@ -31,7 +31,7 @@ impl From<h2::Error> for BodySendError {
     }
 }
 
-/// The sending half of a stream. Dropped before its end was sent, it resets the stream.
+/// The sending half of a stream. Dropping it before the end of the body resets the stream.
 pub struct SendBody {
     stream: SendStream<Bytes>,
     timeout: Option<Duration>,
@@ -42,31 +42,31 @@ pub struct SendBody {
 }
 
 impl SendBody {
-    /// `timeout`: how long the other end may make no room at all; without one it may take its time.
+    /// Wraps a stream. `timeout` limits how long the peer can grant no window; `None` waits indefinitely.
     pub fn new(stream: SendStream<Bytes>, timeout: Option<Duration>) -> SendBody {
         SendBody { stream, timeout, window: None, sent: 0, ended: false }
     }
 
-    /// One that leaves room to other streams of its connection. The other end may take its time, until others need the room:
-    /// then it is reset.
+    /// Wraps a stream that shares `window` with others. It has no timeout, but is reset if it is stalled and others need the
+    /// capacity.
     pub fn sharing(stream: SendStream<Bytes>, window: Arc<SendWindow>) -> SendBody {
         SendBody { stream, timeout: None, window: Some(window), sent: 0, ended: false }
     }
 
-    /// One whose end was sent with its head.
+    /// Wraps a stream that ended with its headers.
     pub fn ended(stream: SendStream<Bytes>) -> SendBody {
         SendBody { stream, timeout: None, window: None, sent: 0, ended: true }
     }
 
-    /// Whether its end has been sent.
+    /// Returns whether the end of the stream has been sent.
     pub fn is_ended(&self) -> bool {
         self.ended
     }
 
-    /// Sends `data`, in parts as the other end makes room. Nothing of it is copied. `end`: nothing follows.
+    /// Sends `data` without copying, as flow control allows. `end` ends the stream.
     ///
     /// # Errors
-    /// `Gone` or `Stalled`; how much went out is not known then.
+    /// `Gone` or `Stalled`. The number of bytes sent is then unknown.
     pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), BodySendError> {
         while !data.is_empty() {
             let room = match self.window.clone() {
@@ -82,10 +82,10 @@ impl SendBody {
         if end { self.send(Bytes::new(), true) } else { Ok(()) }
     }
 
-    /// Sends the trailers, which end the stream. One that has ended stays as it is.
+    /// Ends the stream with trailers. Does nothing if it has already ended.
     ///
     /// # Errors
-    /// `Gone`.
+    /// `Gone` if the stream was reset or the connection closed.
     pub fn trailers(&mut self, trailers: HeaderMap) -> Result<(), BodySendError> {
         if std::mem::replace(&mut self.ended, true) {
             return Ok(());
@@ -93,19 +93,19 @@ impl SendBody {
         Ok(self.stream.send_trailers(trailers)?)
     }
 
-    /// Ends the stream with a reset. One that has ended stays as it is.
+    /// Resets the stream, unless it has already ended.
     pub fn reset(&mut self, reason: Reason) {
         if !std::mem::replace(&mut self.ended, true) {
             self.stream.send_reset(reason);
         }
     }
 
-    /// Ready when the other end has reset the stream or left.
+    /// Polls for a reset by the peer or the loss of the connection.
     pub fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<BodySendError> {
         self.stream.poll_reset(cx).map(|_| BodySendError::Gone)
     }
 
-    /// Whether the other end has reset the stream or left.
+    /// Returns whether the peer has reset the stream or disconnected.
     pub fn is_gone(&mut self) -> bool {
         poll_fn(|cx| self.poll_gone(cx)).now_or_never().is_some()
     }

@@ -1,7 +1,7 @@
-//! What the streams of an HTTP/2 connection may send together before the other end has read it.
+//! Shares the send window of an HTTP/2 connection among its streams.
 //!
-//! An end that does not read one stream would stop all others on its connection (RFC 9113 §5.2.2). So streams that have sent
-//! much leave a part of the window to those that have sent little.
+//! A peer that stops reading one stream would block all others on the connection (RFC 9113 §5.2.2). Streams that have sent a
+//! lot therefore leave part of the window to those that have sent little.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -16,7 +16,7 @@ const FREE_BYTES: u64 = 16 << 10;
 /// be less than half.
 const RESERVED_PART: i64 = 4;
 
-/// The window of one connection, as those see it who send.
+/// The send window of one connection.
 #[derive(Debug)]
 pub struct SendWindow {
     stats: Arc<IoStats>,
@@ -32,29 +32,29 @@ pub struct SendWindow {
 }
 
 impl SendWindow {
-    /// That of a connection whose frames are counted in `stats`.
+    /// Creates the window of the connection whose frames `stats` counts.
     pub fn new(stats: Arc<IoStats>) -> Arc<SendWindow> {
         let largest = AtomicI64::new(stats.may_go_bytes());
         let (handed, written) = (AtomicU64::new(0), AtomicU64::new(0));
         Arc::new(SendWindow { stats, handed, written, largest, grown: Notify::new(), needed: Notify::new() })
     }
 
-    /// Whether there is room for small calls only: the other end has not read what was sent.
+    /// Returns whether only the reserve for small calls is left, because the peer is not reading.
     pub fn is_stalled(&self) -> bool {
         self.open(self.handed.load(Ordering::Relaxed)) <= 0
     }
 
-    /// Has those that wait for room give their streams up.
+    /// Aborts the streams that are waiting for capacity.
     pub fn shed(&self) {
         self.needed.notify_waiters();
     }
 
-    /// A turn of the connection's task begins; its end is to be told what this returns.
+    /// Marks the start of a poll of the connection's task. Pass the result to [`SendWindow::turn_ends`].
     pub fn turn_begins(&self) -> u64 {
         self.handed.load(Ordering::Acquire)
     }
 
-    /// A turn has ended that began with so many bytes handed over.
+    /// Marks the end of a poll. `handed` is the result of [`SendWindow::turn_begins`].
     pub fn turn_ends(&self, handed: u64) {
         // Some may have been dropped with their streams: they take no room any more.
         if !self.stats.is_blocked() {

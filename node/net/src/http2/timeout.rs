@@ -1,4 +1,4 @@
-//! `grpc-timeout`: how long a call may take.
+//! The `grpc-timeout` header.
 //!
 //! Source: the gRPC over HTTP/2 specification, "Requests": at most 8 digits and a unit.
 
@@ -13,15 +13,15 @@ pub const NAME: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The most that 8 digits say.
 const VALUE_MAX: u64 = 99_999_999;
 
-/// What is left of a request's deadline, if it names one that can be read.
+/// Returns a request's timeout, or `None` if the header is absent or invalid.
 pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     headers.get(NAME).and_then(|value| read(value).ok())
 }
 
-/// Reads a timeout.
+/// Parses a timeout.
 ///
 /// # Errors
-/// One sentence: what is wrong, and what would be right.
+/// Returns a message if the value is not 1 to 8 digits followed by a unit.
 pub fn read(value: &HeaderValue) -> Result<Duration, String> {
     let bytes = value.as_bytes();
     let shown = || names::shown(&String::from_utf8_lossy(bytes));
@@ -42,7 +42,7 @@ pub fn read(value: &HeaderValue) -> Result<Duration, String> {
     }
 }
 
-/// Writes a timeout in the finest unit from microseconds up that holds it, rounded down.
+/// Encodes a timeout, rounded down, in the finest unit that fits, starting with microseconds.
 pub fn write(timeout: Duration) -> HeaderValue {
     let units = [
         (timeout.as_micros(), 'u'),

@@ -1,4 +1,4 @@
-//! A connection's bytes, counted as they pass.
+//! Counts the bytes and frames that pass over a connection.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use weft_host::Io;
 use super::frames::{self, Frames, HEAD_BYTES, STREAM_MAX};
 use super::write_buffer::WriteBuffer;
 
-/// What a connection has done so far. Written as its bytes pass, read by whoever cares for it.
+/// Traffic statistics of one connection, which [`MeteredIo`] updates.
 #[derive(Debug)]
 pub struct IoStats {
     read_bytes: AtomicU64,
@@ -59,22 +59,22 @@ impl Window {
 }
 
 impl IoStats {
-    /// Bytes that the other end has sent.
+    /// Returns the number of bytes received.
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the system has taken for the other end.
+    /// Returns the number of bytes written to the socket.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Acquire)
     }
 
-    /// HTTP/2 streams that the other end has reset.
+    /// Returns the number of HTTP/2 streams that the peer has reset.
     pub fn resets(&self) -> u64 {
         self.resets.load(Ordering::Relaxed)
     }
 
-    /// Bytes of data that the other end may send on its HTTP/2 connection before more of them are read.
+    /// Returns the remaining receive window of the HTTP/2 connection in bytes.
     pub fn may_come_bytes(&self) -> i64 {
         self.theirs.left()
     }
@@ -84,17 +84,17 @@ impl IoStats {
         self.ours.left()
     }
 
-    /// Streams that the other end allows to be open on its HTTP/2 connection at one time.
+    /// Returns the peer's limit on concurrent HTTP/2 streams.
     pub fn streams_max(&self) -> u32 {
         self.streams_max.load(Ordering::Relaxed)
     }
 
-    /// Bytes of headers that the other end takes on an HTTP/2 stream.
+    /// Returns the peer's limit on the header size of an HTTP/2 stream in bytes.
     pub fn header_bytes_max(&self) -> u32 {
         self.header_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Whether bytes wait that the system does not take.
+    /// Returns whether writes are blocked by a full socket buffer.
     pub fn is_blocked(&self) -> bool {
         self.blocked.load(Ordering::Relaxed)
     }
@@ -126,7 +126,7 @@ impl IoStats {
     }
 }
 
-/// The bytes of a connection, counted, those that were looked at first.
+/// A connection that counts its traffic and can replay bytes that were read for protocol detection.
 pub struct MeteredIo {
     out: WriteBuffer,
     /// What is read before anything of the connection.
@@ -147,7 +147,7 @@ pub struct MeteredIo {
 }
 
 impl MeteredIo {
-    /// Counts what passes over `io`.
+    /// Wraps `io`.
     pub fn new(io: Box<dyn Io>) -> MeteredIo {
         let (block_bytes_max, block_rule) = (usize::MAX, "");
         let stats: Arc<IoStats> = Arc::default();
@@ -157,34 +157,34 @@ impl MeteredIo {
         MeteredIo { out, first, frames, serves, head, head_bytes, block_bytes_max, block_rule, stats, _dropped: None }
     }
 
-    /// `first` was read already, and is to be read again.
+    /// Replays `first`, which was already read from the connection, before any new bytes.
     pub fn after(self, first: &[u8]) -> MeteredIo {
         MeteredIo { first: Bytes::copy_from_slice(first), ..self }
     }
 
-    /// `dropped` is cancelled when nobody has this any more, whoever that was.
+    /// Cancels `dropped` when this connection is dropped.
     pub fn until(self, dropped: &CancellationToken) -> MeteredIo {
         MeteredIo { _dropped: Some(dropped.clone().drop_guard()), ..self }
     }
 
-    /// The other end is a client that speaks HTTP/2 after the bytes read first.
+    /// Inspects frames of an HTTP/2 client, starting after the replayed bytes.
     pub fn of_http2_client(self) -> MeteredIo {
         MeteredIo { frames: Some(Default::default()), serves: true, ..self }
     }
 
-    /// The other end is a server that speaks HTTP/2. Header blocks of more than `bytes_max` bytes, as they are sent, break
-    /// the connection with the error `rule`.
+    /// Inspects frames of an HTTP/2 server. An encoded header block over `bytes_max` bytes fails the connection with the
+    /// message `rule`.
     pub fn of_http2_server(self, bytes_max: usize, rule: &'static str) -> MeteredIo {
         let frames = Some((Frames::default(), Frames::of_client()));
         MeteredIo { frames, block_bytes_max: bytes_max, block_rule: rule, ..self }
     }
 
-    /// What goes out.
+    /// Returns the connection's write buffer.
     pub fn outbox(&self) -> WriteBuffer {
         self.out.clone()
     }
 
-    /// What is counted.
+    /// Returns the connection's statistics.
     pub fn stats(&self) -> Arc<IoStats> {
         self.stats.clone()
     }

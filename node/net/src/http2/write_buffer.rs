@@ -1,6 +1,6 @@
-//! What goes out on a connection: gathered while its owner drives it, so that many frames leave in one write.
+//! Coalesces a connection's writes during one poll, so that many frames leave in one system call.
 //!
-//! The h2 crate writes each DATA frame of 256 bytes and more by itself, and what follows it, trailers too, in another
+//! The h2 crate writes each DATA frame of 256 bytes or more separately, and what follows it, including trailers, in another
 //! write.
 
 use parking_lot::{Mutex, MutexGuard};
@@ -15,10 +15,10 @@ use weft_host::Io;
 
 use super::traffic::IoStats;
 
-/// Bytes that are gathered: more go out at once, and what comes to more by itself is not copied.
+/// Maximum number of buffered bytes. A full buffer is flushed immediately, and a larger write is not copied.
 pub const GATHERED_BYTES_MAX: usize = 16 << 10;
 
-/// The outgoing side of a connection. Cheap to clone.
+/// The write side of a connection. Cheap to clone.
 #[derive(Clone)]
 pub struct WriteBuffer {
     wire: Arc<Mutex<Wire>>,
@@ -41,13 +41,13 @@ impl WriteBuffer {
         WriteBuffer { wire: Arc::new(Mutex::new(wire)) }
     }
 
-    /// What is written from now on waits for `send`.
+    /// Buffers writes until [`WriteBuffer::send`] is called.
     pub fn gather(&self) {
         self.lock().gathers = true;
     }
 
-    /// Sends what has been gathered, as far as the system takes it; the rest goes out when the connection is driven again.
-    /// Whoever writes next is told what went wrong.
+    /// Writes as much of the buffer as the socket accepts. The rest is written on the next poll, and an error is returned by
+    /// the next write.
     pub fn send(&self, cx: &mut Context<'_>) {
         let mut wire = self.lock();
         wire.gathers = false;
