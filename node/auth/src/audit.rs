@@ -1,5 +1,4 @@
-//! What is noted for those who look later: what was refused to whom, and what administrators have changed. `weft_control::audit`
-//! publishes it.
+//! Audit records of denied requests and administrative changes, which `weft_control::audit` publishes.
 
 use std::sync::Arc;
 
@@ -21,31 +20,31 @@ const WAITING_MAX: usize = 1_000;
 /// Refusals of one second that are noted: a client that tries for ever fills no topic.
 const REFUSALS_PER_SECOND: u32 = 20;
 
-/// What somebody has done, or would have. No part of a token is in it.
+/// An action that a caller performed or attempted. It contains no token secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AuditRecord {
-    /// When, in milliseconds since 1970.
+    /// Time in milliseconds since the Unix epoch.
     #[serde(skip)]
     pub at: Millis,
-    /// Whether it was for want of a right, and not done.
+    /// Whether the request was denied by authentication or authorization.
     #[serde(skip)]
     pub is_refusal: bool,
-    /// The name that the caller has proved, or `anonymous`.
+    /// The authenticated principal, or `anonymous`.
     pub who: String,
-    /// Its address and port, if it is known.
+    /// The caller's address and port. Empty if unknown.
     pub from: String,
-    /// What it wanted: `publish`, `create topic`.
+    /// The action, such as `publish` or `create topic`.
     pub what: String,
-    /// On what: `topic "default/orders"`.
+    /// The resource, such as `topic "default/orders"`.
     pub on: String,
-    /// `done`, or the code of the error.
+    /// `done`, or the error code.
     pub outcome: &'static str,
-    /// The error's message.
+    /// The error message. Empty on success.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub why: String,
 }
 
-/// Takes notes, and never waits. Cheap to clone; the default takes none.
+/// Queues audit records without blocking. The default discards them. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct AuditLog(Option<Arc<Inner>>);
 
@@ -58,7 +57,7 @@ struct Inner {
 }
 
 impl AuditLog {
-    /// An audit, and where its notes come out.
+    /// Creates a log and the receiver of its records. Records beyond 1,000 queued ones are dropped and counted.
     pub fn new(host: Arc<dyn Host>) -> (AuditLog, mpsc::Receiver<AuditRecord>) {
         let (notes, taken) = mpsc::channel(WAITING_MAX);
         (
@@ -67,20 +66,20 @@ impl AuditLog {
         )
     }
 
-    /// Makes visible what is left out.
+    /// Registers the metric of dropped records.
     pub fn register(&self, registry: &mut Registry) {
         let Some(inner) = &self.0 else { return };
         registry.register(
             "weft_audit_left_out",
-            "Refusals and changes that are not in access.audit_topic: too many at once",
+            "Number of audit records dropped because the queue was full or the rate limit for denials was exceeded",
             inner.left_out.clone(),
         );
     }
 
-    /// Whether a caller may do something now; if not, that is noted.
+    /// Authorizes a request, and records it if it is denied.
     ///
     /// # Errors
-    /// As of `cluster::access::check`.
+    /// Returns the errors of `cluster::access::check`.
     pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
         access::check(view, caller, wants, on).inspect_err(|refusal| {
             let what = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
@@ -88,12 +87,12 @@ impl AuditLog {
         })
     }
 
-    /// Whether notes are taken of a caller. Nodes act for themselves: that is in their logs.
+    /// Returns whether a caller's actions are audited. Those of nodes are not, because they are in the nodes' logs.
     pub fn follows(&self, caller: &Caller) -> bool {
         self.0.is_some() && caller.proof != Proof::Node
     }
 
-    /// Notes what a caller has done, or why not.
+    /// Records an action and its result. At most 20 denials per second are recorded.
     pub fn note(&self, caller: &Caller, what: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
         let Some(inner) = self.0.as_ref().filter(|_| self.follows(caller)) else { return };
         let at = inner.host.wall();
@@ -130,7 +129,7 @@ impl Inner {
     }
 }
 
-/// Whether an error says that somebody may not do what they wanted.
+/// Returns whether an error is `UNAUTHENTICATED` or `PERMISSION_DENIED`.
 pub fn is_refusal(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
 }

@@ -1,4 +1,4 @@
-//! The keys of `[access.jwt]` in weft.toml.
+//! The `[access.jwt]` section of the configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,25 +12,25 @@ const LEEWAY_MAX: Duration = Duration::from_secs(300);
 /// Keys are looked at every few minutes: they must be good for longer.
 const KEYS_AGE_MIN: Duration = Duration::from_secs(600);
 
-/// Which JSON Web Tokens are believed.
+/// Authentication with JSON Web Tokens (JWT) from an identity provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JwtConfig {
-    /// The keys that sign them, a JSON Web Key Set: a file, or a URL with https. Empty: no such tokens are taken.
+    /// File or HTTPS URL of the JSON Web Key Set (JWKS) that verifies tokens. If empty, JWTs are not accepted.
     pub jwks: String,
-    /// Who makes them: their `iss`.
+    /// Value that a token's `iss` claim must have. Required if `jwks` is set.
     pub issuer: String,
-    /// Whom they are for: in their `aud`.
+    /// Value that a token's `aud` claim must contain. Required if `jwks` is set.
     pub audience: String,
-    /// The claim that has the groups of their holder. With dots it may be within others, as `realm_access.roles`.
+    /// Claim that lists the caller's groups. Use dots for a nested claim, such as `realm_access.roles`.
     pub groups_claim: String,
-    /// How far the clocks of issuer and nodes may be apart.
+    /// Clock skew allowed between the issuer and the nodes. At most 5 minutes.
     #[serde(with = "humantime_serde")]
     pub leeway: Duration,
-    /// How long the last keys count while newer ones cannot be had.
+    /// How long cached signing keys stay valid while the key set cannot be refreshed. At least 10 minutes.
     #[serde(with = "humantime_serde")]
     pub keys_age_max: Duration,
-    /// Who may have signed the certificate behind the URL, a PEM file; empty: whom this machine trusts.
+    /// PEM file of the CAs trusted for the JWKS URL. If empty, the system's trust store is used.
     pub tls_ca: PathBuf,
 }
 
@@ -54,27 +54,32 @@ impl JwtConfig {
         self.jwks.contains("://").then(|| self.jwks.parse().ok()).flatten()
     }
 
-    /// Checks ranges, and what must be there together.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         let is_on = !self.jwks.is_empty();
         for (key, value, what) in [
-            ("issuer", &self.issuer, "who makes the tokens, as their `iss` says it"),
-            ("audience", &self.audience, "whom they are for, as their `aud` says it: else those for others would do"),
+            ("issuer", &self.issuer, "the value of the tokens' `iss` claim"),
+            (
+                "audience",
+                &self.audience,
+                "a value of the tokens' `aud` claim, so that tokens for other applications are rejected",
+            ),
         ] {
             if is_on && value.is_empty() {
-                return Err(format!("access.jwt.{key} is empty, and access.jwt.jwks is not: say {what}"));
+                return Err(format!("access.jwt.{key} is empty, but access.jwt.jwks is set: set it to {what}"));
             }
             if !is_on && !value.is_empty() {
-                return Err(format!("access.jwt.{key} is set, and access.jwt.jwks is empty: name the issuer's keys"));
+                return Err(format!(
+                    "access.jwt.{key} is set, but access.jwt.jwks is empty: set it to the file or URL of the issuer's keys"
+                ));
             }
         }
         if self.jwks.contains("://") && !self.url().is_some_and(|url| is_safe(&url)) {
             return Err(format!(
-                "access.jwt.jwks is {:?}: use a file, or https://HOST/PATH; with http others on the way could send keys of their \
-                 own",
+                "access.jwt.jwks is {:?}: use a file or https://HOST/PATH; over plain HTTP an attacker could substitute the keys",
                 shown_url(&self.jwks)
             ));
         }
@@ -115,7 +120,7 @@ mod tests {
             (JwtConfig { issuer: String::new(), ..good.clone() }, "access.jwt.issuer is empty"),
             (JwtConfig { audience: String::new(), ..good.clone() }, "access.jwt.audience is empty"),
             (JwtConfig { jwks: String::new(), ..good.clone() }, "access.jwt.jwks is empty"),
-            (JwtConfig { jwks: "http://id.shop.example/?k=5ec2e7".into(), ..good.clone() }, "use a file, or https://"),
+            (JwtConfig { jwks: "http://id.shop.example/?k=5ec2e7".into(), ..good.clone() }, "use a file or https://"),
             (JwtConfig { leeway: Duration::from_secs(3_600), ..good.clone() }, "access.jwt.leeway"),
             (JwtConfig { keys_age_max: Duration::from_secs(1), ..good.clone() }, "access.jwt.keys_age_max"),
         ] {

@@ -1,4 +1,4 @@
-//! The public keys of an identity provider: a JSON Web Key Set, and which signatures are of its keys.
+//! Parses a JSON Web Key Set and verifies signatures with its keys.
 //!
 //! Source: RFC 7517 (sets of keys), RFC 7518 §3 and §6 (algorithms), RFC 8037 (Ed25519).
 
@@ -54,14 +54,14 @@ struct Jwk {
 /// It is no set, or has none: one sentence.
 pub(super) fn read(set: &[u8]) -> Result<Vec<Key>, String> {
     let wrong = |error: serde_json::Error| {
-        format!("it is no JSON Web Key Set, from line {}, column {} on", error.line(), error.column())
+        format!("not a JSON Web Key Set: error at line {}, column {}", error.line(), error.column())
     };
     let set: Set = serde_json::from_slice(set).map_err(wrong)?;
     // Sets may have keys for other purposes, and of kinds that are newer than this program.
     let keys = set.keys.into_iter().filter_map(|key| Key::read(serde_json::from_value(key).ok()?));
     let keys: Vec<Key> = keys.collect();
     if keys.is_empty() {
-        return Err(format!("it has no key that checks signatures by {}", ALGORITHMS.join(", ")));
+        return Err(format!("the key set has no signature key for any of {}", ALGORITHMS.join(", ")));
     }
     Ok(keys)
 }
@@ -177,10 +177,10 @@ mod tests {
     #[test]
     fn what_is_no_set_says_so_and_shows_nothing_of_it() {
         for (set, part) in [
-            ("secret", "no JSON Web Key Set, from line 1"),
-            (r#"{"keys":"secret"}"#, "no JSON Web Key Set"),
-            (r#"{"keys":[{"kty":"oct","k":"secret"}]}"#, "has no key that checks signatures by RS256"),
-            (r#"{"keys":[{"kty":"RSA","use":"enc","n":"AQAB","e":"AQAB"}]}"#, "has no key"),
+            ("secret", "not a JSON Web Key Set: error at line 1"),
+            (r#"{"keys":"secret"}"#, "not a JSON Web Key Set"),
+            (r#"{"keys":[{"kty":"oct","k":"secret"}]}"#, "has no signature key for any of RS256"),
+            (r#"{"keys":[{"kty":"RSA","use":"enc","n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
         ] {
             let refused = read(set.as_bytes()).expect_err(set);
             assert!(refused.contains(part) && !refused.contains("secret"), "{refused}");

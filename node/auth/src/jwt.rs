@@ -1,6 +1,6 @@
-//! JSON Web Tokens: whether one is good for this cluster, and whose it is.
+//! Validates JSON Web Tokens and extracts the caller's identity.
 //!
-//! Source: RFC 7519, and what RFC 8725 says of mistakes: the key says the algorithm, and all that is claimed is checked.
+//! Source: RFC 7519, and RFC 8725: the key determines the algorithm, and every claim is checked.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,23 +21,23 @@ const BYTES_MAX: usize = 16 << 10;
 /// What is wrong with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(super) enum Fault {
-    /// It cannot be read.
+    /// The token is malformed.
     Form,
-    /// Its algorithm is none that is allowed.
+    /// The algorithm is not allowed.
     Algorithm,
-    /// The provider has no such key.
+    /// The key set has no matching key.
     Key,
-    /// It was changed, or signed by somebody else.
+    /// The signature is invalid.
     Signature,
-    /// Somebody else has made it.
+    /// The issuer is wrong.
     Issuer,
-    /// It is meant for somebody else.
+    /// The audience is wrong.
     Audience,
-    /// Its time is over.
+    /// The token has expired.
     Expired,
-    /// Its time has not come.
+    /// The token is not valid yet.
     NotYet,
-    /// Roles cannot be granted to its subject.
+    /// The subject is not a valid principal name.
     Subject,
 }
 
@@ -45,15 +45,15 @@ impl Fault {
     /// For the client.
     pub(super) fn text(self) -> &'static str {
         match self {
-            Fault::Form => "it cannot be read",
+            Fault::Form => "it is malformed",
             Fault::Algorithm => "its algorithm is not allowed",
-            Fault::Key => "its key is not known here",
-            Fault::Signature => "its signature is wrong",
-            Fault::Issuer => "it is of another issuer",
-            Fault::Audience => "it is for another audience",
+            Fault::Key => "its signing key is unknown",
+            Fault::Signature => "its signature is invalid",
+            Fault::Issuer => "it has the wrong issuer",
+            Fault::Audience => "it has the wrong audience",
             Fault::Expired => "it has expired",
             Fault::NotYet => "it is not valid yet",
-            Fault::Subject => "its subject is no name for roles",
+            Fault::Subject => "its subject is not a valid principal name",
         }
     }
 }
@@ -97,23 +97,25 @@ pub(super) fn is_of(token: &str, issuer: &str) -> bool {
 
 /// Who shows a token at this time, by the keys of the provider.
 pub(super) fn holder(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
-    let unreadable = || Refused(Fault::Form, "it has not three parts of base64url, two of them with JSON".into());
+    let unreadable = || {
+        Refused(Fault::Form, "it does not consist of three base64url parts with a JSON header and JSON claims".into())
+    };
     let Parts { header: Header { alg, kid, crit }, claims, signed, signature } =
         Parts::read(token).ok_or_else(unreadable)?;
     if crit.is_some() {
-        return Err(Refused(Fault::Form, "its header has `crit`, and this node knows no extensions".into()));
+        return Err(Refused(Fault::Form, "its header has `crit`, but no extensions are supported".into()));
     }
     if !ALGORITHMS.contains(&&*alg) {
-        let why = format!("its algorithm is {}; allowed are {}", shown(&alg), ALGORITHMS.join(", "));
+        let why = format!("its algorithm is {}; the allowed algorithms are {}", shown(&alg), ALGORITHMS.join(", "));
         return Err(Refused(Fault::Algorithm, why));
     }
     let mut fitting = keys.iter().filter(|key| key.may_be(&alg, kid.as_deref())).peekable();
     if fitting.peek().is_none() {
-        let named = kid.as_deref().map_or_else(|| "any name".to_owned(), shown);
-        return Err(Refused(Fault::Key, format!("access.jwt.jwks has no key for {alg} of {named}")));
+        let named = kid.as_deref().map_or_else(|| "(any)".to_owned(), shown);
+        return Err(Refused(Fault::Key, format!("access.jwt.jwks has no {alg} key with the ID {named}")));
     }
     if !fitting.any(|key| key.has_signed(&alg, signed.as_bytes(), &signature)) {
-        return Err(Refused(Fault::Signature, format!("no key for {alg} has made its signature")));
+        return Err(Refused(Fault::Signature, format!("its signature does not match any {alg} key")));
     }
     believed(&claims, config, now)
 }
@@ -122,17 +124,21 @@ pub(super) fn holder(token: &str, keys: &[Key], config: &JwtConfig, now: Millis)
 fn believed(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     if text("iss") != Some(config.issuer.as_str()) {
-        let why = format!("its issuer is {}, not access.jwt.issuer", shown(text("iss").unwrap_or_default()));
+        let why =
+            format!("its issuer is {}, which differs from access.jwt.issuer", shown(text("iss").unwrap_or_default()));
         return Err(Refused(Fault::Issuer, why));
     }
     let is_ours = |value: &Value| value.as_str() == Some(config.audience.as_str());
     let audience = claims.get("aud");
     if !audience.is_some_and(|all| all.as_array().map_or_else(|| is_ours(all), |all| all.iter().any(is_ours))) {
         let named = shown(&audience.map(Value::to_string).unwrap_or_default());
-        return Err(Refused(Fault::Audience, format!("its audience is {named}, without access.jwt.audience")));
+        return Err(Refused(
+            Fault::Audience,
+            format!("its audience is {named}, which does not include access.jwt.audience"),
+        ));
     }
     let leeway = i64::try_from(config.leeway.as_millis()).unwrap_or(i64::MAX);
-    let endless = || Refused(Fault::Form, "it has no `exp`, and would be good for ever".into());
+    let endless = || Refused(Fault::Form, "it has no `exp` claim, so it would never expire".into());
     let until = Millis(time(claims, "exp")?.ok_or_else(endless)?.saturating_add(leeway));
     if until <= now {
         return Err(Refused(
@@ -141,7 +147,7 @@ fn believed(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Res
         ));
     }
     if let Some(from) = time(claims, "nbf")?.filter(|from| from.saturating_sub(leeway) > now.0) {
-        return Err(Refused(Fault::NotYet, format!("it is valid in {} s only", (from - now.0) / 1_000)));
+        return Err(Refused(Fault::NotYet, format!("it becomes valid in {} s", (from - now.0) / 1_000)));
     }
     let subject = text("sub").unwrap_or_default();
     check_principal(subject).map_err(|wrong| Refused(Fault::Subject, format!("`sub`: {}", wrong.message)))?;
@@ -152,7 +158,7 @@ fn believed(claims: &Map<String, Value>, config: &JwtConfig, now: Millis) -> Res
 /// Milliseconds since 1970 of a claim. One that is there and is no number is no claim that is missing.
 fn time(claims: &Map<String, Value>, name: &str) -> Result<Option<i64>, Refused> {
     let Some(value) = claims.get(name) else { return Ok(None) };
-    let seconds = value.as_f64().ok_or_else(|| Refused(Fault::Form, format!("its `{name}` is no number")))?;
+    let seconds = value.as_f64().ok_or_else(|| Refused(Fault::Form, format!("its `{name}` claim is not a number")))?;
     Ok(Some((seconds * 1_000.0) as i64))
 }
 

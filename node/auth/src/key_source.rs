@@ -1,4 +1,4 @@
-//! Where the keys of an identity provider come from: a file, or a URL.
+//! Loads an identity provider's key set from a file or a URL.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Bytes, String> {
     if let Some(url) = config.url() {
         let got = timeout(TIMEOUT, get(host, &url, config.tls_ca.clone())).await;
-        return got.map_err(|_| format!("no answer within {TIMEOUT:?}"))?;
+        return got.map_err(|_| format!("no response within {TIMEOUT:?}"))?;
     }
     let (disk, file) = (host.disk(), PathBuf::from(&config.jwks));
     host.run_blocking(move || file_text(&*disk, &file, BYTES_MAX as u64)).await
@@ -64,7 +64,7 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, tls_ca: PathBuf) -> Result<Bytes, 
     let answered = async move {
         let answer = server.send_request(request).await.map_err(text)?;
         if answer.status() != StatusCode::OK {
-            return Err(format!("the answer's status is {}, not 200", answer.status()));
+            return Err(format!("the response status is {}, not 200", answer.status()));
         }
         let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| error.to_string())

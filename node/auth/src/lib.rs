@@ -1,4 +1,7 @@
-//! Who asks, by what a request and its connection show. What they may do is `cluster::access`.
+//! Authentication by Weft token, client certificate or JSON Web Token.
+//!
+//! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. It delegates JSON Web Tokens to
+//! [`IdentityProvider`]. [`AuditLog`] records denials and administrative changes. Authorization is in `cluster::access`.
 
 mod audit;
 mod config;
@@ -29,59 +32,63 @@ pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
 pub use provider::IdentityProvider;
 
-/// Where a token may be as well: for calls of services that have an `authorization` of their own.
+/// An alternative header for the token, for calls to services that use `authorization` themselves.
 pub const TOKEN: &str = "weft-token";
 const TOKEN_HEADER: HeaderName = HeaderName::from_static(TOKEN);
 
 /// Bytes that are read of a file with a token.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
-/// What callers may do: `[access]` in weft.toml.
+/// The `[access]` section of the configuration: access control.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessConfig {
-    /// Whether callers may do only what their roles allow.
+    /// Whether access control is enforced.
     pub mode: AccessMode,
-    /// A file with a token that `weft token generate` has made: who shows it is `admin` and may do everything. Empty: none.
+    /// File with a token from `weft token generate`. A client that presents this token is `admin` and has all permissions. If
+    /// empty, there is no such token.
     pub admin_token_file: PathBuf,
-    /// A topic, of the namespace `default`, for events that say what was refused and what administrators have changed. Nobody else can
-    /// publish there. Empty: none.
+    /// Topic in the `default` namespace for the audit log: denied requests and administrative changes. Clients cannot publish
+    /// to it. If empty, there is no audit log.
     pub audit_topic: String,
     /// JSON Web Tokens of an identity provider.
     pub jwt: JwtConfig,
 }
 
 impl AccessConfig {
-    /// Checks what the keys hold.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         if !self.audit_topic.is_empty() {
             names::check("topic", &self.audit_topic).map_err(|wrong| format!("access.audit_topic: {wrong}"))?;
             if self.audit_topic.ends_with(".parked") {
-                return Err("access.audit_topic ends in .parked: use another name, for groups park events there".into());
+                return Err(
+                    "access.audit_topic ends in .parked, which is reserved for dead-letter topics: use another name"
+                        .into(),
+                );
             }
         }
         self.jwt.check()
     }
 }
 
-/// Whether access is enforced.
+/// The access control mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessMode {
-    /// Everybody may do everything.
+    /// Every client can do everything.
     #[default]
     Off,
-    /// Callers show who they are, and may do what their roles allow.
+    /// Clients must authenticate and can do only what their roles permit.
     Enforce,
 }
 
-/// The token in `access.admin_token_file`, as the registry keeps it; `None` if there is no such file named.
+/// Reads `access.admin_token_file` as a registry record. Returns `None` if the path is empty.
 ///
 /// # Errors
-/// Names the file and what is wrong with it.
+/// Returns a message that names the file if it is unreadable or contains no token.
 pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenRecord>, String> {
     if file.as_os_str().is_empty() {
         return Ok(None);
@@ -89,14 +96,14 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
     let wrong = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
     let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(wrong)?;
     let token = std::str::from_utf8(&text).ok().and_then(|text| Token::read(text.trim()));
-    let none = || wrong("it holds no token: `weft token generate` makes one for it".into());
+    let none = || wrong("the file does not contain a token; create one with `weft token generate`".into());
     Ok(Some(token.ok_or_else(none)?.record(ADMIN.to_owned(), Vec::new())))
 }
 
-/// Whether the keys of JSON Web Tokens can be read, if they are wanted and in a file.
+/// Validates the key set in `access.jwt.jwks` if it is a file and access control is enforced.
 ///
 /// # Errors
-/// Names the file and what is wrong with it.
+/// Returns a message that names the file if it is unreadable or has no usable key.
 pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> {
     let jwks = &config.jwt.jwks;
     if jwks.is_empty() || config.mode == AccessMode::Off || config.jwt.url().is_some() {
@@ -107,7 +114,7 @@ pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> 
     read.map(drop).map_err(|why| format!("access.jwt.jwks: {jwks}: {why}"))
 }
 
-/// Tells who asks. Cheap to clone.
+/// Identifies callers by their credentials. Cheap to clone.
 #[derive(Clone)]
 pub struct Authenticator {
     view: watch::Receiver<Arc<ClusterView>>,
@@ -118,19 +125,19 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Of a node that knows this.
+    /// Creates an authenticator that looks tokens up in `view`.
     pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Authenticator {
         let is_enforced = view.borrow().enforces_access;
         let connections = Connections::default();
         Authenticator { view, is_enforced, provider: None, audit: AuditLog::default(), connections }
     }
 
-    /// The same, that believes the tokens of a provider, too, and has noted whom it does not let in.
+    /// Also accepts the tokens of `provider`, and records failed authentication in `audit`.
     pub fn with(self, provider: Option<Arc<IdentityProvider>>, audit: AuditLog) -> Authenticator {
         Authenticator { provider, audit, ..self }
     }
 
-    /// Of a node that does not enforce it.
+    /// Creates a test authenticator with access control off.
     #[cfg(any(test, feature = "testing"))]
     pub fn off() -> Authenticator {
         Authenticator::over(ClusterView::empty(weft_cluster::ids::NodeId(1)))
@@ -141,7 +148,7 @@ impl Authenticator {
         Authenticator::new(watch::channel(Arc::new(view)).1)
     }
 
-    /// Of a node that enforces it, and knows this token of `alice`, who is an administrator.
+    /// Creates a test authenticator that enforces access control and accepts `token` for the administrator `alice`.
     #[cfg(any(test, feature = "testing"))]
     pub fn of_alice(token: &str) -> Authenticator {
         use weft_proto::internal::v1::RegistryState;
@@ -153,12 +160,13 @@ impl Authenticator {
         Authenticator::over(ClusterView { registry, enforces_access: true, ..view })
     }
 
-    /// Who makes an HTTP or gRPC request from this address, over a connection that has shown a certificate of this name. A token for
-    /// this node is taken out of the headers: services that the request goes on to do not get it. Anonymous while access is not
-    /// enforced.
+    /// Authenticates an HTTP or gRPC request. `certified` is the name in the connection's client certificate.
+    ///
+    /// A token meant for this node is removed from `headers`, so that proxied services do not receive it. If access control is
+    /// off, the caller is anonymous.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: the token is none.
+    /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the identity provider's keys are unavailable.
     pub fn of_request(
         &self,
         headers: &mut HeaderMap,
@@ -185,10 +193,10 @@ impl Authenticator {
         self.caller(own.or(bearer.as_deref()), certified, from)
     }
 
-    /// Who shows this token, or else a certificate of this name.
+    /// Authenticates by `token` if there is one, otherwise by the name in the client certificate.
     ///
     /// # Errors
-    /// As of `of_request`.
+    /// As for [`Authenticator::of_request`].
     pub fn caller(&self, token: Option<&str>, certified: Option<&Arc<str>>, from: SocketAddr) -> Result<Caller, Error> {
         let caller = self.shown(token, certified).map(|caller| caller.at(from));
         caller.inspect_err(|refusal| {
@@ -204,7 +212,8 @@ impl Authenticator {
             return provider.caller(token);
         }
         if let Some(token) = token {
-            let unreadable = || error(ErrorCode::Unauthenticated, "this is no token: one of a node is weft_ID_SECRET");
+            let unreadable =
+                || error(ErrorCode::Unauthenticated, "malformed token: Weft tokens have the form weft_ID_SECRET");
             return Token::read(token).ok_or_else(unreadable)?.holder(&self.view.borrow().registry);
         }
         // A name that only nodes and groups have is no client's, whoever has signed it.
@@ -212,20 +221,20 @@ impl Authenticator {
         Ok(certified.map_or_else(Caller::anonymous, |name| Caller::proven(name, Proof::Certificate)))
     }
 
-    /// Counts a client's connection, whatever port it is to, until it is dropped.
+    /// Counts a client connection on any port until the result is dropped.
     pub fn connected(&self) -> Connection {
         self.connections.open()
     }
 
-    /// Whether callers may do only what their roles allow.
+    /// Returns whether access control is enforced.
     pub fn is_enforced(&self) -> bool {
         self.is_enforced
     }
 
-    /// Whether a caller may ask Weft's own API at all.
+    /// Checks that a caller can use Weft's own API at all.
     ///
     /// # Errors
-    /// As of `access::check_known`.
+    /// Returns the errors of `access::check_known`.
     pub fn check_known(&self, caller: &Caller) -> Result<(), Error> {
         if !self.is_enforced {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The identity provider: its keys, which are looked at now and then, and the callers whom it vouches for.
+//! The identity provider: periodic refresh of its keys, and a cache of verified tokens.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ struct Why {
     reason: Fault,
 }
 
-/// Whoever makes the JSON Web Tokens of callers.
+/// Verifies JSON Web Tokens with the issuer's keys.
 pub struct IdentityProvider {
     host: Arc<dyn Host>,
     config: JwtConfig,
@@ -64,10 +64,12 @@ struct Known {
 }
 
 impl IdentityProvider {
-    /// Begins to follow the keys; each `reload` has them looked at. `None`: there is no provider, or nobody is asked who they are.
+    /// Starts refreshing the keys, every minute and on each `reload`. Returns `None` if no provider is configured or access
+    /// control is off.
     ///
     /// # Errors
-    /// The file with the keys is not there, or has none. A URL may answer later: until then its tokens are refused.
+    /// Returns a message if the key file is unreadable or has no usable key. An unreachable URL is not an error: tokens are
+    /// rejected until it responds.
     pub async fn start(
         host: &Arc<dyn Host>,
         config: &AccessConfig,
@@ -100,12 +102,16 @@ impl IdentityProvider {
         }
     }
 
-    /// Makes visible what it counts.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_access_jwt_refused", "JSON Web Tokens that were refused", self.refused.clone());
+        registry.register(
+            "weft_access_jwt_refused",
+            "Number of JSON Web Tokens rejected, by reason",
+            self.refused.clone(),
+        );
         registry.register(
             "weft_access_jwks_failures",
-            "Times that the keys of JSON Web Tokens could not be had",
+            "Number of failed attempts to load the key set in access.jwt.jwks",
             self.failed.clone(),
         );
     }
@@ -116,7 +122,7 @@ impl IdentityProvider {
                 Ok(()) => LOOK_EVERY,
                 Err(why) => {
                     self.failed.inc();
-                    tracing::warn!(why, "the keys of JSON Web Tokens stay as they are");
+                    tracing::warn!(why, "cannot refresh the JSON Web Key Set; keeping the previous keys");
                     AGAIN_AFTER
                 }
             };
@@ -159,7 +165,7 @@ impl IdentityProvider {
     pub(super) fn caller(&self, token: &str) -> Result<Caller, Error> {
         let known = self.known.lock().clone().filter(|known| known.at.elapsed() < self.config.keys_age_max);
         let known = known.ok_or_else(|| {
-            let message = "the token cannot be checked: this node cannot get its issuer's keys (access.jwt.jwks)";
+            let message = "the token cannot be verified: this node cannot load the issuer's keys (access.jwt.jwks)";
             error(ErrorCode::NotReady, message)
         })?;
         let (hash, now): ([u8; 32], _) = (Sha256::digest(token.as_bytes()).into(), self.host.wall());
@@ -187,9 +193,9 @@ impl IdentityProvider {
         let told = self.told_ms.load(Ordering::Relaxed);
         if now.abs_diff(told) >= TOLD_EVERY_MS {
             self.told_ms.store(now, Ordering::Relaxed);
-            tracing::warn!(why, "a JSON Web Token is refused; more within a second are counted alone");
+            tracing::warn!(why, "rejected a JSON Web Token; at most one rejection per second is logged");
         }
-        error(ErrorCode::Unauthenticated, format!("the token is refused: {}", fault.text()))
+        error(ErrorCode::Unauthenticated, format!("the token was rejected: {}", fault.text()))
     }
 }
 
@@ -217,7 +223,7 @@ mod tests {
         }
         assert_eq!(*ends.lock(), [Millis((now + 1_000_000 + 30) * 1_000)], "the second time it is remembered");
         let refused = provider.caller(&Issuer::new(2).token(&claims(json!({})))).expect_err("of somebody else");
-        assert_eq!(refused.message, "the token is refused: its signature is wrong");
+        assert_eq!(refused.message, "the token was rejected: its signature is invalid");
         tokio::time::advance(config().keys_age_max).await;
         assert_eq!(provider.caller(&token).expect_err("the keys are too old").code(), ErrorCode::NotReady);
         provider.believe(Issuer::new(2).keys(), Instant::now());

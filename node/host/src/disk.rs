@@ -53,7 +53,7 @@ impl Disk for OsDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(context("make the folder", path))
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(context("create directory", path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -65,7 +65,7 @@ impl Disk for OsDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path).map_err(context("remove the folder", path))
+        fs::remove_dir_all(path).map_err(context("remove directory", path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
@@ -83,11 +83,11 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path).and_then(|folder| folder.sync_all()).map_err(context("sync the folder", path))
+        File::open(path).and_then(|folder| folder.sync_all()).map_err(context("sync directory", path))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let system = rustix::fs::statvfs(path).map_err(|error| context("ask the free space of", path)(error.into()))?;
+        let system = rustix::fs::statvfs(path).map_err(|error| context("query free space of", path)(error.into()))?;
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
 
@@ -96,9 +96,10 @@ impl Disk for OsDisk {
             OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(context("open", path))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
-            Err(TryLockError::WouldBlock) => {
-                Err(io::Error::new(io::ErrorKind::WouldBlock, format!("{} is held by another process", path.display())))
-            }
+            Err(TryLockError::WouldBlock) => Err(io::Error::new(
+                io::ErrorKind::WouldBlock,
+                format!("{} is locked by another process", path.display()),
+            )),
             Err(TryLockError::Error(error)) => Err(context("lock", path)(error)),
         }
     }

@@ -1,5 +1,7 @@
-//! The one seam between Weft and the world. Production and simulation call the same `run` with
-//! different hosts: `production` here, turmoil's in `sim-tests`.
+//! The I/O abstraction: disks, sockets, clocks, random numbers and tasks.
+//!
+//! Nodes do their I/O through [`Host`], so production and simulation run the same code. The `production` module implements it
+//! for the operating system, and `sim-tests` implements it for turmoil.
 
 use std::future::Future;
 use std::io;

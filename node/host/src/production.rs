@@ -55,7 +55,7 @@ fn tcp(bind: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// A peer that has said nothing for so long is asked whether it is there, unless its door says otherwise.
+/// A peer that has said nothing for so long is asked whether it is there, unless its listener sets another interval.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// And given up if it does not answer within this.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -131,7 +131,7 @@ impl Host for Production {
 
     fn entropy(&self, buffer: &mut [u8]) {
         if self.rng.fill(buffer).is_err() {
-            self.abort("the system gives no random bytes");
+            self.abort("the system's random number generator failed");
         }
     }
 
@@ -158,7 +158,7 @@ impl Host for Production {
     }
 
     fn abort(&self, reason: &str) -> ! {
-        tracing::error!(reason, "the node aborts");
+        tracing::error!(reason, "aborting the node");
         // The log may be buffered or off: this line must get out.
         let mut err = io::stderr().lock();
         let _ = writeln!(err, "weft: abort: {reason}");

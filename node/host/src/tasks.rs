@@ -85,7 +85,7 @@ impl Tasks {
             if stop.is_cancelled() {
                 guard.disarm();
             } else {
-                tracing::error!(task = name, "a vital task has ended; the node stops");
+                tracing::error!(task = name, "a vital task exited; stopping the node");
             }
         });
     }
@@ -109,7 +109,7 @@ impl Tasks {
     /// Resolves when the node cannot go on, and says why: a task gave up, or a vital one ended by itself or by a panic.
     pub async fn failed(&self) -> String {
         self.failed.cancelled().await;
-        self.reason.get().cloned().unwrap_or_else(|| "a vital task ended; its error is in the log above".to_owned())
+        self.reason.get().cloned().unwrap_or_else(|| "a vital task exited; see the log above for its error".to_owned())
     }
 
     /// Cancelled when the tasks are told to stop.
@@ -128,7 +128,7 @@ impl Tasks {
         self.stop.cancel();
         self.tracker.close();
         if tokio::time::timeout(timeout, self.tracker.wait()).await.is_err() {
-            tracing::warn!(tasks = self.tracker.len(), "tasks did not end in time");
+            tracing::warn!(tasks = self.tracker.len(), "tasks did not stop before the timeout");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! The cluster as this node sees it: what `weft cluster status` says, as metrics.
+//! Cluster health as this node sees it: the values of `weft cluster status`, as metrics.
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use weft_proto::v1::ClusterStatus;
 
-/// The cluster's metrics. Cheap to clone.
+/// Gauges of cluster health. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterMetrics {
     healthy: Gauge,
@@ -20,34 +20,38 @@ pub struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
-    /// Makes them visible under `weft_cluster_*`.
+    /// Registers the metrics as `weft_cluster_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
-        gauge("weft_cluster_healthy", "1 if this node sees no problem in the cluster", &self.healthy);
-        gauge("weft_cluster_nodes", "Nodes of the cluster", &self.nodes);
-        gauge("weft_cluster_nodes_alive", "Nodes that are alive", &self.nodes_alive);
-        gauge("weft_cluster_registry_led", "1 if the registry has a leader", &self.registry_led);
-        gauge("weft_cluster_registry_voters", "Nodes that vote in the registry", &self.registry_voters);
+        gauge("weft_cluster_healthy", "1 if this node sees no problem in the cluster, otherwise 0", &self.healthy);
+        gauge("weft_cluster_nodes", "Number of nodes in the cluster", &self.nodes);
+        gauge("weft_cluster_nodes_alive", "Number of nodes that this node considers alive", &self.nodes_alive);
+        gauge(
+            "weft_cluster_registry_led",
+            "1 if the registry (the cluster metadata store) has a leader, otherwise 0",
+            &self.registry_led,
+        );
+        gauge("weft_cluster_registry_voters", "Number of voters in the registry's Raft group", &self.registry_voters);
         gauge(
             "weft_cluster_registry_failures_max",
-            "Further failures of nodes that the registry bears",
+            "Number of additional node failures the registry can tolerate without losing quorum",
             &self.registry_failures_max,
         );
-        gauge("weft_cluster_shards", "Shards of the cluster", &self.shards);
-        gauge("weft_cluster_shards_owned", "Shards with an owner", &self.shards_owned);
+        gauge("weft_cluster_shards", "Number of shards in the cluster", &self.shards);
+        gauge("weft_cluster_shards_owned", "Number of shards that have a leader (owner)", &self.shards_owned);
         gauge(
             "weft_cluster_shards_underreplicated",
-            "Shards with too few good replicas, or with one that moves",
+            "Number of shards that have too few healthy replicas or a replica being moved",
             &self.shards_underreplicated,
         );
         gauge(
             "weft_cluster_shards_failures_max",
-            "Further failures of nodes that every shard bears",
+            "Number of additional node failures that every shard can tolerate without losing quorum",
             &self.shards_failures_max,
         );
     }
 
-    /// Takes the values anew.
+    /// Updates the gauges from `status`.
     pub fn look(&self, status: &ClusterStatus) {
         self.healthy.set(status.healthy.into());
         self.nodes.set(status.members_total.into());

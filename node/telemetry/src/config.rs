@@ -1,31 +1,31 @@
-//! `[log]` and `[telemetry]` of the configuration.
+//! The `[log]` and `[telemetry]` sections of the configuration.
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Endpoint;
 use weft_batch::shown_url;
 
-/// `[log]`: what is logged to stderr.
+/// The `[log]` section: logging to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
-    /// Levels, as `info` or `info,weft_raft=debug`.
+    /// Log levels, such as `info` or `info,weft_raft=debug`. Reloaded on SIGHUP.
     pub filter: String,
-    /// `text` for people, `json` for machines.
+    /// Log format: `text` or `json`.
     pub format: LogFormat,
-    /// Lines of one cause, a place in the code, that are written in a second; those of a minute may come at once.
-    /// Others are counted. Levels below `info` have no limit.
+    /// Maximum lines per second from one log statement, with bursts of up to one minute's worth. Suppressed lines are counted.
+    /// The `debug` and `trace` levels are not limited.
     pub repeats_per_second: u64,
 }
 
-/// The form of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -38,13 +38,13 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Checks the limit of lines.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         match self.repeats_per_second {
-            0 => Err("log.repeats_per_second: is 0, but must be at least 1: the log would stay empty".to_owned()),
+            0 => Err("log.repeats_per_second: is 0, but must be at least 1; 0 would suppress the log".to_owned()),
             _ => Ok(()),
         }
     }
@@ -53,20 +53,21 @@ impl LogConfig {
 /// The most label sets of a kind: each takes some memory, and a line or more of each scrape.
 const LABEL_SETS_MAX: usize = 100_000;
 
-/// `[telemetry]`: metrics by name, and traces.
+/// The `[telemetry]` section: metrics and tracing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetryConfig {
-    /// Topics, groups and services that have metrics of their own, of each kind so many; all others are counted together,
-    /// as `other`.
+    /// Maximum number of topics with their own metric labels, and likewise of groups and of services. The rest are aggregated
+    /// under the label `other`.
     pub label_sets_max: usize,
-    /// Where spans go: an OpenTelemetry collector, as `http://localhost:4317` (OTLP over gRPC). Empty: nowhere.
+    /// OpenTelemetry collector that receives spans by OTLP over gRPC, such as `http://localhost:4317`. If empty, spans are not
+    /// exported.
     pub otlp_endpoint: String,
-    /// The part of requests without a trace in which one begins here, from 0 to 1. What callers have recorded is recorded
-    /// always.
+    /// Fraction of requests without a trace context for which the node starts a trace, 0 to 1. Traces that the caller has
+    /// sampled are always recorded.
     pub trace_sample: f64,
-    /// Count the processor time of each stage of publishes and calls, as `weft_node_stage_cpu_seconds_total`. That costs a tenth to a
-    /// third more of it: for a look at where it goes.
+    /// Whether to measure the CPU time of each stage of publishes and calls, as `weft_node_stage_cpu_seconds_total`. Measuring
+    /// raises CPU use by a tenth to a third, so enable it only for profiling.
     pub stages: bool,
 }
 
@@ -77,10 +78,10 @@ impl Default for TelemetryConfig {
 }
 
 impl TelemetryConfig {
-    /// Checks ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         if self.label_sets_max > LABEL_SETS_MAX {
             let max = self.label_sets_max;
@@ -104,8 +105,8 @@ impl TelemetryConfig {
         let uri = uri.filter(|uri| uri.scheme_str() == Some("http") && uri.host().is_some_and(|host| !host.is_empty()));
         uri.map(|uri| Some(Endpoint::from(uri))).ok_or_else(|| {
             format!(
-                "telemetry.otlp_endpoint: `{}` is no http://host:port; where the way has to be encrypted, run a collector on this \
-                 machine that passes spans on",
+                "telemetry.otlp_endpoint: `{}` is not of the form http://host:port; to encrypt spans in transit, run a \
+                 local collector that forwards them",
                 shown_url(&self.otlp_endpoint)
             )
         })

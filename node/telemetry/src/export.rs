@@ -1,4 +1,4 @@
-//! Brings spans to a collector, over OTLP and gRPC.
+//! Exports spans to a collector by OTLP over gRPC.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The port of OTLP over gRPC.
 const PORT: u16 = 4317;
 
-/// The tracer that `[telemetry]` asks for. `node`: the name of this one.
+/// Starts span export for the node named `node`. The tracer is disabled if no collector is configured.
 pub fn start(config: &TelemetryConfig, node: &str, host: &Arc<dyn Host>, tasks: &Tasks) -> Tracer {
     let Ok(Some(endpoint)) = config.otlp() else { return Tracer::default() };
     let (tracer, spans) = Tracer::new(host.clone(), config.trace_sample);
@@ -89,7 +89,7 @@ impl Exporter {
         let failed = match tokio::time::timeout(TIMEOUT, sending).await {
             Ok(Ok(_)) => None,
             Ok(Err(status)) => Some(status.message().to_owned()),
-            Err(_) => Some(format!("no answer within {TIMEOUT:?}")),
+            Err(_) => Some(format!("no response within {TIMEOUT:?}")),
         };
         match &failed {
             None => self.metrics.exported.inc_by(count),
@@ -101,11 +101,11 @@ impl Exporter {
                 tracing::warn!(
                     endpoint = self.endpoint,
                     reason,
-                    "the collector of traces takes no spans; they are lost"
+                    "cannot export spans to the trace collector; dropping them"
                 );
             }
             None if failed_before => {
-                tracing::info!(endpoint = self.endpoint, "the collector of traces takes spans again")
+                tracing::info!(endpoint = self.endpoint, "span export to the trace collector has recovered")
             }
             _ => {}
         }

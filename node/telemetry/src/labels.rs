@@ -1,4 +1,4 @@
-//! Labels that name what users have made: topics, groups, services. Only so many of each have values of their own.
+//! Limits the cardinality of labels that hold user-defined names: topics, groups and services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,10 +6,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
-/// What stands for all that have no place: no topic, group or service has such a name with an empty namespace.
+/// The label value shared by all names over the limit. It cannot collide with a real name, because its namespace is empty.
 pub const OTHER: &str = "other";
 
-/// Which label sets are written out. Whoever counts asks once, when it begins, and keeps the metric it got. Cheap to clone.
+/// Decides which label sets get their own time series. Cheap to clone.
+///
+/// Callers look a label set up once and keep the resulting metric.
 #[derive(Clone)]
 pub struct LabelLimiter<L> {
     max: usize,
@@ -24,19 +26,20 @@ struct Places<L> {
 }
 
 impl<L: Clone + Default + Ord> LabelLimiter<L> {
-    /// Room for `max` label sets (`telemetry.label_sets_max`).
+    /// Creates a limiter for `max` label sets (`telemetry.label_sets_max`).
     pub fn new(max: usize) -> LabelLimiter<L> {
         let places = Places { taken: BTreeSet::new(), left_out: BTreeSet::new() };
         LabelLimiter { max, places: Arc::new(Mutex::new(places)), left_out: Gauge::default() }
     }
 
-    /// How many have no place.
+    /// Returns the gauge of label sets that are over the limit.
     pub fn left_out(&self) -> Gauge {
         self.left_out.clone()
     }
 
-    /// `labels` if there is a place for them, else those of all others, which are `L::default()`. One that had no place gets
-    /// none later: its counts would begin in the middle.
+    /// Returns `labels` if they are within the limit, otherwise the shared `L::default()`.
+    ///
+    /// A label set that was over the limit is not admitted later, because its counts would be incomplete.
     pub fn place(&self, labels: L) -> L {
         let mut places = self.places.lock();
         if places.taken.contains(&labels) {
@@ -51,7 +54,7 @@ impl<L: Clone + Default + Ord> LabelLimiter<L> {
         L::default()
     }
 
-    /// Gives up the places of what is gone, and returns those that had one.
+    /// Frees the label sets for which `is_there` is false, and returns those that had their own series.
     pub fn sweep(&self, is_there: impl Fn(&L) -> bool) -> Vec<L> {
         let mut places = self.places.lock();
         places.left_out.retain(&is_there);

@@ -1,4 +1,8 @@
-//! What a node says of itself: logs, metrics in the Prometheus text format, and spans of traces.
+//! Logs, metrics, traces and the decision log of a node.
+//!
+//! Components register their metrics with [`MetricsRegistry`], which encodes them as OpenMetrics text. [`LabelLimiter`] bounds
+//! label cardinality. [`Tracer`] records spans and exports them by OTLP. [`start_log`] sets up the process's rate-limited log,
+//! and [`decisions`] backs `weft why`.
 
 mod cluster;
 mod config;
@@ -33,15 +37,15 @@ pub use trace::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The content type of what `MetricsRegistry::encode` writes.
+/// The content type of the output of [`MetricsRegistry::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// How rooms are seen from outside. Cheap to clone.
+/// The telemetry settings and tracer that are passed to the node's components. Cheap to clone.
 #[derive(Clone)]
 pub struct Telemetry {
-    /// Topics, groups and services that are counted by name, of each kind.
+    /// Maximum number of topics with their own metric labels, and likewise of groups and of services.
     pub label_sets_max: usize,
-    /// Where their spans go.
+    /// Records the components' spans.
     pub tracer: Tracer,
 }
 
@@ -51,7 +55,7 @@ impl Default for Telemetry {
     }
 }
 
-/// Takes values that nobody counts as they change, when metrics are asked for.
+/// A callback that updates metrics which are computed at scrape time.
 pub type MetricSampler = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// All metrics of this node. Cheap to clone.
@@ -62,25 +66,29 @@ pub struct MetricsRegistry {
 }
 
 impl MetricsRegistry {
-    /// Holds the build's metric only: `weft_build_info{version, node}`.
+    /// Creates a registry that contains only `weft_build_info{version, node}`.
     pub fn new(node: &str) -> MetricsRegistry {
         let mut registry = Registry::default();
         let labels = vec![("version", VERSION.to_string()), ("node", node.to_string())];
-        registry.register("weft_build", "The binary's version and the node's name", Info::new(labels));
+        registry.register(
+            "weft_build",
+            "Build information: the Weft version and the node name, as labels",
+            Info::new(labels),
+        );
         MetricsRegistry { registry: Arc::new(Mutex::new(registry)), samplers: Arc::default() }
     }
 
-    /// Lets a component register its metrics, once: `metrics.register(|registry| storage.register_metrics(registry))`.
+    /// Lets a component register its metrics. Call it once per component.
     pub fn register(&self, component: impl FnOnce(&mut Registry)) {
         component(&mut self.registry.lock());
     }
 
-    /// Has `sampler` run before metrics are shown to who asks for them.
+    /// Adds a sampler that runs before each scrape.
     pub fn sample_with(&self, sampler: MetricSampler) {
         self.samplers.lock().push(sampler);
     }
 
-    /// Runs all samplers, one after the other.
+    /// Runs all samplers sequentially.
     pub async fn sample(&self) {
         let samplers = self.samplers.lock().clone();
         for sampler in samplers {
@@ -88,7 +96,7 @@ impl MetricsRegistry {
         }
     }
 
-    /// The values now, as OpenMetrics text.
+    /// Encodes the current values as OpenMetrics text.
     pub fn encode(&self) -> String {
         let mut page = String::new();
         let registry = self.registry.lock();
@@ -97,11 +105,11 @@ impl MetricsRegistry {
     }
 }
 
-/// Counts what is open in a gauge while it lives.
+/// Keeps a gauge incremented until it is dropped.
 pub struct GaugeGuard<G: Borrow<Gauge> = Gauge>(G);
 
 impl<G: Borrow<Gauge>> GaugeGuard<G> {
-    /// One more is open.
+    /// Increments `gauge`.
     pub fn new(gauge: G) -> GaugeGuard<G> {
         gauge.borrow().inc();
         GaugeGuard(gauge)

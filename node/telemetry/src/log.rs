@@ -1,4 +1,4 @@
-//! Log lines on stderr.
+//! Logging to stderr.
 
 use std::io::IsTerminal;
 
@@ -9,11 +9,12 @@ use super::config::{LogConfig, LogFormat};
 use super::log_limit::Repeats;
 use super::log_targets::with_current_targets;
 
-/// Sends the process's log lines to stderr in the form and of the levels that `config` names. For `main` only, within its
-/// runtime: it serves the whole process, and can be called once. What it returns changes the levels later.
+/// Installs the process-wide logger, and returns a handle for changing its levels.
+///
+/// Call it once, from `main`, inside the runtime.
 ///
 /// # Errors
-/// One sentence: the filter cannot be read, or the log was started before.
+/// Returns a message if the filter is invalid or a logger is already installed.
 #[allow(clippy::disallowed_methods, reason = "the log is the process's, and no simulated node has one")]
 pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
     let (filter, levels) = reload::Layer::new(filter(&config.filter)?);
@@ -25,29 +26,29 @@ pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
         LogFormat::Text => log.with(lines).try_init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
     };
-    started.map_err(|error| format!("start the log: {error}"))?;
+    started.map_err(|error| format!("cannot initialize logging: {error}"))?;
     tokio::spawn(repeats.tell());
     Ok(LogLevels(levels))
 }
 
-/// The levels of the log that was started.
+/// A handle for changing the log levels at run time.
 #[derive(Clone, Debug)]
 pub struct LogLevels(reload::Handle<EnvFilter, Registry>);
 
 impl LogLevels {
-    /// Takes others from now on.
+    /// Replaces the log filter.
     ///
     /// # Errors
-    /// One sentence that names the key.
+    /// Returns a message that names `log.filter` if the filter is invalid.
     pub fn set(&self, text: &str) -> Result<(), String> {
         self.0.reload(filter(text)?).map_err(|error| format!("log.filter: {error}"))
     }
 }
 
-/// Whether a filter can be read.
+/// Validates a log filter.
 ///
 /// # Errors
-/// One sentence that names the key.
+/// Returns a message that names `log.filter` if the filter is invalid.
 pub fn check_filter(text: &str) -> Result<(), String> {
     filter(text).map(drop)
 }
@@ -58,7 +59,7 @@ const QUIET: &str = "h2::proto::ping_pong=error";
 
 fn filter(text: &str) -> Result<EnvFilter, String> {
     EnvFilter::try_new(format!("{QUIET},{}", with_current_targets(text))).map_err(|error| {
-        format!("log.filter: `{text}` is not understood ({error}); use levels like `info` or `info,weft_raft=debug`")
+        format!("log.filter: `{text}` is invalid ({error}); use levels like `info` or `info,weft_raft=debug`")
     })
 }
 

@@ -1,6 +1,7 @@
-//! Log lines that repeat: clients can cause some, and could fill the disk. So each cause, a place in the code, has so many lines a
-//! second, and those of a minute at once: when a node starts or a disk is damaged, each shard has one. The others are counted, and the
-//! log says how many there were.
+//! Rate-limits log lines, which clients could otherwise use to fill the disk.
+//!
+//! Each log statement has a limit per second. It can burst to one minute's worth, because a startup or a damaged disk logs one
+//! line per shard. Suppressed lines are counted, and the count is logged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -53,7 +54,7 @@ impl Repeats {
             second.tick().await;
             for (cause, left_out) in self.begin() {
                 LEFT_OUT.inc_by(left_out);
-                tracing::warn!(left_out, cause, "lines of one cause are left out beyond log.repeats_per_second");
+                tracing::warn!(left_out, cause, "suppressed repeated log lines that exceeded log.repeats_per_second");
             }
         }
     }
@@ -119,6 +120,6 @@ mod tests {
             tracing::info!("all is well");
         });
         let left_out = repeats.begin();
-        assert!(matches!(left_out[..], [(cause, 4)] if cause.contains("repeats.rs")), "{left_out:?}");
+        assert!(matches!(left_out[..], [(cause, 4)] if cause.contains("log_limit.rs")), "{left_out:?}");
     }
 }

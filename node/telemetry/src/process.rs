@@ -1,5 +1,6 @@
-//! The process as the kernel sees it: memory, processor time, open files. Read from /proc when metrics are asked
-//! for; where there is none (in simulation) the values stay 0.
+//! Process metrics: memory, CPU time and open files.
+//!
+//! The values are read from /proc at scrape time. Without /proc, as in simulation, they stay 0.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,16 +32,32 @@ pub struct ProcessMetrics {
 impl ProcessMetrics {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_node_resident_bytes", "Memory in use (RSS)", self.resident_bytes.clone());
-        registry.register("weft_node_cpu_seconds", "Processor time used, user and system", self.cpu_seconds.clone());
+        registry.register(
+            "weft_node_resident_bytes",
+            "Resident memory (RSS) of the node process in bytes",
+            self.resident_bytes.clone(),
+        );
+        registry.register(
+            "weft_node_cpu_seconds",
+            "User and system CPU time of the node process in seconds",
+            self.cpu_seconds.clone(),
+        );
         let stages = self.stage_cpu_seconds.clone();
-        registry.register("weft_node_stage_cpu_seconds", "The same by stage, with telemetry.stages", stages);
-        registry.register("weft_node_open_files", "Open file descriptors", self.open_files.clone());
-        registry.register("weft_node_open_files_max", "How many may be open", self.open_files_max.clone());
-        registry.register("weft_log_left_out", "Log lines left out: log.repeats_per_second", left_out());
+        registry.register(
+            "weft_node_stage_cpu_seconds",
+            "CPU time in seconds by stage of publishes and calls; measured only if telemetry.stages is true",
+            stages,
+        );
+        registry.register("weft_node_open_files", "Number of open file descriptors", self.open_files.clone());
+        registry.register(
+            "weft_node_open_files_max",
+            "Maximum number of open file descriptors (the soft limit)",
+            self.open_files_max.clone(),
+        );
+        registry.register("weft_log_left_out", "Number of log lines suppressed by log.repeats_per_second", left_out());
     }
 
-    /// Reads the values anew.
+    /// Updates the values from /proc.
     pub async fn sample(&self, host: &dyn Host) {
         let (disk, process) = (host.disk(), self.clone());
         host.run_blocking(move || process.read(&disk)).await;

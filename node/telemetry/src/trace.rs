@@ -1,5 +1,6 @@
-//! Spans: what this node has done for a request, as part of the trace that its client has begun. Where no collector is
-//! configured there are none, and a trace passes as it came.
+//! Spans for this node's part of a client's trace.
+//!
+//! If no collector is configured, no spans are recorded and the trace context passes through unchanged.
 
 use std::sync::Arc;
 
@@ -21,33 +22,33 @@ const WAITING_MAX: usize = 4_096;
 /// How far the clock of the spans may be from the wall clock before it is set again.
 const DRIFT_MS_MAX: i64 = 50;
 
-/// The header of a request or an event that says which trace it is part of. Source: W3C Trace Context.
+/// The request or event header that identifies its trace. Source: W3C Trace Context.
 pub const TRACEPARENT: &str = "traceparent";
-/// What tracing systems say beside it.
+/// The header with vendor-specific trace data.
 pub const TRACESTATE: &str = "tracestate";
 
-/// The trace that an event is part of.
+/// Returns the trace context in an event's headers.
 pub fn trace_of(event: &Event) -> Trace {
     let header = |name| event.headers.get(name).map_or("", String::as_str);
     Trace::received(header(TRACEPARENT), header(TRACESTATE))
 }
 
-/// Whose work a span is, as collectors draw it.
+/// The OpenTelemetry span kind.
 #[derive(Clone, Copy, Debug)]
 pub enum SpanKind {
-    /// A request of a client is served.
+    /// Serving a client's request.
     Server,
-    /// An instance is called.
+    /// Calling an instance.
     Client,
-    /// Events are published.
+    /// Publishing events.
     Producer,
-    /// An event is handled.
+    /// Processing an event.
     Consumer,
-    /// Something between these.
+    /// An internal operation.
     Internal,
 }
 
-/// Records spans, or none. Cheap to clone.
+/// Records spans. The default tracer is disabled. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Inner>>);
 
@@ -78,13 +79,13 @@ impl Tracer {
         (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: TraceMetrics::default() }))), records)
     }
 
-    /// Whether there is a collector.
+    /// Returns whether a collector is configured.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Begins a span for a request from outside, if its trace is recorded, or if it has none and is one of those in which one
-    /// begins here.
+    /// Starts a span for an incoming request if its trace is sampled, or if it has no trace and `telemetry.trace_sample`
+    /// selects it.
     pub fn begin(&self, parent: &Trace, kind: SpanKind, name: impl FnOnce() -> String) -> Option<TraceSpan> {
         let inner = self.0.as_ref()?;
         if parent.parent().is_some() {
@@ -97,18 +98,26 @@ impl Tracer {
         })
     }
 
-    /// Begins a span within a trace that is recorded.
+    /// Starts a child span if `parent` is sampled.
     pub fn follow(&self, parent: &Trace, kind: SpanKind, name: impl FnOnce() -> String) -> Option<TraceSpan> {
         let inner = self.0.as_ref()?;
         let ids = parent.ids().filter(|_| parent.is_sampled())?;
         Some(inner.span(ids, kind, name(), |span| parent.within(span)))
     }
 
-    /// Makes visible what becomes of spans, under `weft_telemetry_*`.
+    /// Registers the export metrics as `weft_telemetry_*`.
     pub fn register(&self, registry: &mut Registry) {
         let metrics = self.metrics();
-        registry.register("weft_telemetry_spans_exported", "Spans that the collector has taken", metrics.exported);
-        registry.register("weft_telemetry_spans_lost", "Spans that no collector has taken in time", metrics.lost);
+        registry.register(
+            "weft_telemetry_spans_exported",
+            "Number of spans accepted by the trace collector",
+            metrics.exported,
+        );
+        registry.register(
+            "weft_telemetry_spans_lost",
+            "Number of spans dropped because the export queue was full or the export failed",
+            metrics.lost,
+        );
     }
 
     pub(super) fn metrics(&self) -> TraceMetrics {
@@ -156,7 +165,7 @@ impl Inner {
     }
 }
 
-/// A span that is open; it ends when it is dropped.
+/// An open span, which ends when it is dropped.
 pub struct TraceSpan(Box<Open>);
 
 struct Open {
@@ -166,18 +175,18 @@ struct Open {
 }
 
 impl TraceSpan {
-    /// The trace for what is done within the span.
+    /// Returns the trace context for work inside the span.
     pub fn trace(&self) -> &Trace {
         &self.0.trace
     }
 
-    /// Says more of it. Names are those of OpenTelemetry's conventions, where there is one.
+    /// Adds an attribute. Use the name from OpenTelemetry's semantic conventions if there is one.
     pub fn with(mut self, name: &str, value: impl Into<String>) -> TraceSpan {
         self.0.record.attributes.push(text(name, value.into()));
         self
     }
 
-    /// It has failed, with this code.
+    /// Marks the span as failed with an error code.
     pub fn failed(&mut self, code: &str) {
         self.0.record.status = Some(Status { message: code.to_owned(), code: StatusCode::Error.into() });
     }
@@ -240,7 +249,10 @@ mod tests {
         let (tracer, mut records) = tracer(1.0);
         let span = tracer.begin(&Trace::default(), SpanKind::Producer, || "publish".into()).expect("all are sampled");
         assert!(span.trace().is_sampled());
-        assert!(tracer.follow(&Trace::default(), SpanKind::Internal, || "append".into()).is_none(), "only at the door");
+        assert!(
+            tracer.follow(&Trace::default(), SpanKind::Internal, || "append".into()).is_none(),
+            "only frontends start traces"
+        );
         drop(span);
         assert!(records.try_recv().expect("it has ended").parent_span_id.is_empty());
     }

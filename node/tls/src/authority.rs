@@ -83,11 +83,11 @@ impl Authority {
     pub fn load(disk: &dyn Disk, cert: &Path, key: &Path) -> Result<Authority, PkiError> {
         let cert_pem = read_pem(disk, cert, HINT)?;
         let key_pair = KeyPair::from_pem(&read_pem(disk, key, HINT)?)
-            .map_err(|error| wrong(key, format!("holds no usable private key in PEM: {error}")))?;
+            .map_err(|error| wrong(key, format!("contains no usable PEM private key: {error}")))?;
         let parsed = CertificateDer::from_pem_slice(cert_pem.as_bytes())
-            .map_err(|error| wrong(cert, format!("holds no certificate in PEM: {error}")))?;
+            .map_err(|error| wrong(cert, format!("contains no PEM certificate: {error}")))?;
         if !is_authority(&parsed) {
-            return Err(wrong(cert, "is not a CA's certificate; `weft ca init` makes one".into()));
+            return Err(wrong(cert, "is not a CA certificate; create one with `weft ca init`".into()));
         }
         if !same_key(&parsed, &key_pair) {
             return Err(wrong(key, format!("is not the key of {}", cert.display())));
@@ -160,7 +160,7 @@ impl Issued {
     pub fn store(&self, disk: &dyn Disk, cert: &Path, key: &Path) -> Result<(), PkiError> {
         for file in [key, cert] {
             if disk.exists(file) {
-                return Err(wrong(file, "exists already, and nothing is written over: name another folder".into()));
+                return Err(wrong(file, "already exists and will not be overwritten: choose another directory".into()));
             }
         }
         write_new(disk, key, &self.key_pem)?;
@@ -212,7 +212,7 @@ fn check_name(name: &str) -> Result<(), PkiError> {
         return Ok(());
     }
     Err(PkiError::Invalid(format!(
-        "`{name}` is not a legal name: 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 . _ - and the first a letter or digit"
+        "`{name}` is not a valid name: use 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 . _ - and start with a letter or digit"
     )))
 }
 
@@ -232,7 +232,7 @@ fn write_new(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), PkiError> {
 }
 
 fn refused(error: rcgen::Error) -> PkiError {
-    PkiError::Invalid(format!("no certificate could be made: {error}"))
+    PkiError::Invalid(format!("cannot create the certificate: {error}"))
 }
 
 #[cfg(test)]

@@ -60,12 +60,14 @@ impl ServerTlsConfig {
         for (key, given) in [("plain", self.plain), ("client_ca", is_set(&self.client_ca))] {
             if given && !self.is_on() {
                 return Err(format!(
-                    "{table}.{key} is set, but the port has no TLS: set {table}.cert and {table}.key, or leave it out"
+                    "{table}.{key} is set, but the port has no TLS: set {table}.cert and {table}.key, or remove it"
                 ));
             }
         }
         if self.client_optional && !is_set(&self.client_ca) {
-            return Err(format!("{table}.client_optional is set, but {table}.client_ca is not: nobody is asked"));
+            return Err(format!(
+                "{table}.client_optional is set, but {table}.client_ca is not: set it to request client certificates"
+            ));
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::{Issued, PkiError, ServerTlsConfig, TlsConfig};
 /// The largest PEM file read.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 /// Said where a file of the cluster's own certificates is missing.
-pub(crate) const HINT: &str = "; `weft ca init` and `weft ca issue` make certificates";
+pub(crate) const HINT: &str = "; create certificates with `weft ca init` and `weft ca issue`";
 
 /// Bytes of an authority's public key that are its id: enough to tell a few apart.
 const ID_BYTES: usize = 8;
@@ -153,8 +153,8 @@ pub fn system_roots() -> Result<RootCertStore, String> {
     roots.add_parsable_certificates(found.certs);
     match (roots.is_empty(), found.errors.first()) {
         (false, _) => Ok(roots),
-        (true, None) => Err("this machine has no certificate authorities".into()),
-        (true, Some(error)) => Err(format!("this machine's certificate authorities cannot be read: {error}")),
+        (true, None) => Err("the system trust store has no CA certificates".into()),
+        (true, Some(error)) => Err(format!("the system trust store cannot be read: {error}")),
     }
 }
 
@@ -164,21 +164,21 @@ pub fn system_roots() -> Result<RootCertStore, String> {
 /// Names the file (`cert`): it is expired, not valid yet, or of another CA.
 pub fn check(credentials: &Credentials, cert: &Path, now: Millis) -> Result<Millis, PkiError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(&credentials.chain[0])
-        .map_err(|error| wrong(cert, format!("is not readable: {error}")))?;
+        .map_err(|error| wrong(cert, format!("cannot be parsed: {error}")))?;
     let validity = parsed.validity();
     let provider = provider();
     verify(&credentials.chain, &credentials.roots, &provider, Some(unix_time(now))).map_err(|error| {
         let reason = match error {
             rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
-                format!("has expired, at {}: make a new one with `weft ca issue`", validity.not_after)
+                format!("has expired (valid until {}): issue a new one with `weft ca issue`", validity.not_after)
             }
             rustls::Error::InvalidCertificate(
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-            ) => format!("is good from {} on only: is this machine's clock right?", validity.not_before),
+            ) => format!("is not valid before {}: check this machine's clock", validity.not_before),
             rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-                "is not of the CA that tls.ca names".to_owned()
+                "is not signed by the CA in tls.ca".to_owned()
             }
-            error => format!("is not good under the CA that tls.ca names: {error}"),
+            error => format!("cannot be verified with the CA in tls.ca: {error}"),
         };
         wrong(cert, reason)
     })?;
@@ -238,12 +238,12 @@ fn build(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Credentials, (Pa
     let of = |part: fn() -> Part| move |reason: String| (part(), reason);
     let authorities = certificates(ca_pem).map_err(of(|| Part::Ca))?;
     if !authorities.iter().all(is_authority) {
-        return Err((Part::Ca, "is not a CA's certificate; give the one that `weft ca init` made".into()));
+        return Err((Part::Ca, "is not a CA certificate; use the one created by `weft ca init`".into()));
     }
     let roots = believed(authorities).map_err(of(|| Part::Ca))?;
     let chain = certificates(cert_pem).map_err(of(|| Part::Cert))?;
     let name = name_of(&chain[0])
-        .ok_or((Part::Cert, "names no node: it needs a common name or a DNS name (`weft ca issue NAME`)".into()))?;
+        .ok_or((Part::Cert, "has no node name: it needs a common name or a DNS name (`weft ca issue NAME`)".into()))?;
     let key = key_of(&chain, &name, key_pem).map_err(of(|| Part::Key))?;
     Ok(Credentials { name, chain, key, roots: Arc::new(roots) })
 }
@@ -251,7 +251,7 @@ fn build(ca_pem: &str, cert_pem: &str, key_pem: &str) -> Result<Credentials, (Pa
 /// The private key of a certificate, which is for `name`.
 fn key_of(chain: &[CertificateDer<'static>], name: &str, pem: &str) -> Result<PrivateKeyDer<'static>, String> {
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
-    let key = key.map_err(|error| format!("holds no private key in PEM: {error}"))?;
+    let key = key.map_err(|error| format!("contains no PEM private key: {error}"))?;
     CertifiedKey::from_der(chain.to_vec(), key.clone_key(), &provider())
         .map_err(|error| format!("is not the key of the certificate of `{name}`: {error}"))?;
     Ok(key)
@@ -260,14 +260,14 @@ fn key_of(chain: &[CertificateDer<'static>], name: &str, pem: &str) -> Result<Pr
 /// At least one.
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| format!("holds a broken PEM block: {error}"))?;
-    if found.is_empty() { Err("holds no certificate in PEM".into()) } else { Ok(found) }
+    let found = found.map_err(|error| format!("contains a malformed PEM block: {error}"))?;
+    if found.is_empty() { Err("contains no PEM certificate".into()) } else { Ok(found) }
 }
 
 fn believed(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
-        roots.add(certificate).map_err(|error| format!("holds an unusable certificate: {error}"))?;
+        roots.add(certificate).map_err(|error| format!("contains an unusable certificate: {error}"))?;
     }
     Ok(roots)
 }
@@ -292,7 +292,7 @@ pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<Strin
     let unreadable = |error| wrong(path, format!("cannot be read: {error}"));
     let bytes = file.len().map_err(unreadable)?;
     if bytes > PEM_BYTES_MAX {
-        return Err(wrong(path, format!("has {bytes} bytes; a PEM file has at most {PEM_BYTES_MAX}")));
+        return Err(wrong(path, format!("has {bytes} bytes; the limit for a PEM file is {PEM_BYTES_MAX}")));
     }
     let bytes = file.read_exact_at(bytes as usize, 0).map_err(unreadable)?;
     String::from_utf8(bytes.into()).map_err(|_| wrong(path, "is not text; PEM is expected".into()))

@@ -1,8 +1,10 @@
-//! TLS: who shows which certificate, from which files, and how it is spoken. Links, connections to instances and doors take
-//! theirs from here.
+//! Certificates and TLS configuration for links, client listeners and connections to instances.
 //!
-//! Every certificate that the cluster's CA has issued is a node of it, so the CA must serve nothing else.
-//! The node's name is the certificate's common name, or its first DNS name if it has none.
+//! [`Authority`] issues certificates, and [`Rollover`] rotates the CA. [`Credentials`] are loaded from PEM files and reloaded
+//! while the node runs. [`ServerTls`] accepts client connections.
+//!
+//! Any certificate from the cluster CA identifies a node of the cluster, so the CA must be used for nothing else. The node's
+//! name is the certificate's common name, or its first DNS name if it has none.
 
 mod accept;
 mod ahead;

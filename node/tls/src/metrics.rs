@@ -15,16 +15,16 @@ pub struct CertificateMetrics {
 }
 
 impl CertificateMetrics {
-    /// Registers them as `weft_<door>_certificate_days_left` and so on.
-    pub fn register(&self, registry: &mut Registry, door: &str) {
+    /// Registers them as `weft_<listener>_certificate_days_left` and so on.
+    pub fn register(&self, registry: &mut Registry, listener: &str) {
         registry.register(
-            format!("weft_{door}_certificate_days_left"),
-            "Until the certificate that clients see expires",
+            format!("weft_{listener}_certificate_days_left"),
+            "Days until this listener's TLS certificate expires; negative once it has expired",
             self.days_left.clone(),
         );
         registry.register(
-            format!("weft_{door}_certificate_refused"),
-            "1 while the certificate's files are not taken: the one in use stays",
+            format!("weft_{listener}_certificate_refused"),
+            "1 if this listener's certificate files cannot be loaded and the previous certificate remains in use, otherwise 0",
             self.refused.clone(),
         );
     }

@@ -39,7 +39,7 @@ impl<'a> Rollover<'a> {
         let (cert, key) = (self.at("next.pem"), self.at("next.key"));
         if !disk.exists(&cert) {
             if believed.len() > 1 {
-                let why = "has two authorities, and the new one signs: go on with `weft ca rotate renew`";
+                let why = "contains two CAs, and the new one is already signing: continue with `weft ca rotate renew`";
                 return Err(wrong(&self.at("ca.pem"), why.into()));
             }
             let old = Authority::load(&*disk, &self.at("ca.pem"), &self.at("ca.key"))?;
@@ -64,7 +64,7 @@ impl<'a> Rollover<'a> {
         self.switch()?;
         let disk = self.host.disk();
         let authority = Authority::load(&*disk, &self.at("ca.pem"), &self.at("ca.key"))?;
-        disk.create_dir_all(out).map_err(|error| wrong(out, format!("cannot be made: {error}")))?;
+        disk.create_dir_all(out).map_err(|error| wrong(out, format!("cannot be created: {error}")))?;
         let mut names = names.to_vec();
         if names.is_empty() {
             names = [self.certified(out)?, self.certified(self.dir)?].concat();
@@ -93,7 +93,7 @@ impl<'a> Rollover<'a> {
     pub fn finish(&self, out: &Path) -> Result<String, PkiError> {
         let disk = self.host.disk();
         if disk.exists(&self.at("next.pem")) {
-            let first = "nodes have no certificates of the new authority yet: `weft ca rotate renew` makes them";
+            let first = "the nodes have no certificates from the new CA yet: issue them with `weft ca rotate renew`";
             return Err(PkiError::Invalid(first.into()));
         }
         let (signs, mut old) = (self.signs()?, Vec::new());
@@ -104,7 +104,8 @@ impl<'a> Rollover<'a> {
         }
         if !old.is_empty() {
             let old = old.join(", ");
-            let why = format!("the old authority has signed what {old} shows: `weft ca rotate renew` makes new ones");
+            let why =
+                format!("certificates still signed by the old CA: {old}; reissue them with `weft ca rotate renew`");
             return Err(PkiError::Invalid(why));
         }
         if self.believed()?.len() > 1 {
@@ -119,12 +120,15 @@ impl<'a> Rollover<'a> {
         let (cert, key) = (self.at("next.pem"), self.at("next.key"));
         if !disk.exists(&cert) {
             let has_begun = believed.len() > 1;
-            let first = "no roll-over has begun: `weft ca rotate begin` is the first step";
+            let first = "no CA rotation is in progress: start one with `weft ca rotate begin`";
             return if has_begun { Ok(()) } else { Err(PkiError::Invalid(first.into())) };
         }
         let next = blocks(&read_pem(&*disk, &cert, HINT)?).concat();
         if !believed.contains(&next) {
-            return Err(wrong(&self.at("ca.pem"), "lacks the new authority: repeat `weft ca rotate begin`".into()));
+            return Err(wrong(
+                &self.at("ca.pem"),
+                "does not contain the new CA: run `weft ca rotate begin` again".into(),
+            ));
         }
         replace(&*disk, &self.at("ca.key"), &read_pem(&*disk, &key, HINT)?)?;
         let others = believed.into_iter().filter(|one| *one != next);

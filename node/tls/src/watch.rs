@@ -69,9 +69,11 @@ impl Watch {
         self.warned = Some(now);
         let (cert, days) = (self.cert.display(), left_ms / DAY_MS);
         if left_ms <= 0 {
-            tracing::error!(%cert, "this certificate has expired: no new connection comes up with it; another in its place is read while the node runs (nodes' are made by `weft ca issue`)");
+            tracing::error!(%cert, "the certificate has expired, so new connections fail; replace its files, which are \
+             reloaded without a restart (issue node certificates with `weft ca issue`)");
         } else {
-            tracing::warn!(%cert, days, "this certificate expires soon; another in its place is read while the node runs (nodes' are made by `weft ca issue`)");
+            tracing::warn!(%cert, days, "the certificate expires soon; replace its files, which are reloaded without a restart \
+             (issue node certificates with `weft ca issue`)");
         }
     }
 
@@ -85,11 +87,11 @@ impl Watch {
                 self.failed.clear();
                 let Some(certificate) = new else { return };
                 (self.used, self.warned) = (certificate, None);
-                tracing::info!(cert = %self.cert.display(), "a new certificate is used for the connections that come");
+                tracing::info!(cert = %self.cert.display(), "loaded a new certificate for new connections");
             }
             // Files that are written one after another do not fit each other for a moment.
             Err(reason) if reason != self.failed => {
-                tracing::warn!(reason, "the certificate's files are not taken: the one in use stays");
+                tracing::warn!(reason, "cannot load the certificate files; keeping the current certificate");
                 self.failed = reason;
             }
             Err(_) => {}

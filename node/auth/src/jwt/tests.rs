@@ -1,4 +1,4 @@
-//! Tokens of a provider, good ones and all that pretend to be.
+//! Tests with valid, invalid and forged JSON Web Tokens.
 
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair};

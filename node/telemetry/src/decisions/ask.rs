@@ -1,4 +1,4 @@
-//! Asks all nodes what they have decided.
+//! Queries the decision logs of all nodes.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use super::DecisionLog;
 /// How long another node may take to say what it has decided.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers why something is as it is, with what the nodes have noted that answer.
+/// Merges the decisions that match `request` from all nodes, and lists the nodes that did not respond within 2 seconds.
 ///
 /// # Errors
-/// As of `Question::read`.
+/// Returns the errors of `Question::read` if the subject of the request is invalid or unknown.
 pub async fn explain(
     decisions: &DecisionLog,
     links: &Links,

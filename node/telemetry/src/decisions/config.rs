@@ -1,13 +1,13 @@
-//! The keys of `[decisions]` in weft.toml.
+//! The `[decisions]` section of the configuration.
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// What `weft why` can tell.
+/// Settings of the decision log behind `weft why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DecisionsConfig {
-    /// Memory for what this node has decided lately; the oldest goes first.
+    /// Memory for the decision log, 64 KiB to 64 MiB. The oldest entries are dropped first.
     pub bytes_max: ByteSize,
 }
 
@@ -18,10 +18,10 @@ impl Default for DecisionsConfig {
 }
 
 impl DecisionsConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    /// Returns a message that names the first invalid key and how to fix it.
     pub fn check(&self) -> Result<(), String> {
         if !(ByteSize::kib(64)..=ByteSize::mib(64)).contains(&self.bytes_max) {
             return Err(format!("decisions.bytes_max is {}; use 64 KiB to 64 MiB", self.bytes_max));

@@ -1,5 +1,7 @@
-//! Why things are as they are: what this node decides is noted here for a while, and what all nodes have noted answers
-//! `weft why`. `cluster::decisions` says what matters.
+//! The decision log behind `weft why`.
+//!
+//! Each node keeps its recent decisions in memory, and [`explain`] merges those of all nodes. `cluster::decisions` selects the
+//! records that are relevant to a query.
 
 mod ask;
 mod config;
@@ -22,7 +24,9 @@ use weft_proto::internal::v1::{AskDecisions, DecisionRecord};
 pub use ask::explain;
 pub use config::DecisionsConfig;
 
-/// What this node has decided lately. Cheap to clone; noting takes a lock for a moment, so calls note only a few of them.
+/// This node's recent decisions. Cheap to clone.
+///
+/// Recording takes a lock, so only a sample of calls is recorded.
 #[derive(Clone)]
 pub struct DecisionLog {
     host: Arc<dyn Host>,
@@ -32,7 +36,7 @@ pub struct DecisionLog {
 }
 
 impl DecisionLog {
-    /// Nothing is noted yet.
+    /// Creates an empty log.
     pub fn new(host: Arc<dyn Host>, config: &DecisionsConfig) -> DecisionLog {
         let bytes_max = usize::try_from(config.bytes_max.as_u64()).unwrap_or(usize::MAX);
         let history = Arc::new(Mutex::new(History::new(bytes_max)));
@@ -41,11 +45,15 @@ impl DecisionLog {
 
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_decisions_noted", "Decisions noted for `weft why`", self.noted.clone());
-        registry.register("weft_decisions_bytes", "Bytes taken from decisions.bytes_max", self.bytes.clone());
+        registry.register("weft_decisions_noted", "Number of decisions recorded for `weft why`", self.noted.clone());
+        registry.register(
+            "weft_decisions_bytes",
+            "Bytes used by the decision log, limited by decisions.bytes_max",
+            self.bytes.clone(),
+        );
     }
 
-    /// Notes a decision; its time is now.
+    /// Records a decision at the current time.
     pub fn note(&self, record: DecisionRecord) {
         let now = self.host.wall();
         let mut history = self.history.lock();
@@ -54,31 +62,31 @@ impl DecisionLog {
         self.noted.inc();
     }
 
-    /// Notes what this node does about a Raft group: `text` begins with a verb, as "hands it to n2".
+    /// Records a decision about a Raft group. `text` begins with a verb whose subject is this node.
     pub fn of_group(&self, group: RaftGroup, text: impl Into<String>) {
         self.note(DecisionRecord { text: text.into(), group: Some(group.0), ..DecisionRecord::default() });
     }
 
-    /// The same about another node.
+    /// Records a decision about another node. `text` begins with a verb whose subject is this node.
     pub fn of_node(&self, node: NodeId, text: impl Into<String>) {
         self.note(DecisionRecord { text: text.into(), node: node.0, ..DecisionRecord::default() });
     }
 
-    /// Notes the verdicts of links.
+    /// Returns a callback that records changes of peer status.
     pub fn on_verdict(&self) -> OnVerdict {
         let decisions = self.clone();
         Arc::new(move |peer: &Peer, verdict: Verdict, because: &str| {
             let name = &peer.name;
             let text = match verdict {
-                Verdict::Up => format!("holds {name} for up: {because}"),
-                Verdict::Suspect => format!("suspects {name} and sends it nothing new: {because}"),
-                Verdict::Dead => format!("holds {name} for dead: {because}"),
+                Verdict::Up => format!("considers {name} up: {because}"),
+                Verdict::Suspect => format!("suspects {name} and sends it no new requests: {because}"),
+                Verdict::Dead => format!("declares {name} dead: {because}"),
             };
             decisions.of_node(peer.id, text);
         })
     }
 
-    /// Notes what shows in the members and in the view, for as long as the node runs.
+    /// Records changes of the membership and the cluster view until the node stops.
     pub async fn follow(
         self,
         mut members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
@@ -102,7 +110,7 @@ impl DecisionLog {
         }
     }
 
-    /// What matters to a question, as far as this node has decided it.
+    /// Returns this node's decisions that match a query.
     pub fn here(&self, asked: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
         self.history.lock().about(asked, me)
     }

@@ -18,7 +18,7 @@ fn what_is_stored_is_loaded() {
     let ca = Authority::create(&host(), "c1").unwrap();
     ca.issued().store(&OsDisk, &at("ca.pem"), &at("ca.key")).unwrap();
     let again = ca.issued().store(&OsDisk, &at("ca.pem"), &at("ca.key")).unwrap_err();
-    assert!(again.to_string().contains("exists already"), "{again}");
+    assert!(again.to_string().contains("already exists"), "{again}");
 
     let ca = Authority::load(&OsDisk, &at("ca.pem"), &at("ca.key")).unwrap();
     let issued = ca.issue(&host(), "n1", &["localhost".into()], &["127.0.0.1".parse().unwrap()]).unwrap();
@@ -46,11 +46,11 @@ fn errors_name_the_file_and_the_fault() {
     OsDisk.open(&at("junk"), Open::Create).unwrap().write_at(b"junk", 0).unwrap();
     let cases = [
         ("none", "n1.pem", "n1.key", "none: cannot be opened"),
-        ("junk", "n1.pem", "n1.key", "junk: holds no certificate"),
-        ("n2.pem", "n1.pem", "n1.key", "n2.pem: is not a CA's certificate"),
-        ("ca.pem", "junk", "n1.key", "junk: holds no certificate"),
+        ("junk", "n1.pem", "n1.key", "junk: contains no PEM certificate"),
+        ("n2.pem", "n1.pem", "n1.key", "n2.pem: is not a CA certificate"),
+        ("ca.pem", "junk", "n1.key", "junk: contains no PEM certificate"),
         ("ca.pem", "n1.pem", "n2.key", "n2.key: is not the key of the certificate of `n1`"),
-        ("ca.pem", "n1.pem", "n1.pem", "n1.pem: holds no private key"),
+        ("ca.pem", "n1.pem", "n1.pem", "n1.pem: contains no PEM private key"),
     ];
     for (ca, cert, key, expected) in cases {
         let error = load(&OsDisk, &TlsConfig { ca: at(ca), cert: at(cert), key: at(key) }).err().unwrap().to_string();
@@ -72,10 +72,10 @@ fn a_certificate_is_checked_under_its_ca_and_at_a_time() {
     let late = check(&good, cert, Millis(until.0 + 1_000)).unwrap_err().to_string();
     assert!(late.contains("n1.pem: has expired"), "{late}");
     let early = check(&good, cert, Millis(0)).unwrap_err().to_string();
-    assert!(early.contains("n1.pem: is good from"), "{early}");
+    assert!(early.contains("n1.pem: is not valid before"), "{early}");
     let foreign = credentials(&theirs.issued().cert_pem, &issued).unwrap();
     let refused = check(&foreign, cert, now).unwrap_err().to_string();
-    assert!(refused.contains("n1.pem: is not of the CA"), "{refused}");
+    assert!(refused.contains("n1.pem: is not signed by the CA"), "{refused}");
 }
 
 /// Clients register instances with the certificates of their authorities.
