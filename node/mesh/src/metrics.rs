@@ -243,7 +243,11 @@ impl MeshMetrics {
             "Number of calls in flight on behalf of other nodes",
             self.served_open.clone(),
         );
-        registry.register("weft_calls_continued", "Number of single-frame calls from other nodes whose response was large or slow enough to need its own stream", self.continued.clone());
+        registry.register(
+            "weft_calls_continued",
+            "Number of single-frame calls from other nodes whose large or slow response needed a stream",
+            self.continued.clone(),
+        );
         registry.register(
             "weft_calls_head_seconds",
             "Time in seconds until the response headers of a call arrived, measured on the client's node",
