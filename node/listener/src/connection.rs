@@ -43,7 +43,7 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     };
     let requests = Bundle::default();
     let served = Served::new(listener, connection, stats, outbox.clone(), share, peer).run(&requests, stop);
-    requests.beside(pin!(Stage::TestListener.of(served)), &listener.tasks).await;
+    requests.beside(pin!(Stage::Door.of(served)), &listener.tasks).await;
     // The last answers are on their way.
     hang_up(&mut outbox).await;
 }

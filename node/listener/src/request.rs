@@ -74,13 +74,8 @@ pub(super) fn dispatch(
     if is_own {
         listener.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
-        let serving = Stage::TestListener.of(open.during(builtin::serve(
-            listener.clone(),
-            request,
-            respond,
-            caller,
-            peer.remote,
-        )));
+        let serving =
+            Stage::Door.of(open.during(builtin::serve(listener.clone(), request, respond, caller, peer.remote)));
         match is_publish_stream {
             true => beside.spawn(serving),
             false => listener.tasks.spawn("api request", serving),

@@ -71,7 +71,7 @@ impl RequestContext {
     pub(super) fn number(&self, name: &str, range: std::ops::RangeInclusive<u32>) -> Result<Option<u32>, Problem> {
         let Some(text) = self.get(name) else { return Ok(None) };
         let number = text.parse().ok().filter(|number| range.contains(number));
-        let wrong = || invalid(format!("{name} is {}: give {} to {}", shown(text), range.start(), range.end()));
+        let wrong = || invalid(format!("{name} is {}: use {} to {}", shown(text), range.start(), range.end()));
         number.map(Some).ok_or_else(wrong)
     }
 

@@ -246,7 +246,7 @@ async fn what_is_wrong_is_said_in_one_answer() {
         ("POST /v1/topics/t/events", &[("content-encoding", "gzip")], "", 415, "send the body unencoded"),
         ("GET /v1/topics/t/events", &[("accept", "image/png")], "", 406, "text/event-stream"),
         ("GET /v1/topics/t/events?from=yesterday", &[], "", 400, "use earliest, latest"),
-        ("GET /v1/topics/t/events?limit=0", &[], "", 400, "give 1 to 1000"),
+        ("GET /v1/topics/t/events?limit=0", &[], "", 400, "use 1 to 1000"),
         ("DELETE /v1/topics/t/events", &[], "", 405, "the Allow header"),
         ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is no token"),
     ];
