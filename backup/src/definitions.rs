@@ -147,7 +147,7 @@ pub(crate) async fn answered(client: &Client, topic: &str) -> Result<TopicDescri
         };
         if Instant::now() > until {
             let message = format!(
-                "no owner of partition {} of topic {topic} answers: `weft cluster status` says what is wrong",
+                "the owner of partition {} of topic {topic} is not responding; see `weft cluster status`",
                 silent.partition
             );
             return Err(Error::Refused(message));

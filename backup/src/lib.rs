@@ -1,13 +1,13 @@
-//! Backups: what the registry holds and the events of topics, copied to a folder or an S3 store, and back into a cluster.
+//! Backup and restore: copies cluster metadata and topic events to a directory or an S3 store, and back into a cluster.
 //!
-//! A client like any other: it asks any node, through the SDK. What a place holds:
+//! The crate is an ordinary client that uses the SDK and works through any node. A backup location contains:
 //!
-//! | object | |
+//! | Object | Contents |
 //! |---|---|
-//! | `events/CLUSTER-TOPIC/PARTITION/…` | stored batches of a partition, one behind the other, as they are ([`object`]). Never changed |
-//! | `backups/ID.json` | the manifest: which objects are the backup, and all definitions ([`manifest`]). Written last |
+//! | `events/CLUSTER-TOPIC/PARTITION/…` | A partition's stored batches, concatenated unchanged ([`object`]). Immutable |
+//! | `backups/ID.json` | The manifest: the backup's objects and all definitions ([`manifest`]). Written last |
 //!
-//! So a backup that breaks off is none, and its events are there for the next one, which writes only what is new.
+//! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new ones.
 
 mod create;
 mod cursors;

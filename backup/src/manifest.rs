@@ -130,10 +130,10 @@ impl Manifest {
     /// As of [`Head::read`], and `Damaged` if the second line is not as it was.
     pub(crate) fn read(id: &str, text: &[u8]) -> Result<(Head, Manifest), Error> {
         let head = Head::read(id, text)?;
-        let damaged = |why: String| Error::Damaged(format!("the manifest of backup {id} is damaged: {why}"));
+        let damaged = |why: String| Error::Damaged(format!("the manifest of backup {id} is corrupt: {why}"));
         let body = text.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default().trim_ascii_end();
         if sha256(body) != head.sha256 {
-            return Err(damaged("its SHA-256 is another".to_owned()));
+            return Err(damaged("SHA-256 mismatch".to_owned()));
         }
         let manifest = serde_json::from_slice(body).map_err(|error| damaged(error.to_string()))?;
         Ok((head, manifest))
@@ -153,14 +153,14 @@ impl Head {
             version: String,
         }
         let damaged = |error: serde_json::Error| {
-            Error::Damaged(format!("the manifest of backup {id} is damaged: its first line is not readable: {error}"))
+            Error::Damaged(format!("the manifest of backup {id} is corrupt: its first line is not readable: {error}"))
         };
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let Form { format, version } = serde_json::from_slice(line).map_err(damaged)?;
         if format > FORMAT {
             let message = format!(
-                "backup {id} was made by Weft {version}, in form {format}; this version ({}) reads form {FORMAT}: take the \
-                 `weft` of that version, or a newer one",
+                "backup {id} was created by Weft {version} in format {format}; this version ({}) reads format {FORMAT}: \
+             use that version of `weft` or a newer one",
                 env!("CARGO_PKG_VERSION")
             );
             return Err(Error::Refused(message));

@@ -87,7 +87,7 @@ impl Copy {
         }
         if at < self.end {
             let message = format!(
-                "partition {partition} of topic {} ended at {at}, and has had {}: try again",
+                "partition {partition} of topic {} ended at offset {at}, before the expected end {}; retry the backup",
                 self.topic, self.end
             );
             return Err(Error::Refused(message));

@@ -48,7 +48,7 @@ impl Place {
             None if !url.is_empty() => folder(url.into(), make)?,
             _ => {
                 let url = shown_url(url);
-                let message = format!("{url:?} is no place for backups: use a folder or s3://BUCKET/PREFIX");
+                let message = format!("{url:?} is not a backup location: use a directory or s3://BUCKET/PREFIX");
                 return Err(Error::Refused(message));
             }
         };
@@ -69,7 +69,7 @@ impl Place {
         let names = listed.iter().filter_map(|found| found.location.filename()?.strip_suffix(MANIFEST));
         let ids: Vec<String> = names.map(str::to_owned).collect();
         if ids.is_empty() {
-            let message = format!("{} holds no backup: `weft backup create --to` makes one", self.url);
+            let message = format!("{} holds no backup: create one with `weft backup create --to`", self.url);
             return Err(Error::Missing(message));
         }
         Ok(ids)
@@ -95,7 +95,7 @@ impl Place {
     pub(crate) async fn manifest(&self, id: &str) -> Result<(Head, Manifest), Error> {
         let text = self.get(&manifest(id)).await?;
         let none = || {
-            let message = format!("{} has no backup {id:?}: `weft backup list` says which there are", self.url);
+            let message = format!("{} has no backup {id:?}: see `weft backup list`", self.url);
             Error::Missing(message)
         };
         Manifest::read(id, &text.ok_or_else(none)?)
@@ -155,10 +155,10 @@ fn manifest(id: &str) -> Path {
 fn folder(path: PathBuf, make: bool) -> Result<Arc<dyn ObjectStore>, Error> {
     let unusable = |why: String| Error::Place(format!("{}: {why}", path.display()));
     if make {
-        std::fs::create_dir_all(&path).map_err(|error| unusable(format!("make the folder: {error}")))?;
+        std::fs::create_dir_all(&path).map_err(|error| unusable(format!("create the directory: {error}")))?;
     }
     if !path.is_dir() {
-        return Err(unusable("there is no such folder".to_owned()));
+        return Err(unusable("there is no such directory".to_owned()));
     }
     let store = LocalFileSystem::new_with_prefix(&path).map_err(|error| unusable(explained(&error)))?;
     Ok(Arc::new(store.with_fsync(true)))
@@ -174,8 +174,8 @@ fn bucket(place: &str) -> Result<Arc<dyn ObjectStore>, Error> {
     let machine = std::env::var(MACHINE_DISABLED).is_ok_and(|disabled| disabled.eq_ignore_ascii_case("false"));
     if let Some(missing) = missing(&builder, machine) {
         return Err(Error::Refused(format!(
-            "s3://{place}: set {missing}, the keys of the store; or {MACHINE_DISABLED}=false, if this machine has some, as \
-             on EC2"
+            "s3://{place}: set {missing} to the store's credentials, or {MACHINE_DISABLED}=false to use this \
+             machine's credentials, as on EC2"
         )));
     }
     let store = builder.with_http_connector(Hyper).build();

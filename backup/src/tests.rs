@@ -88,7 +88,7 @@ async fn what_is_no_place_or_no_backup_is_told() {
     assert!(matches!(list(&place).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
     assert!(matches!(place.manifest("x").await, Err(Error::Missing(why)) if why.contains("no backup \"x\"")));
     let refused = |url: &str| Place::open(url, false).map(drop).expect_err("it is none").to_string();
-    assert!(refused(&format!("{path}/none")).contains("no such folder"));
+    assert!(refused(&format!("{path}/none")).contains("no such directory"));
     assert!(refused("gs://bucket").contains("s3://BUCKET/PREFIX"));
     assert!(refused("s3:///x").contains("bucket is missing"));
 }

@@ -1,4 +1,4 @@
-//! Where keys and partitions go. Published with vectors in docs/protocol.md; never changed once released.
+//! Where keys and partitions go. Published with vectors in docs/reference/client-protocol.md; never changed once released.
 
 pub use weft_batch::hashing::partition_of;
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,7 +23,7 @@ mod tests {
     use crate::ids::TopicId;
 
     /// Key, xxh3_64(key), and the partition of the key among 1, 2, 8, 12, 64 and 1024. Published in
-    /// docs/protocol.md; made by another implementation (Python's xxhash and the paper's jump hash).
+    /// docs/reference/client-protocol.md; made by another implementation (Python's xxhash and the paper's jump hash).
     const KEYS: [(&[u8], u64, [u32; 6]); 6] = [
         (b"", 0x2d06800538d394c2, [0, 0, 0, 0, 52, 241]),
         (b"a", 0xe6c632b61e964e1f, [0, 1, 1, 8, 14, 350]),
@@ -33,7 +33,7 @@ mod tests {
         (b"weft", 0x15d05235f1304082, [0, 0, 0, 0, 29, 617]),
     ];
 
-    /// Topic id, partition, and their shard among 1, 2, 64, 256 and 1024. Published in docs/protocol.md.
+    /// Topic id, partition, and their shard among 1, 2, 64, 256 and 1024. Published in docs/reference/client-protocol.md.
     const PARTITIONS: [(u32, u32, [u32; 5]); 6] = [
         (1, 0, [0, 0, 11, 47, 190]),
         (1, 1, [0, 0, 21, 87, 349]),

@@ -1,6 +1,7 @@
-//! The core of Weft: decisions only. Synchronous, no I/O, no clock, no randomness of its own, no tokio.
+//! Weft's sans-I/O state machines: the registry (cluster metadata), shards, delivery, placement, routing and access control.
 //!
-//! Time and randomness come in as arguments; what is to be done goes out as effects or outcomes.
+//! Everything here is synchronous and deterministic. Time and randomness are passed in as arguments, and results are returned as
+//! effects or outcomes. The node's crates perform the I/O.
 
 pub mod access;
 pub mod caller;

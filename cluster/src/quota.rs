@@ -42,8 +42,8 @@ pub fn connect(view: &ClusterView, caller: &Caller, namespace: &str) -> Result<(
         return Ok(());
     }
     let message = format!(
-        "the namespace {namespace} has as many connections as its quota allows, {max}, of which each node gives a part: end \
-         some, or have it raised (`weft namespace quota set`)"
+        "namespace {namespace} has reached its connection quota of {max}, which is divided among the nodes; close \
+             connections or raise the quota (`weft namespace quota set`)"
     );
     let refusal = over(ErrorCode::Overloaded, "quota.connections_max", max, message);
     Err(Error { retry_after_ms: CONNECT_AGAIN_MS, ..refusal })
@@ -124,7 +124,7 @@ impl Rates {
         let Some(record) = view.registry.quota(namespace) else { return Ok(Duration::ZERO) };
         let rate = record.quota.as_ref().map_or(0, |quota| quota.publish_bytes_per_second);
         let taken = self.take(record.slot, now_us, (bytes as u64, share(view, rate)), wait_max);
-        taken.map_err(|left| exceeded(namespace, "publish_bytes_per_second", (rate, "bytes of publishes"), left))
+        taken.map_err(|left| exceeded(namespace, "publish_bytes_per_second", (rate, "published bytes"), left))
     }
 
     /// Takes one call at `now_us`.
@@ -170,8 +170,8 @@ fn share(view: &ClusterView, max: u64) -> u64 {
 fn no_room(namespace: &str, max: u64) -> Error {
     let namespace = namespace_or_default(namespace);
     let message = format!(
-        "the topics of the namespace {namespace} hold as many bytes as its quota allows, {max}: have them let events go (`weft \
-         topic configure`), delete some, or have it raised (`weft namespace quota set`)"
+        "namespace {namespace} has reached its storage quota of {max} bytes; shorten retention (`weft topic \
+             configure`), delete topics or raise the quota (`weft namespace quota set`)"
     );
     let refusal = over(ErrorCode::Overloaded, "quota.stored_bytes_max", max, message);
     Error { retry_after_ms: STORE_AGAIN_MS, ..refusal }
@@ -181,8 +181,8 @@ fn no_room(namespace: &str, max: u64) -> Error {
 fn exceeded(namespace: &str, limit: &str, (max, what): (u64, &str), left: Duration) -> Error {
     let (namespace, seconds) = (namespace_or_default(namespace), left.as_secs() + 1);
     let message = format!(
-        "the namespace {namespace} has used up its quota of {max} {what} in a second, of which each node gives a part: try again in \
-         {seconds} s, or have it raised (`weft namespace quota set`)"
+        "namespace {namespace} has used up its quota of {max} {what} per second, which is divided among the \
+             nodes; retry in {seconds} s or raise the quota (`weft namespace quota set`)"
     );
     let retry_after_ms = u32::try_from(left.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX);
     Error { retry_after_ms, ..over(ErrorCode::Overloaded, format!("quota.{limit}"), max, message) }
@@ -271,7 +271,7 @@ mod tests {
         let refused = exceeded("", "calls_per_second", (7, "calls"), Duration::from_micros(94_000_001));
         let told = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
         assert_eq!(told, (ErrorCode::Overloaded, "quota.calls_per_second", 7, 94_001));
-        let words = "the namespace default has used up its quota of 7 calls in a second";
+        let words = "namespace default has used up its quota of 7 calls per second";
         assert!(refused.message.contains(words) && refused.message.contains("in 95 s"), "{}", refused.message);
     }
 

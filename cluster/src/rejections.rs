@@ -1,4 +1,4 @@
-//! The refusals of the publish and deliver paths: one constructor each, so that code, retry and sentence agree.
+//! Errors of the publish and delivery paths. Each has one constructor, so that its code, retry advice and message agree.
 
 pub use crate::errors::outcome_unknown;
 use crate::errors::{error, not_owner, over};
@@ -7,7 +7,7 @@ use crate::view::ClusterView;
 use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BatchError};
 use weft_proto::v1::{Error, ErrorCode};
 
-/// This node does not act for the shard; nothing was proposed.
+/// Returns the error for a shard that this node does not own, with the owner if it is known. Nothing was proposed.
 pub fn elsewhere(owner: Option<NodeId>) -> Error {
     let message = match owner {
         Some(_) => "this node does not own the shard; another does",
@@ -16,47 +16,48 @@ pub fn elsewhere(owner: Option<NodeId>) -> Error {
     not_owner(owner, message)
 }
 
-/// No owner is known at the moment; nothing was sent.
+/// Returns `NO_OWNER`: the partition's shard currently has no known owner. Nothing was sent.
 pub fn no_owner(partition: PartitionId) -> Error {
     let message = format!("no owner of partition {} is known at the moment", partition.index);
     error(ErrorCode::NoOwner, message)
 }
 
-/// The owner lives, and this node has no link to it.
+/// Returns `NOT_READY`: the owner is alive, but this node has no connection to it.
 pub fn out_of_reach(owner: &str) -> Error {
-    let message = format!("this node cannot reach {owner}, the owner, which others see: ask another node");
+    let message = format!("this node cannot reach the shard owner {owner}, although other nodes can; use another node");
     error(ErrorCode::NotReady, message)
 }
 
-/// A limit is reached, named as in the configuration if it is there; nothing was proposed.
+/// Returns `OVERLOADED`: a limit was reached. `limit` is its configuration key, if it has one. Nothing was proposed.
 pub fn overloaded(limit: &str, max: u64) -> Error {
     over(ErrorCode::Overloaded, limit, max, format!("the limit {limit} of {max} is reached"))
 }
 
-/// The disk of the owner, or those of a majority of the shard's replicas are under their watermark.
+/// Returns `DISK_FULL`: the owner, or a majority of the shard's replicas, has less than `storage.free_bytes_min` free.
 pub fn disk_full(view: &ClusterView, shard: ShardId) -> Error {
     let full = view.replicas_of(shard).filter(|node| !view.has_room(*node));
     let mut nodes: Vec<String> = full.map(|node| view.name_of(node)).collect();
     if nodes.is_empty() {
-        // The owner knows it of its own disk before the others do.
+        // The owner detects its own full disk before the cluster view shows it.
         nodes.push(view.name_of(view.me));
     }
     let nodes = nodes.join(", ");
-    let message = format!("publishes are refused until there is room on the disk of {nodes} (storage.free_bytes_min)");
+    let message =
+        format!("publishes are rejected until there is free space on the disk of {nodes} (storage.free_bytes_min)");
     error(ErrorCode::DiskFull, message)
 }
 
-/// The request broke a rule.
+/// Returns `INVALID_ARGUMENT` with the given message.
 pub fn invalid(message: impl Into<String>) -> Error {
     error(ErrorCode::InvalidArgument, message)
 }
 
-/// A compacted topic knows its events by their keys.
+/// Returns `INVALID_ARGUMENT` for an event without a key on a compacted topic.
 pub fn keyless(topic: &str) -> Error {
     invalid(format!("topic {topic} is compacted, so each of its events needs a key"))
 }
 
-/// What is wrong with a batch, for its sender.
+/// Converts a batch error for the publisher: `TOO_LARGE` for a size or event count limit, otherwise `INVALID_ARGUMENT`.
 pub fn bad_batch(error: BatchError) -> Error {
     let (limit, max) = match error {
         BatchError::TooLarge { .. } => ("batch_bytes_max", BATCH_BYTES_MAX as u64),
@@ -67,7 +68,7 @@ pub fn bad_batch(error: BatchError) -> Error {
     over(ErrorCode::TooLarge, limit, max, error.to_string())
 }
 
-/// Data on this node's disk failed its check, or could not be read.
+/// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.
 pub fn corrupt(message: impl Into<String>) -> Error {
     error(ErrorCode::Corrupt, message)
 }

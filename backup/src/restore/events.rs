@@ -105,8 +105,8 @@ async fn stand_alone(target: &Target, counts: &BTreeMap<u32, u64>, id: u64) -> R
         };
         if !last.is_some_and(is_last) {
             let message = format!(
-                "others have published to topic {} while it was restored, so groups would begin at wrong events: keep publishers \
-                 out, delete the topic, and restore it again",
+                "other clients published to topic {} during the restore, so groups would start at the wrong events; stop \
+             the publishers, delete the topic, and restore it again",
                 target.full_name()
             );
             return Err(Error::Refused(message));
@@ -144,7 +144,7 @@ impl Copy {
     async fn object(&self, object: &Object, mut number: u64) -> Result<(), Error> {
         let path = place::object(&self.folder, self.partition as usize, object);
         let damaged = |why: String| {
-            let message = format!("{path}: {why}; `weft backup verify` lists all that is damaged");
+            let message = format!("{path}: {why}; `weft backup verify` lists all corrupt objects");
             Error::Damaged(message)
         };
         let bytes = self.place.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
@@ -183,8 +183,8 @@ pub(super) async fn stored(
     while let Some((partition, count)) = answers.next().await {
         let foreign = || {
             let message = format!(
-                "topic {} holds events that are not of this backup (partition {partition}): restore under another name with --as \
-                 or --prefix, or behind them with --append, or leave it out with --exclude",
+                "topic {} holds events that are not from this backup (partition {partition}): restore under another name \
+             with --as or --prefix, after them with --append, or skip the topic with --exclude",
                 target.full_name()
             );
             Error::Refused(message)

@@ -78,8 +78,8 @@ impl Plan {
         let damaged = objects.damaged(place, progress).await?;
         let Some((Damage { path, why, events, .. }, more)) = damaged.split_first() else { return Ok(()) };
         let message = format!(
-            "{path} is damaged, and {} more in backup {}: {why}; it has {events}. Nothing was changed: `weft backup verify` lists \
-             them; restore another backup, or other topics with --topic",
+            "{path} is corrupt, and {} more in backup {}: {why}; it has {events}. Nothing was changed: `weft backup \
+             verify` lists them; restore another backup, or other topics with --topic",
             more.len(),
             self.backup,
         );
@@ -125,8 +125,8 @@ async fn within_quotas(client: &Client, new: &BTreeMap<&str, usize>) -> Result<(
         let has = client.in_namespace(namespace).topics().list().await?.len();
         if has + new > max {
             return Err(Error::Refused(format!(
-                "the namespace {namespace} has {has} topics and may have {max}, and {new} would be made: have its quota raised \
-                 (`weft namespace quota set`), or restore fewer with --topic"
+                "namespace {namespace} has a topic quota of {max}, with {has} in use, and the restore needs {new} more: \
+             raise the quota (`weft namespace quota set`), or restore fewer with --topic"
             )));
         }
     }
@@ -177,8 +177,8 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
     let (name, partitions) = (target.full_name(), target.source.partitions.len());
     if described.partitions.len() != partitions {
         let message = format!(
-            "topic {name} has {} partitions, and has {partitions} in backup {backup}: its keys would be in the wrong ones; \
-             delete the topic, or restore it under another name with --as or --prefix",
+            "the partition count of topic {name} is {}, but {partitions} in backup {backup}, so keys would be in the \
+             wrong partitions; delete the topic, or restore it under another name with --as or --prefix",
             described.partitions.len()
         );
         return Err(Error::Refused(message));
@@ -187,8 +187,8 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
     let max = described.topic.as_ref().map_or(0, |topic| topic.event_bytes_max);
     if max < topic.event_bytes_max {
         let message = format!(
-            "topic {name} takes events of {max} bytes, and took {} before: delete it, or restore under another name with --as or \
-             --prefix",
+            "topic {name} accepts events of up to {max} bytes, but {} in the backup: delete it, or restore under \
+             another name with --as or --prefix",
             topic.event_bytes_max
         );
         return Err(Error::Refused(message));

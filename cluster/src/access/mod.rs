@@ -49,7 +49,10 @@ pub fn check(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>)
         && let On::Topic(namespace, name) = on
         && view.is_audit(namespace, name)
     {
-        return Err(error(ErrorCode::PermissionDenied, format!("{on} is the audit's: nodes alone publish to it")));
+        return Err(error(
+            ErrorCode::PermissionDenied,
+            format!("{on} is the audit topic: only nodes may publish to it"),
+        ));
     }
     if view.enforces_access { decide(view, caller, wants, on) } else { Ok(()) }
 }
@@ -67,9 +70,9 @@ pub fn check_known(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
         return Ok(());
     }
     if caller.proof == Proof::None {
-        return Err(unknown("look at anything"));
+        return Err(unknown("read anything"));
     }
-    let message = format!("{} has no role: an administrator grants one with `weft grant add`", caller.principal);
+    let message = format!("{} has no role: an administrator can grant one with `weft grant add`", caller.principal);
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
@@ -96,7 +99,7 @@ fn way_in(registry: &State, who: &str, wants: Permission, on: On<'_>) -> String 
     let role = registry.roles().skip(1).find(|role| allows(role, wants, on)).map(|role| role.name.as_str());
     match (role, on) {
         (None, On::Topic(..) | On::Service(..)) => {
-            "only the role admin would allow it, and all else: `weft role set` makes one for this alone".to_owned()
+            "only the role admin would allow it; create a narrower role with `weft role set`".to_owned()
         }
         (role, _) => {
             let role = role.unwrap_or(ADMIN);
@@ -130,7 +133,7 @@ fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String],
         None => format!("the token {id} of {who} was revoked"),
         Some(token) if has_ended(token, view.as_of) => {
             let ended = shown_time(Millis(token.expires_ms));
-            format!("the token {id} of {who} has ended, at {ended}: `weft token create {who}` makes another one")
+            format!("the token {id} of {who} expired at {ended}; create a new one with `weft token create {who}`")
         }
         Some(token) => return Ok(&token.groups),
     };
@@ -168,8 +171,8 @@ fn allows(role: &Role, wants: Permission, on: On<'_>) -> bool {
 
 fn unknown(what: &str) -> Error {
     let message = format!(
-        "who asks is not known, and access is enforced: to {what}, send a token (`authorization: Bearer weft_...`, `weft --token`) \
-         or show a client certificate"
+        "authentication is required: to {what}, send a token (`authorization: Bearer weft_...`, `weft --token`) \
+             or present a client certificate"
     );
     error(ErrorCode::Unauthenticated, message)
 }

@@ -74,7 +74,10 @@ fn callers_may_do_what_their_roles_allow_and_are_told_which_would() {
     assert_eq!(code, ErrorCode::PermissionDenied);
     assert!(message.contains("bob may not publish to topic \"default/orders\": the role writer would"), "{message}");
     let (_, message) = refusal(publish(&alice, "payments"));
-    assert!(message.contains("`weft role set` makes one") && !message.contains("grant add"), "{message}");
+    assert!(
+        message.contains("create a narrower role with `weft role set`") && !message.contains("grant add"),
+        "{message}"
+    );
     let (_, message) = refusal(check(&view, &alice, Permission::Admin, On::Cluster));
     assert!(message.contains("the role admin would allow it (`weft grant add admin alice`)"), "{message}");
     let (code, message) = refusal(publish(&Caller::anonymous(), "orders"));
@@ -96,7 +99,7 @@ fn nodes_alone_publish_to_the_audit() {
     for (view, caller) in [(&view, &alice), (&open, &alice), (&open, &Caller::anonymous())] {
         for namespace in ["", "default"] {
             let (code, message) = refusal(check(view, caller, Permission::Publish, On::Topic(namespace, "audit")));
-            assert!(code == ErrorCode::PermissionDenied && message.contains("nodes alone"), "{message}");
+            assert!(code == ErrorCode::PermissionDenied && message.contains("only nodes"), "{message}");
         }
         assert_eq!(check(view, caller, Permission::Subscribe, On::Topic("", "audit")), Ok(()));
         assert_eq!(check(view, caller, Permission::Publish, On::Topic("shop", "audit")), Ok(()));
@@ -187,7 +190,7 @@ fn a_token_counts_until_its_end() {
     assert_eq!(check(&view, &carol, Permission::Admin, On::Cluster), Ok(()));
     view.as_of = Millis(1_797_750_000_000);
     let (code, message) = refusal(check(&view, &carol, Permission::Admin, On::Cluster));
-    let words = "the token 7 of carol has ended, at 2026-12-20T07:00:00Z";
+    let words = "the token 7 of carol expired at 2026-12-20T07:00:00Z";
     assert!(code == ErrorCode::Unauthenticated && message.contains(words), "{message}");
     assert_eq!(refusal(check_known(&view, &carol)).0, ErrorCode::Unauthenticated);
 }

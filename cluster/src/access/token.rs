@@ -78,7 +78,7 @@ impl<'a> Token<'a> {
     pub fn holder(&self, registry: &State) -> Result<Caller, Error> {
         let record = registry.token(self.id).filter(|record| self.hash()[..].ct_eq(&record.secret_sha256).into());
         let record = record.ok_or_else(|| {
-            let message = format!("the token {} is not known: it was revoked, or is of another cluster", self.id);
+            let message = format!("the token {} is not known: it was revoked or belongs to another cluster", self.id);
             error(ErrorCode::Unauthenticated, message)
         })?;
         Ok(Caller::proven(&record.principal, Proof::Token(self.id.into())))

@@ -27,14 +27,14 @@ impl<'a> EventPlace<'a> {
         let (name, offset) = (format!("{}/{}", self.within, self.offset), self.offset);
         let held = topic.partitions.iter().find(|partition| partition.partition == self.partition);
         let Some((start, end)) = held.and_then(|held| held.start_offset.zip(held.end_offset)) else {
-            return vec![format!("whether {name} is there is not known: nobody answers for its partition")];
+            return vec![format!("the state of {name} is not known: the owner of its partition is not responding")];
         };
         if offset >= end {
-            return vec![format!("there is no event {name} yet: the next one is {end}")];
+            return vec![format!("there is no event {name} yet: the next offset is {end}")];
         }
         let there = match offset < start {
-            true => format!("{name} has gone: the first event that is held is {start}"),
-            false => format!("{name} is held"),
+            true => format!("{name} was deleted: the first retained offset is {start}"),
+            false => format!("{name} is stored"),
         };
         std::iter::once(there).chain(topic.groups.iter().map(|group| self.of_group(group))).collect()
     }
@@ -42,21 +42,21 @@ impl<'a> EventPlace<'a> {
     fn of_group(&self, group: &GroupDescription) -> String {
         let name = &group.name;
         let Some(cursor) = group.cursors.iter().find(|cursor| cursor.partition == self.partition) else {
-            return format!("how far group {name} is, is not known");
+            return format!("the position of group {name} is not known");
         };
         let record = group.group.as_ref();
         let settings = record.and_then(|record| record.settings.as_ref());
         if is_settled(cursor, self.offset) {
             let filter = settings.map(|settings| settings.filter()).filter(|filter| !filter.is_empty());
-            let filter = filter.map_or_else(String::new, |filter| format!("; it wants only {filter}"));
-            return format!("group {name} is through with it: it was acked, parked or passed over{filter}");
+            let filter = filter.map_or_else(String::new, |filter| format!("; its filter is {filter}"));
+            return format!("group {name} has finished processing it: it was acked, parked or skipped{filter}");
         }
         let is_pushed = record.is_some_and(|record| !record.handler.is_empty());
         let why = match waiting_before(cursor, self.offset) {
             _ if settings.is_some_and(|settings| settings.paused()) => "the group is paused".to_owned(),
-            _ if group.members.is_empty() && !is_pushed => "nobody consumes".to_owned(),
-            0 => "it is next, with a consumer, or waits for another try".to_owned(),
-            before => format!("{before} events before it are not handled either"),
+            _ if group.members.is_empty() && !is_pushed => "the group has no consumers".to_owned(),
+            0 => "it is next in line, in flight, or waiting for redelivery".to_owned(),
+            before => format!("earlier events are also unhandled ({before})"),
         };
         format!("group {name} has not handled it: {why}")
     }
@@ -115,9 +115,9 @@ mod tests {
 
     #[test]
     fn it_is_said_whether_an_event_is_there() {
-        assert_eq!(told("orders/3/17", Vec::new()), "orders/3/17 is held");
-        assert_eq!(told("orders/3/100", Vec::new()), "there is no event orders/3/100 yet: the next one is 100");
-        assert_eq!(told("orders/3/9", Vec::new()), "orders/3/9 has gone: the first event that is held is 10");
+        assert_eq!(told("orders/3/17", Vec::new()), "orders/3/17 is stored");
+        assert_eq!(told("orders/3/100", Vec::new()), "there is no event orders/3/100 yet: the next offset is 100");
+        assert_eq!(told("orders/3/9", Vec::new()), "orders/3/9 was deleted: the first retained offset is 10");
         assert!(told("orders/2/9", Vec::new()).contains("is not known"));
     }
 
@@ -127,15 +127,15 @@ mod tests {
         let paused = GroupSettings { paused: Some(true), ..none() };
         let filtered = GroupSettings { filter: Some("type = a".into()), ..none() };
         for (about, group, wanted) in [
-            ("orders/3/19", group(none(), "", 0), "is through with it"),
-            ("orders/3/23", group(filtered, "", 0), "passed over; it wants only type = a"),
+            ("orders/3/19", group(none(), "", 0), "has finished processing it"),
+            ("orders/3/23", group(filtered, "", 0), "skipped; its filter is type = a"),
             ("orders/3/25", group(paused, "", 1), "has not handled it: the group is paused"),
-            ("orders/3/25", group(none(), "", 0), "has not handled it: nobody consumes"),
-            ("orders/3/25", group(none(), "shop.Billing/Handle", 0), "2 events before it are not handled either"),
-            ("orders/3/20", group(none(), "", 1), "it is next, with a consumer, or waits for another try"),
+            ("orders/3/25", group(none(), "", 0), "has not handled it: the group has no consumers"),
+            ("orders/3/25", group(none(), "shop.Billing/Handle", 0), "earlier events are also unhandled (2)"),
+            ("orders/3/20", group(none(), "", 1), "it is next in line, in flight, or waiting for redelivery"),
         ] {
             let said = told(about, vec![group]);
-            assert!(said.contains("is held; group billing ") && said.contains(wanted), "{about}: {said}");
+            assert!(said.contains("is stored; group billing ") && said.contains(wanted), "{about}: {said}");
         }
     }
 }

@@ -70,7 +70,7 @@ impl Question {
         }
         match (view.node_named(about), service(view, namespace, about)) {
             (Some(_), Some(_)) => {
-                let message = format!("{about:?} is a node and a service: write node:{about} or service:{about}");
+                let message = format!("{about:?} is both a node and a service: use node:{about} or service:{about}");
                 Err(error(ErrorCode::InvalidArgument, message))
             }
             (Some(node), None) => Ok(Question::Node(node)),
@@ -78,7 +78,7 @@ impl Question {
             (None, None) if about == "registry" => Ok(Question::Registry),
             (None, None) => Err(match view.registry.topic(namespace, about) {
                 Some(_) => {
-                    let message = format!("{about} is a topic: ask about one of its partitions, as {about}/0");
+                    let message = format!("{about} is a topic: specify one of its partitions, such as {about}/0");
                     error(ErrorCode::InvalidArgument, message)
                 }
                 None => unknown(about),
@@ -113,7 +113,7 @@ impl Question {
             Question::Registry => {
                 let led =
                     view.registry_leader.map_or("by nobody".to_owned(), |leader| format!("by {}", shown(view, leader)));
-                vec![format!("the registry is led {led}; {} vote", list(view, view.registry_voters()))]
+                vec![format!("the registry is led {led}; voters: {}", list(view, view.registry_voters()))]
             }
             Question::Shard(shard) => of_shard(view, *shard),
             Question::Partition(name, shard) => {
@@ -132,8 +132,8 @@ impl Question {
 
 fn unknown(about: &str) -> Error {
     let message = format!(
-        "there is no node and no service {}; ask about a shard (3), a partition (orders/3), an event (orders/3/17), a service, a \
-         node, `registry`, or a call by the id of its trace",
+        "there is no node and no service {}; specify a shard (3), a partition (orders/3), an event (orders/3/17), \
+             a service, a node, `registry`, or the trace ID of a call",
         names::shown(about)
     );
     error(ErrorCode::NotFound, message)
@@ -173,7 +173,7 @@ fn shown(view: &ClusterView, node: NodeId) -> String {
         Some(MemberState::Suspect) => " (suspect)",
         Some(MemberState::Down) => " (down)",
         Some(MemberState::Left) => " (left)",
-        None if node != view.me => " (not met)",
+        None if node != view.me => " (not seen yet)",
         _ => "",
     };
     format!("{}{state}", view.name_of(node))
@@ -189,7 +189,7 @@ fn of_shard(view: &ClusterView, shard: ShardId) -> Vec<String> {
         Some(owner) if view.usable(owner.node) => {
             format!("is owned by {} since epoch {}", view.name_of(owner.node), owner.epoch.0)
         }
-        Some(owner) => format!("has no owner: {}, the last one, does not answer", shown(view, owner.node)),
+        Some(owner) => format!("has no owner: the last owner, {}, is not responding", shown(view, owner.node)),
         None => "has no owner yet".to_owned(),
     };
     let mut told = vec![
@@ -198,14 +198,14 @@ fn of_shard(view: &ClusterView, shard: ShardId) -> Vec<String> {
     ];
     let target = view.registry.shard(shard).map(|row| &row.target).filter(|target| !target.is_empty());
     if let Some(target) = target {
-        told.push(format!("they move to {}", list(view, target.iter().map(|replica| NodeId(replica.node)))));
+        told.push(format!("they are moving to {}", list(view, target.iter().map(|replica| NodeId(replica.node)))));
     }
     told
 }
 
 fn of_node(view: &ClusterView, node: NodeId) -> Vec<String> {
     let Some(member) = operate::members(view).into_iter().find(|member| member.id == node.0) else {
-        return vec![format!("{} is in the cluster no more", view.name_of(node))];
+        return vec![format!("{} is no longer in the cluster", view.name_of(node))];
     };
     let state = view.members.get(&node).map(|member| member.state);
     let state = match state {
@@ -213,14 +213,14 @@ fn of_node(view: &ClusterView, node: NodeId) -> Vec<String> {
         Some(MemberState::Suspect) => "is suspect: nothing new is sent to it",
         Some(MemberState::Left) => "has left",
         Some(MemberState::Down) => "is down",
-        None => "has not been met",
+        None => "has not been seen yet",
     };
     let mut told = vec![
         format!("{} {state}", member.name),
-        format!("it owns {} shards, holds {} replicas", member.shards_owned, member.replicas),
+        format!("shards owned: {}, replicas: {}", member.shards_owned, member.replicas),
     ];
     if member.draining {
-        told.push("it is drained: what it holds moves to others".into());
+        told.push("it is draining: its replicas are moving to other nodes".into());
     }
     if member.disk_full {
         told.push("its disk is full".into());
@@ -234,11 +234,15 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
         .map(|instance| {
             let home = NodeId(instance.home);
             match (instance.healthy, view.usable(home)) {
-                (true, true) => format!("{} takes calls; its home is {}", instance.address, view.name_of(home)),
+                (true, true) => format!("{} receives calls; its home node is {}", instance.address, view.name_of(home)),
                 (true, false) => {
-                    format!("{} takes no calls: its home {} does not answer", instance.address, shown(view, home))
+                    format!(
+                        "{} receives no calls: its home node {} is not responding",
+                        instance.address,
+                        shown(view, home)
+                    )
                 }
-                (false, _) => format!("{} takes no calls: {}", instance.address, instance.reason),
+                (false, _) => format!("{} receives no calls: {}", instance.address, instance.reason),
             }
         })
         .collect();
@@ -248,7 +252,7 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
     let more = told.len().saturating_sub(INSTANCES_MAX);
     told.truncate(INSTANCES_MAX);
     if more > 0 {
-        told.push(format!("and {more} more instances"));
+        told.push(format!("and {more} more"));
     }
     told
 }

@@ -19,15 +19,15 @@ pub fn of_members(
         let note = |text: String| DecisionRecord { text, node: member.id.0, ..DecisionRecord::default() };
         if last.map(|last| last.state) != Some(member.state) {
             told.push(note(match member.state {
-                MemberState::Alive => format!("hears by gossip that {name} is there"),
-                MemberState::Suspect => format!("hears by gossip that {name} is suspect"),
-                MemberState::Down => format!("hears by gossip that {name} is down"),
-                MemberState::Left => format!("hears by gossip that {name} has left"),
+                MemberState::Alive => format!("learns by gossip that {name} is alive"),
+                MemberState::Suspect => format!("learns by gossip that {name} is suspect"),
+                MemberState::Down => format!("learns by gossip that {name} is down"),
+                MemberState::Left => format!("learns by gossip that {name} has left"),
             }));
         }
         if last.is_some_and(|last| last.disk_full) != member.disk_full {
-            let disk = if member.disk_full { "is full: it refuses publishes" } else { "has room again" };
-            told.push(note(format!("hears that the disk of {name} {disk}")));
+            let disk = if member.disk_full { "is full: it rejects publishes" } else { "has free space again" };
+            told.push(note(format!("learns that the disk of {name} {disk}")));
         }
     }
     told
@@ -39,7 +39,7 @@ pub fn of_view(before: &ClusterView, now: &ClusterView) -> Vec<DecisionRecord> {
     let leads = |view: &ClusterView| view.registry_leader == Some(view.me);
     if leads(now) && !leads(before) {
         let group = Some(RaftGroup::REGISTRY.0);
-        told.push(DecisionRecord { text: "leads it from now on".into(), group, ..DecisionRecord::default() });
+        told.push(DecisionRecord { text: "becomes the leader".into(), group, ..DecisionRecord::default() });
     }
     for (shard, owner) in now.owners.iter().filter(|(_, owner)| owner.node == now.me) {
         let last = before.owners.get(shard);
@@ -61,10 +61,10 @@ pub fn of_view(before: &ClusterView, now: &ClusterView) -> Vec<DecisionRecord> {
 /// Why this node owns a shard that another one, or nobody, owned before.
 fn owns(now: &ClusterView, last: Option<&Owner>) -> String {
     match last.map(|last| last.node) {
-        None => "owns it from now on; it knows of no owner before".into(),
-        Some(last) if last == now.me => "owns it anew, elected again".into(),
-        Some(last) if now.usable(last) => format!("owns it from now on; {} did before", now.name_of(last)),
-        Some(last) => format!("owns it from now on: {}, which did before, does not answer", now.name_of(last)),
+        None => "becomes the owner; no previous owner is known".into(),
+        Some(last) if last == now.me => "is re-elected as the owner".into(),
+        Some(last) if now.usable(last) => format!("becomes the owner, replacing {}", now.name_of(last)),
+        Some(last) => format!("becomes the owner, replacing {}, which is not responding", now.name_of(last)),
     }
 }
 
@@ -73,20 +73,20 @@ fn of_instance(now: &ClusterView, was: Option<&InstanceRecord>, is: Option<&Inst
     let is_home = |record: &&InstanceRecord| record.home == now.me.0;
     let Some(is) = is else {
         let gone = was.filter(is_home)?;
-        return Some(of_service(gone, format!("forgets {}: it was taken out, or its lease ran out", gone.address)));
+        return Some(of_service(gone, format!("removes {}: it was deregistered, or its lease expired", gone.address)));
     };
     let is = Some(is).filter(is_home)?;
     let health = match is.healthy {
-        true => "it passes its checks and takes calls".to_owned(),
-        false => format!("it takes no calls: {}", is.reason),
+        true => "it passes its checks and receives calls".to_owned(),
+        false => format!("it receives no calls: {}", is.reason),
     };
     let text = match was {
-        None => format!("checks {} from now on; {health}", is.address),
+        None => format!("starts health-checking {}; {health}", is.address),
         Some(was) if was.home != is.home => {
             let last = now.name_of(NodeId(was.home));
-            format!("checks {} from now on in place of {last}; {health}", is.address)
+            format!("takes over health-checking {} from {last}; {health}", is.address)
         }
-        Some(was) if was.healthy != is.healthy => format!("finds that {} has changed: {health}", is.address),
+        Some(was) if was.healthy != is.healthy => format!("detects a health change of {}: {health}", is.address),
         Some(_) => return None,
     };
     Some(of_service(is, text))

@@ -176,7 +176,7 @@ fn what_is_asked_about_is_read_as_people_write_it() {
         ("bills/0", ErrorCode::UnknownTopic, "\"bills\""),
         ("orders", ErrorCode::InvalidArgument, "as orders/0"),
         ("shop.Mail", ErrorCode::InvalidArgument, "node:shop.Mail or service:shop.Mail"),
-        ("", ErrorCode::NotFound, "ask about a shard"),
+        ("", ErrorCode::NotFound, "specify a shard"),
         ("service:n1", ErrorCode::NotFound, "service:n1"),
     ] {
         let refusal = read(about).expect_err(about);
@@ -191,31 +191,31 @@ fn it_is_told_how_things_are_now() {
     let view = owned_by(ME, 7);
     assert_eq!(now(&view, "1"), "shard 1 is owned by n2 since epoch 7; its replicas are on n1 (down), n2, n3");
     let orphaned = owned_by(NodeId(1), 6);
-    assert!(now(&orphaned, "1").starts_with("shard 1 has no owner: n1 (down), the last one, does not answer"));
+    assert!(now(&orphaned, "1").starts_with("shard 1 has no owner: the last owner, n1 (down), is not responding"));
     assert!(now(&view, "0").starts_with("shard 0 has no owner yet"));
-    assert!(now(&view, "n1").starts_with("n1 is down; it owns 0 shards"));
-    assert_eq!(now(&view, "shop.Cart"), "10.0.0.5:80 takes calls; its home is n2");
-    assert_eq!(now(&ill, "shop.Cart"), "10.0.0.5:80 takes no calls: connection refused");
+    assert!(now(&view, "n1").starts_with("n1 is down; shards owned: 0"));
+    assert_eq!(now(&view, "shop.Cart"), "10.0.0.5:80 receives calls; its home node is n2");
+    assert_eq!(now(&ill, "shop.Cart"), "10.0.0.5:80 receives no calls: connection refused");
 }
 
 #[test]
 fn a_new_owner_and_another_health_are_seen_where_they_are_decided() {
     let (dead, taken) = (owned_by(NodeId(1), 6), owned_by(ME, 7));
     let found = of_view(&dead, &taken);
-    assert_eq!(texts(&found), ["owns it from now on: n1, which did before, does not answer"]);
+    assert_eq!(texts(&found), ["becomes the owner, replacing n1, which is not responding"]);
     assert_eq!((found[0].node, found[0].group, found[0].epoch), (1, Some(2), 7));
     assert!(of_view(&taken, &taken).is_empty());
     assert!(of_view(&taken, &owned_by(NodeId(3), 8)).is_empty(), "that is for n3 to tell");
     let handed = of_view(&owned_by(NodeId(3), 6), &taken);
-    assert_eq!(texts(&handed), ["owns it from now on; n3 did before"]);
+    assert_eq!(texts(&handed), ["becomes the owner, replacing n3"]);
     let ill = view(false, Owner { node: ME, epoch: Epoch(7) });
     let found = of_view(&taken, &ill);
-    assert_eq!(texts(&found), ["finds that 10.0.0.5:80 has changed: it takes no calls: connection refused"]);
+    assert_eq!(texts(&found), ["detects a health change of 10.0.0.5:80: it receives no calls: connection refused"]);
     assert_eq!(found[0].service, "shop.Cart");
 
     let (mut before, now) = (taken.members.clone(), taken.members);
     before.get_mut(&NodeId(1)).expect("it is there").state = MemberState::Alive;
-    assert_eq!(texts(&of_members(ME, &before, &now)), ["hears by gossip that n1 is down"]);
+    assert_eq!(texts(&of_members(ME, &before, &now)), ["learns by gossip that n1 is down"]);
     assert!(of_members(ME, &now, &now).is_empty());
 }
 

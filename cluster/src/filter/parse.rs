@@ -7,7 +7,7 @@ const ATTRIBUTES: &str = "type, key, subject or header.NAME";
 
 /// A text that is no filter: where, and what would be right.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the filter is wrong at character {at}: {message}")]
+#[error("invalid filter at character {at}: {message}")]
 pub struct FilterError {
     /// The character, from 1.
     pub at: usize,
@@ -24,7 +24,7 @@ impl Filter {
         let mut reader = Reader { text, at: 0 };
         if text.len() > FILTER_BYTES_MAX {
             reader.at = text.floor_char_boundary(FILTER_BYTES_MAX);
-            return Err(reader.wrong(format!("it goes on after {FILTER_BYTES_MAX} bytes, the most that it may have")));
+            return Err(reader.wrong(format!("it exceeds the limit of {FILTER_BYTES_MAX} bytes")));
         }
         let mut conditions = Vec::new();
         loop {
@@ -39,7 +39,7 @@ impl Filter {
             let before = reader.at;
             if reader.word(char::is_whitespace) != "and" {
                 reader.at = before;
-                return Err(reader.wrong("conditions are joined by `and`; a value with spaces stands in quotes"));
+                return Err(reader.wrong("join conditions with `and`, and quote values that contain spaces"));
             }
         }
     }
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
     fn text(&mut self, what: &str, ends: impl Fn(char) -> bool) -> Result<String, FilterError> {
         if !self.rest().starts_with('"') {
             let word = self.word(ends);
-            let missing = || self.wrong(format!("{what} is missing; an empty one is written \"\""));
+            let missing = || self.wrong(format!("{what} is missing; write an empty one as \"\""));
             return if word.is_empty() { Err(missing()) } else { Ok(word.to_owned()) };
         }
         let (mut text, mut escaped) = (String::new(), false);

@@ -77,23 +77,23 @@ pub fn cluster(status: &ClusterStatus, members: &[Member]) -> Vec<Finding> {
 
 fn health(status: &ClusterStatus) -> Finding {
     let verdict = worst(!status.healthy, false);
-    let said = if status.healthy { "no problem is known".into() } else { status.problems.join("; ") };
-    finding("cluster", verdict, said, "weft cluster status --wait 60s    # it may be mending itself")
+    let said = if status.healthy { "no known problems".into() } else { status.problems.join("; ") };
+    finding("cluster", verdict, said, "weft cluster status --wait 60s    # the cluster may recover by itself")
 }
 
 fn nodes(members: &[Member]) -> Finding {
     let away = |member: &&Member| member.state() != MemberState::Alive;
     let names: Vec<&str> = members.iter().filter(away).map(|member| &*member.name).collect();
     let Some(first) = names.first() else {
-        return finding("nodes", Verdict::Ok, format!("{} are alive", members.len()), "");
+        return finding("nodes", Verdict::Ok, format!("{} alive", members.len()), "");
     };
-    let said = format!("{} of {} do not answer: {}", names.len(), members.len(), names.join(", "));
-    finding("nodes", Verdict::Bad, said, format!("start {first} again, or: weft cluster remove {first}"))
+    let said = format!("{} of {} not responding: {}", names.len(), members.len(), names.join(", "));
+    finding("nodes", Verdict::Bad, said, format!("restart {first}, or: weft cluster remove {first}"))
 }
 
 fn registry(status: &ClusterStatus, members: &[Member]) -> Finding {
     let (voters, bears) = (status.registry_voters, status.registry_failures_max);
-    let said = format!("{voters} nodes vote, and {bears} more of them may fail");
+    let said = format!("voters: {voters}; further failures tolerated: {bears}");
     finding("registry", worst(status.registry_leader.is_empty(), bears == 0), said, more_voters(members))
 }
 
@@ -101,38 +101,43 @@ fn registry(status: &ClusterStatus, members: &[Member]) -> Finding {
 fn more_voters(members: &[Member]) -> String {
     let away = members.iter().find(|member| member.voter && member.state() != MemberState::Alive);
     if let Some(Member { name, .. }) = away {
-        return format!("start {name} again, or: weft cluster remove {name}");
+        return format!("restart {name}, or: weft cluster remove {name}");
     }
     // Neither edge nodes nor drained ones vote.
     if members.iter().filter(|member| !member.edge && !member.draining).count() >= SEATS_MIN {
-        return "weft cluster status --wait 60s    # a voter is being filled".to_owned();
+        return "weft cluster status --wait 60s    # a voter is catching up".to_owned();
     }
     match members.iter().find(|member| member.draining) {
         None => "start a third node: weft start --seed HOST:7401".to_owned(),
         Some(Member { name, successor, .. }) if successor.is_empty() => {
-            format!("{name} is drained: start a node in its place, or: weft cluster drain {name} --undo")
+            format!("{name} is drained: start a replacement node, or: weft cluster drain {name} --undo")
         }
-        Some(Member { name, successor, .. }) => format!("start {successor}, which takes the place of {name}"),
+        Some(Member { name, successor, .. }) => format!("start {successor}, the replacement for {name}"),
     }
 }
 
 fn shards(status: &ClusterStatus) -> Finding {
     let ClusterStatus { shards_total, shards_owned, shards_underreplicated, shards_failures_max, .. } = status;
     let said = format!(
-        "{shards_owned} of {shards_total} have an owner, {shards_underreplicated} are underreplicated, and {shards_failures_max} \
-         more of the nodes may fail"
+        "{shards_owned} of {shards_total} owned, {shards_underreplicated} underreplicated; further node failures \
+             tolerated: {shards_failures_max}"
     );
     let verdict = worst(shards_owned < shards_total, *shards_underreplicated > 0 || *shards_failures_max == 0);
-    finding("shards", verdict, said, "weft cluster shards    # shows which, and on which nodes they are")
+    finding("shards", verdict, said, "weft cluster shards    # lists the shards and their nodes")
 }
 
 fn disks(members: &[Member]) -> Finding {
     let full: Vec<&str> = members.iter().filter(|member| member.disk_full).map(|member| &*member.name).collect();
     match full.is_empty() {
-        true => finding("disks", Verdict::Ok, "no node is out of room", ""),
+        true => finding("disks", Verdict::Ok, "no disk is full", ""),
         false => {
-            let said = format!("no room for events on {}", full.join(", "));
-            finding("disks", Verdict::Bad, said, "make room on their volumes; all goes on by itself then")
+            let said = format!("the disk is full on {}", full.join(", "));
+            finding(
+                "disks",
+                Verdict::Bad,
+                said,
+                "free up space on those volumes; publishing then resumes automatically",
+            )
         }
     }
 }
@@ -149,11 +154,15 @@ fn zones(members: &[Member]) -> Finding {
     let stops = |count: usize| all > 0 && all - count <= all / 2;
     let most = voters.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| zones > 1 && stops(**count));
     match most {
-        None if zones < 2 => finding("zones", Verdict::Ok, "one: nodes in several of them say so by node.zone", ""),
-        None => finding("zones", Verdict::Ok, format!("the cluster bears the loss of any of {zones}"), ""),
+        None if zones < 2 => {
+            finding("zones", Verdict::Ok, "single zone; set node.zone if the nodes are in several zones", "")
+        }
+        None => {
+            finding("zones", Verdict::Ok, format!("the cluster tolerates the loss of any one of {zones} zones"), "")
+        }
         Some((zone, count)) => {
             let said = format!("{count} of {all} voters are in {zone}: its loss stops the cluster");
-            finding("zones", Verdict::Warn, said, "have nodes in three zones: weft start --set node.zone=ZONE")
+            finding("zones", Verdict::Warn, said, "spread the nodes over three zones: weft start --set node.zone=ZONE")
         }
     }
 }
@@ -167,10 +176,10 @@ fn versions(status: &ClusterStatus, members: &[Member]) -> Finding {
     match versions.len() > 1 {
         true => {
             let said = format!("nodes run {}", versions.join(" and "));
-            finding("versions", Verdict::Warn, said, "upgrade the others, then: weft cluster upgrade finalize")
+            finding("versions", Verdict::Warn, said, "upgrade the remaining nodes, then: weft cluster upgrade finalize")
         }
         false => {
-            let said = format!("{}, at feature level {level}; its nodes know {known}", versions.join(""));
+            let said = format!("{}, at feature level {level}; all nodes support level {known}", versions.join(""));
             finding("versions", worst(false, known > level), said, "weft cluster upgrade finalize")
         }
     }
@@ -181,14 +190,14 @@ fn versions(status: &ClusterStatus, members: &[Member]) -> Finding {
 pub fn access(open: &[String], guarded: &[String]) -> Option<Finding> {
     let said = match (open.is_empty(), guarded.is_empty()) {
         (true, true) => return None,
-        (true, false) => format!("it is enforced by all {} nodes that answer here", guarded.len()),
-        (false, true) => "it is not enforced: whoever reaches a node may do anything".to_owned(),
+        (true, false) => format!("enforced by every node that responded ({})", guarded.len()),
+        (false, true) => "not enforced: any client that can reach a node has full access".to_owned(),
         (false, false) => {
-            format!("not enforced by {}, through which anybody may do anything; the others do", open.join(", "))
+            format!("not enforced by {}, where any client has full access; the other nodes enforce it", open.join(", "))
         }
     };
     let verdict = worst(!open.is_empty() && !guarded.is_empty(), false);
-    Some(finding("access", verdict, said, "start them with access.mode = \"enforce\", edge nodes too"))
+    Some(finding("access", verdict, said, "start those nodes, including edge nodes, with access.mode = \"enforce\""))
 }
 
 /// What a node measures of itself and of its machine. `None`: it is not known.
@@ -214,20 +223,20 @@ pub fn node(measures: &Measures) -> Vec<Finding> {
     let mut found: Vec<Finding> = [clock(clocks), certificate(certificates)].into_iter().flatten().collect();
     found.extend(files.map(|(open, max)| {
         let verdict = worst(open > max * FILES_BAD, max < FILES_LIMIT);
-        let said = format!("{open} of {max} descriptors are open");
+        let said = format!("{open} of {max} file descriptors in use");
         finding("open files", verdict, said, "ulimit -n 65536    # before the node starts; systemd: LimitNOFILE=65536")
     }));
     found.extend(free_bytes.map(|free| {
-        let said = format!("{:.1} GiB are free for its data", free / f64::from(1 << 30));
-        finding("disk", worst(false, free < FREE_WARN_BYTES), said, "make room, or give the volume more")
+        let said = format!("{:.1} GiB free in the data directory", free / f64::from(1 << 30));
+        finding("disk", worst(false, free < FREE_WARN_BYTES), said, "free up space or enlarge the volume")
     }));
     found.extend(socket_bytes.filter(|bytes| *bytes > 0.0).map(|bytes| {
-        let said = format!("links were given {:.1} MiB of the 4 they ask for", bytes / f64::from(1 << 20));
-        let mend = "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304    # then start the node again";
+        let said = format!("peer connections have {:.1} MiB of the 4 MiB requested", bytes / f64::from(1 << 20));
+        let mend = "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304    # then restart the node";
         finding("UDP buffers", worst(false, bytes < SOCKET_BYTES), said, mend)
     }));
     found.extend(mtu.map(|(sent, carried)| {
-        let said = format!("links send {sent} bytes at a time, and the interface carries {carried}");
+        let said = format!("peer connections send {sent}-byte packets; the interface MTU is {carried}");
         let fits = sent + HEADS_BYTES <= carried;
         finding("MTU", worst(!fits, false), said, format!("on all nodes: link.mtu = {}", carried - HEADS_BYTES))
     }));
@@ -238,7 +247,7 @@ fn clock(clocks: &[(String, f64)]) -> Option<Finding> {
     let (peer, ahead) = clocks.iter().max_by(|one, other| one.1.abs().total_cmp(&other.1.abs()))?;
     let verdict = worst(ahead.abs() > CLOCK_BAD_S, ahead.abs() > CLOCK_WARN_S);
     let side = if *ahead < 0.0 { "behind" } else { "ahead" };
-    let said = format!("that of {peer} is {:.3} s {side}", ahead.abs());
+    let said = format!("the clock of {peer} is {:.3} s {side}", ahead.abs());
     Some(finding("clocks", verdict, said, "timedatectl set-ntp true    # on the machine whose clock is wrong"))
 }
 
@@ -246,12 +255,12 @@ fn certificate(certificates: &[(String, f64)]) -> Option<Finding> {
     let (port, days) = certificates.iter().min_by(|one, other| one.1.total_cmp(&other.1))?;
     let verdict = worst(*days < CERTIFICATE_BAD_DAYS, *days < CERTIFICATE_WARN_DAYS);
     let said = match *days < 0.0 {
-        true => format!("that of `{port}` has ended"),
-        false => format!("that of `{port}` ends in {days:.0} days"),
+        true => format!("the `{port}` certificate has expired"),
+        false => format!("the `{port}` certificate expires in {days:.0} days"),
     };
     let mend = match &**port {
-        "link" => "weft ca issue NODE --dir ca --replace    # and put it where tls.cert and tls.key say",
-        _ => "put new files where the port's tls.cert and tls.key say; the node takes them within a minute",
+        "link" => "weft ca issue NODE --dir ca --replace    # then install it at the tls.cert and tls.key paths",
+        _ => "replace the files at the port's tls.cert and tls.key paths; the node reloads them within a minute",
     };
     Some(finding("certificates", verdict, said, mend))
 }
@@ -331,8 +340,8 @@ mod tests {
     fn what_is_to_be_done_for_the_registry_depends_on_who_does_not_vote() {
         type Change = fn(&mut Vec<Member>);
         let cases: [(Change, &str); 6] = [
-            (|members| members[2].state = MemberState::Down.into(), "start n-c again, or: weft cluster remove n-c"),
-            (|members| members[2].voter = false, "a voter is being filled"),
+            (|members| members[2].state = MemberState::Down.into(), "restart n-c, or: weft cluster remove n-c"),
+            (|members| members[2].voter = false, "a voter is catching up"),
             (|members| drop(members.pop()), "start a third node"),
             (|members| (members[2].voter, members[2].edge) = (false, true), "start a third node"),
             (|members| (members[2].voter, members[2].draining) = (false, true), "weft cluster drain n-c --undo"),
@@ -341,7 +350,7 @@ mod tests {
                     (members[2].voter, members[2].draining) = (false, true);
                     members[2].successor = "n-d".into();
                 },
-                "start n-d, which takes the place of n-c",
+                "start n-d, the replacement for n-c",
             ),
         ];
         for (change, wanted) in cases {

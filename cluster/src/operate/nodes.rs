@@ -18,7 +18,7 @@ use crate::view::ClusterView;
 pub fn named(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     view.node_named(name).ok_or_else(|| {
         let known: Vec<_> = view.registry.nodes().map(|node| node.name.as_str()).collect();
-        error(ErrorCode::NotFound, format!("there is no node {name:?}; there are {}", known.join(", ")))
+        error(ErrorCode::NotFound, format!("there is no node {name:?}; known nodes: {}", known.join(", ")))
     })
 }
 
@@ -35,12 +35,13 @@ pub fn may_transfer(view: &ClusterView, shard: ShardId, name: &str) -> Result<No
     let holders: Vec<NodeId> = view.replicas_of(shard).collect();
     if !holders.contains(&node) {
         let holders: Vec<_> = holders.into_iter().map(|node| view.name_of(node)).collect();
-        let message = format!("node {name:?} holds no replica of shard {}; {} do", shard.0, holders.join(", "));
+        let message =
+            format!("node {name:?} holds no replica of shard {}; its replicas are on {}", shard.0, holders.join(", "));
         return Err(error(ErrorCode::FailedPrecondition, message));
     }
     match view.usable(node) {
         true => Ok(node),
-        false => Err(error(ErrorCode::FailedPrecondition, format!("node {name:?} does not answer"))),
+        false => Err(error(ErrorCode::FailedPrecondition, format!("node {name:?} is not responding"))),
     }
 }
 
@@ -98,7 +99,7 @@ pub fn spread(view: &ClusterView) -> Option<PlanShards> {
 /// The cluster is not founded, or a node holds the others back.
 pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
     let oldest = state.nodes().min_by_key(|node| node.level_max);
-    let oldest = oldest.ok_or_else(|| error(ErrorCode::NotReady, "the cluster is not founded"))?;
+    let oldest = oldest.ok_or_else(|| error(ErrorCode::NotReady, "the cluster is not bootstrapped"))?;
     let level = oldest.level_max;
     if level > state.level() {
         return Ok(Some(level));
@@ -106,8 +107,8 @@ pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
     if state.nodes().any(|node| node.level_max > state.level()) {
         let (name, version) = (&oldest.name, &oldest.version);
         let message = format!(
-            "node {name:?} runs version {version}, which knows feature levels up to {level}: upgrade it first, or remove it if it \
-             is gone"
+            "node {name:?} runs version {version}, which supports feature levels up to {level}: upgrade it first, or \
+             remove it if it is gone"
         );
         return Err(error(ErrorCode::FeatureLevel, message));
     }
@@ -145,7 +146,8 @@ fn refuse_last_copies(view: &ClusterView, node: NodeId, name: &str) -> Result<()
         return Ok(());
     }
     let message = format!(
-        "node {name:?} may have the last copy of shards {}: no other node that has one is alive; start those first",
+        "node {name:?} may have the last copy of shards {}: no other node with a replica is alive; start those \
+             nodes first",
         last.join(", ")
     );
     Err(error(ErrorCode::FailedPrecondition, message))
@@ -157,8 +159,9 @@ fn refuse_while_refilled(view: &ClusterView, node: NodeId, name: &str) -> Result
         let Some(refilled) = view.refilled(shard).filter(|refilled| *refilled != node) else { continue };
         if view.registry.shard(shard).is_some_and(|row| view.registry.strands(row, node, Some(refilled))) {
             let message = format!(
-                "without node {name:?}, shard {} would never have a majority again, for its replica on {} has failed: start {name:?} with \
-                 its data folder, until that one is filled anew. If that folder is lost, `weft recover` goes on with what is left",
+                "without node {name:?}, shard {} would permanently lose its quorum, because its replica on {} has failed; \
+             run {name:?} with its data directory until that replica is rebuilt. If the directory is lost, use `weft \
+             recover` to continue with the remaining data",
                 shard.0,
                 view.name_of(refilled)
             );
@@ -173,13 +176,18 @@ pub fn losses(view: &ClusterView) -> Vec<String> {
     let left = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let wanted = view.registry.replication() as usize;
     let then = match left {
-        1 => "what its disk loses is lost",
-        2 => "if one of the two is away, nothing is stored",
-        _ => "it bears the loss of fewer nodes",
+        1 => "a disk failure loses data",
+        2 => "if either node is down, nothing can be stored",
+        _ => "the cluster tolerates fewer node failures",
     };
     let fewer = left < wanted;
     fewer
-        .then(|| format!("with {left} nodes left each shard has {left} copies, not {wanted}: {then}"))
+        .then(|| {
+            format!(
+                "the number of nodes drops to {left}, and so does the number of replicas per shard (configured: \
+             {wanted}): {then}"
+            )
+        })
         .into_iter()
         .collect()
 }

@@ -138,8 +138,8 @@ pub fn summary(
             problems.push(what());
         }
     };
-    problem(shards_total == 0, &|| "the cluster is not founded".into());
-    problem(leader.is_none(), &|| "the registry has no leader: no topics, groups or services can be made".into());
+    problem(shards_total == 0, &|| "the cluster is not bootstrapped".into());
+    problem(leader.is_none(), &|| "the registry has no leader: topics, groups and services cannot be created".into());
     problem(owned < shards_total, &|| format!("{} of {shards_total} shards have no owner", shards_total - owned));
     problem(underreplicated > 0, &|| format!("{underreplicated} shards are underreplicated"));
     // Three nodes can bear a failure, however few of them vote.
@@ -150,22 +150,22 @@ pub fn summary(
         let filled = seats().filter(|node| view.usable(*node) && !voters.contains(node));
         let filled = names(filled.map(|node| view.name_of(node)));
         format!(
-            "the registry bears no further failure: {} of {nodes} nodes vote; voters that do not answer: {away}; that are being \
-             filled: {filled}",
+            "the registry cannot tolerate another failure: {} of {nodes} nodes vote; voters not responding: {away}; \
+             voters catching up: {filled}",
             voters.len()
         )
     });
     for member in view.members.values().filter(|member| view.usable(member.id) && member.disk_full) {
-        problem(true, &|| format!("the disk of {} is full: it takes no events until there is room", member.name));
+        problem(true, &|| format!("the disk of {} is full: it accepts no events until space is freed", member.name));
     }
     for member in view.members.values().filter(|member| view.usable(member.id) && member.replicas_fenced > 0) {
         let (name, fenced) = (&member.name, member.replicas_fenced);
-        problem(true, &|| format!("{fenced} replicas on {name} failed a check and are to be filled anew"));
+        problem(true, &|| format!("replicas on {name} failed an integrity check and must be rebuilt ({fenced})"));
     }
     // Of a dead one its own absence is said already.
     for (node, reason) in missing_links.iter().filter(|(node, _)| view.present(*node)) {
         let (me, node) = (view.name_of(view.me), view.name_of(*node));
-        problem(true, &|| format!("{me} has no link with {node}, which others reach: {reason}"));
+        problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
     }
     v1::ClusterStatus {
         cluster_id: view.registry.cluster_id(),

@@ -70,7 +70,7 @@ impl State {
     pub(super) fn set_role(&mut self, role: Option<&Role>) -> Answer {
         let mut role = role.cloned().unwrap_or_default();
         if role.name == ADMIN {
-            return Err(not_now("the role admin is always there, and allows everything: give yours another name"));
+            return Err(not_now("the role admin is built in and allows everything; choose another name"));
         }
         check_role(&role)?;
         if role.namespaces.is_empty() {
@@ -84,7 +84,7 @@ impl State {
 
     pub(super) fn delete_role(&mut self, name: &str) -> Answer {
         if name == ADMIN {
-            return Err(not_now("the role admin is always there"));
+            return Err(not_now("the role admin is built in and cannot be deleted"));
         }
         self.known_role(name)?;
         self.unless_locked_out(|state| {
@@ -119,14 +119,14 @@ impl State {
         check_principal(&token.principal)?;
         token.groups.iter().try_for_each(|group| check_principal(group))?;
         if token.id.is_empty() || token.secret_sha256.len() != 32 || token.groups.len() > TOKEN_GROUPS_MAX {
-            let message = format!("a token has an id, a hash of 32 bytes, and at most {TOKEN_GROUPS_MAX} groups");
+            let message = format!("a token needs an ID, a 32-byte hash, and at most {TOKEN_GROUPS_MAX} groups");
             return Err(invalid(message));
         }
         match self.token(&token.id) {
             Some(known) if known.secret_sha256 == token.secret_sha256 => return DONE,
-            Some(_) => return Err(not_now("there is another token of this id: make a new one")),
+            Some(_) => return Err(not_now("a token with this ID already exists; create a new one")),
             None if access::has_ended(&token, self.log_time) => {
-                return Err(invalid("the token would have ended already: say for how long it is good, as in 30d"));
+                return Err(invalid("the token's expiry is in the past; specify a lifetime such as 30d"));
             }
             None => {}
         }
@@ -151,8 +151,8 @@ impl State {
         let is_left = |other: &TokenRecord| other.id != token.id && is_admins(self, other);
         if !command.last && is_admins(self, token) && !self.tokens().any(is_left) {
             return Err(not_now(
-                "this is the last token of an administrator: make another one first, or say that those who are left have \
-                 certificates (`weft token revoke --last`)",
+                "this is the last token of an administrator; create another one first, or confirm that the remaining \
+             administrators use certificates (`weft token revoke --last`)",
             ));
         }
         self.tokens.remove(&command.id);
@@ -196,7 +196,7 @@ impl State {
         change(&mut changed);
         if is_administered(self) && !is_administered(&changed) {
             return Err(not_now(
-                "nobody would be left who may administer the cluster: grant the role admin to somebody else first",
+                "the cluster would have no administrator left; grant the role admin to another principal first",
             ));
         }
         *self = changed;
@@ -215,7 +215,7 @@ fn check_role(role: &Role) -> Result<(), Error> {
     }
     let patterns = || role.namespaces.iter().chain(&role.topics).chain(&role.services);
     if patterns().count() > PATTERNS_MAX || role.allows.len() > PATTERNS_MAX {
-        return Err(invalid(format!("a role has at most {PATTERNS_MAX} patterns: make several roles")));
+        return Err(invalid(format!("a role has at most {PATTERNS_MAX} patterns; split it into several roles")));
     }
     let is_pattern = |text: &&String| (1..=SERVICE_CHARS_MAX).contains(&text.len());
     match patterns().find(|pattern| !is_pattern(pattern)) {

@@ -29,7 +29,7 @@ pub(super) fn not_now(message: impl Into<String>) -> Error {
 
 /// Refuses what would take a table over its limit.
 pub(super) fn full(limit: &str, max: impl TryInto<u64> + std::fmt::Display) -> Error {
-    let message = format!("the registry holds the {max} {limit} that it may hold");
+    let message = format!("the registry has reached its limit of {max} {limit}");
     let name = format!("{}_max", limit.to_lowercase().replace(' ', "_"));
     over(ErrorCode::Overloaded, name, max.try_into().unwrap_or(u64::MAX), message)
 }
@@ -88,18 +88,18 @@ impl State {
         else {
             return Err(error(
                 ErrorCode::FeatureLevel,
-                format!("the command is unknown to this version, which knows feature level {FEATURE_LEVEL}"),
+                format!("the command is unknown to this version, which supports feature level {FEATURE_LEVEL}"),
             ));
         };
         if let Command::Bootstrap(bootstrap) = command {
             return self.bootstrap(level, bootstrap);
         }
         if self.cluster_id == 0 {
-            return Err(not_now("the cluster is not founded yet"));
+            return Err(not_now("the cluster is not bootstrapped yet"));
         }
         self.knows(level.max(level_of(command)))?;
         match command {
-            Command::Bootstrap(_) => Err(not_now("the cluster is founded")),
+            Command::Bootstrap(_) => Err(not_now("the cluster is already bootstrapped")),
             Command::Recover(command) => self.recover(command),
             Command::RegisterNode(command) => self.register_node(command),
             Command::DrainNode(command) => self.drain_node(command),

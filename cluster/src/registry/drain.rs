@@ -14,7 +14,7 @@ impl State {
     pub(super) fn drain_node(&mut self, command: &DrainNode) -> Answer {
         let (id, successor) = (NodeId(command.id), command.successor.as_str());
         let node = self.node(id).cloned();
-        let node = node.ok_or_else(|| error(ErrorCode::NotFound, format!("no node has the id {id}")))?;
+        let node = node.ok_or_else(|| error(ErrorCode::NotFound, format!("there is no node with ID {id}")))?;
         if command.undo {
             self.put_node(NodeRecord { draining: false, successor: String::new(), ..node });
             return DONE;
@@ -24,16 +24,16 @@ impl State {
             names::check("node", successor).map_err(invalid)?;
             if successor == node.name {
                 return Err(invalid(format!(
-                    "node {successor:?} cannot take its own place; start it with an empty folder instead"
+                    "node {successor:?} cannot replace itself; start it with an empty data directory instead"
                 )));
             }
             if self.node_by_name(successor).is_some_and(|node| node.draining) {
-                return Err(not_now(format!("node {successor:?} is drained itself")));
+                return Err(not_now(format!("node {successor:?} is itself drained")));
             }
         }
         if is_here && !node.edge && !self.nodes().any(|other| other.id != id.0 && holds_replicas(other)) {
             return Err(not_now(format!(
-                "node {:?} is the only one that may hold replicas: there is nobody to take what it holds",
+                "node {:?} is the only node that may hold replicas, so they cannot be moved; add a node first",
                 node.name
             )));
         }

@@ -27,7 +27,7 @@ impl State {
         names::check("group", &command.name).map_err(invalid)?;
         let topic = TopicId(command.topic);
         let Some(record) = self.topic_by_id(topic) else {
-            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic of id {topic}")));
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {topic}")));
         };
         if let Some(group) = self.group(topic, &command.name) {
             return Ok(Outcome::Group(group.clone()));
@@ -85,8 +85,8 @@ impl State {
                 let target = dead_letter_topic(&name, other);
                 if target == topic.name {
                     return Err(invalid(format!(
-                        "events that the group parks go to {first} and could come back: group {} of {name} parks into {}; \
-                         use another dead_letter_topic",
+                        "the group's parked events go to {first} and could loop back: group {} of {name} parks into {}; use \
+             another dead_letter_topic",
                         other.name, topic.name
                     )));
                 }
@@ -151,7 +151,7 @@ impl State {
 const PARKING_CHECKED_SINCE: u32 = 2;
 
 pub(super) fn unknown_group(topic: TopicId, name: &str) -> Error {
-    error(ErrorCode::UnknownGroup, format!("the topic of id {topic} has no group {name:?}"))
+    error(ErrorCode::UnknownGroup, format!("the topic with ID {topic} has no group {name:?}"))
 }
 
 /// The settings with those of `change` in place of their own.
@@ -206,9 +206,9 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
     Filter::of(settings).map_err(|wrong| invalid(wrong.to_string()))?;
     match settings.dead_letter_topic.as_deref() {
         None | Some("") => Ok(()),
-        Some(name) if name == topic.name => {
-            Err(invalid("dead_letter_topic is the group's own topic: its events would come again for ever"))
-        }
+        Some(name) if name == topic.name => Err(invalid(
+            "dead_letter_topic is the group's own topic, so parked events would be redelivered forever; use another topic",
+        )),
         Some(name) => names::check("dead-letter topic", name).map_err(invalid),
     }
 }

@@ -60,12 +60,12 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), String> {
         Webhook::read(&handler.service)?;
         return match handler.method == HANDLE {
             true => Ok(()),
-            false => Err(format!("a webhook has no method: leave out {}", names::shown(&handler.method))),
+            false => Err(format!("a webhook has no method: omit {}", names::shown(&handler.method))),
         };
     }
     if handler.structured {
         let service = names::shown(&handler.service);
-        return Err(format!("structured is for webhooks, and {service} is a service: leave it out"));
+        return Err(format!("structured applies only to webhooks, and {service} is a service: omit it"));
     }
     names::check_service("service", &handler.service).map_err(|wrong| match handler.service.contains(':') {
         true => format!("{wrong}; a webhook begins with http:// or https://"),
@@ -73,14 +73,14 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), String> {
     })?;
     if handler.service.starts_with(names::HTTP) {
         return Err(format!(
-            "{:?} is an HTTP service: groups push their events to gRPC and Thrift services",
+            "{:?} is an HTTP service: a handler must be a gRPC service, a Thrift service or a webhook",
             handler.service
         ));
     }
     match handler.method.as_str() {
         HANDLE | HANDLE_BATCH => Ok(()),
         other => Err(format!(
-            "{} is no method of weft.v1.EventHandler, which handlers serve: use {HANDLE} or {HANDLE_BATCH}",
+            "{} is not a method of weft.v1.EventHandler: use {HANDLE} or {HANDLE_BATCH}",
             names::shown(other)
         )),
     }

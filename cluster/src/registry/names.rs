@@ -76,7 +76,7 @@ pub fn check_service(what: &str, name: &str) -> Result<(), String> {
     }
     match ["weft.v1.", "grpc.health.", "grpc.reflection."].iter().find(|own| name.starts_with(**own)) {
         Some(own) => {
-            Err(format!("the {what} name {name:?} is not allowed: names that begin with {own} are Weft's own"))
+            Err(format!("the {what} name {name:?} is not allowed: names that begin with {own} are reserved for Weft"))
         }
         None => Ok(()),
     }
@@ -113,17 +113,17 @@ pub fn check_http_route(route: &str) -> Result<String, String> {
     let is_host =
         |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
     if host != ANY_HOST && (host.is_empty() || !is_host(host)) {
-        return wrong("its host is a name or an IPv4 address without a port, or * for any");
+        return wrong("the host must be a name or an IPv4 address without a port, or * for any host");
     }
     if !path.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#')) || path.contains("//") {
-        return wrong("its path has no spaces, no ? and #, and no empty segments");
+        return wrong("the path must not contain spaces, ?, # or empty segments");
     }
     let path = path.trim_end_matches('/');
     // Clients reach the nodes themselves by these.
     let is_of_nodes = host == ANY_HOST || host.eq_ignore_ascii_case("localhost") || host.parse::<Ipv4Addr>().is_ok();
     if is_of_nodes && is_own_path(path) {
         return wrong(
-            "/ and /v1 of any host, of localhost and of IP addresses are the node's own: give the service a host name, or another path",
+            "/ and /v1 are reserved for the node on *, localhost and IP addresses; use a host name or another path",
         );
     }
     Ok(http_route(host, path))
@@ -134,7 +134,7 @@ pub fn check_http_route(route: &str) -> Result<String, String> {
 /// # Errors
 /// One sentence that says what is wrong and what would be right.
 pub fn check_address(address: &str) -> Result<(), String> {
-    const RULE: &str = "use host:port, as the home node reaches it, like 10.0.0.7:8080 or [fd00::7]:8080";
+    const RULE: &str = "use a host:port that the home node can reach, such as 10.0.0.7:8080 or [fd00::7]:8080";
     match host_and_port(address).filter(|_| address.len() <= 255) {
         Some(_) => Ok(()),
         None => Err(format!("the address {} is not allowed: {RULE}", shown(address))),
@@ -148,7 +148,9 @@ pub fn check_address(address: &str) -> Result<(), String> {
 pub fn check_dedup_window(ms: u32) -> Result<(), String> {
     match ms {
         0..=DEDUP_WINDOW_MS_MAX => Ok(()),
-        _ => Err(format!("dedup_window_ms is {ms}: use up to {DEDUP_WINDOW_MS_MAX}, a day, or 0 for none")),
+        _ => Err(format!(
+            "dedup_window_ms is {ms}: use up to {DEDUP_WINDOW_MS_MAX} (one day), or 0 to disable deduplication"
+        )),
     }
 }
 

@@ -21,7 +21,7 @@ impl State {
     /// Founds the cluster. The records' registry replica ids are 1..=k for the k first voters, 0 for others.
     pub(super) fn bootstrap(&mut self, level: u32, command: &Bootstrap) -> Answer {
         if self.cluster_id != 0 {
-            return Err(not_now(format!("the cluster is founded already, as {:016x}", self.cluster_id)));
+            return Err(not_now(format!("the cluster is already bootstrapped, with ID {:016x}", self.cluster_id)));
         }
         check_bootstrap(level, command)?;
         let nodes: Vec<_> =
@@ -43,12 +43,13 @@ impl State {
     }
 
     pub(super) fn register_node(&mut self, command: &RegisterNode) -> Answer {
-        let node = command.node.as_ref().ok_or_else(|| invalid("the command holds no node"))?;
+        let node = command.node.as_ref().ok_or_else(|| invalid("the command contains no node"))?;
         let mut node = check_node(node, self.level)?;
         let id = NodeId(node.id);
         if self.superseded.contains(&id) {
             let message = format!(
-                "data folder {id} of node {:?} was superseded by another one of that name, or removed; start with an empty folder",
+                "data directory {id} of node {:?} was superseded by another node of that name, or removed; start with an \
+             empty directory",
                 node.name
             );
             return Err(error(ErrorCode::NodeRefused, message));
@@ -77,7 +78,7 @@ impl State {
 
     pub(super) fn remove_node(&mut self, command: &RemoveNode) -> Answer {
         let id = NodeId(command.id);
-        let node = self.node(id).ok_or_else(|| error(ErrorCode::NotFound, format!("no node has the id {id}")))?;
+        let node = self.node(id).ok_or_else(|| error(ErrorCode::NotFound, format!("there is no node with ID {id}")))?;
         if node.registry_replica_id != 0 && self.registry_seats().count() == 1 {
             return Err(not_now(format!("node {:?} is the registry's only voter", node.name)));
         }
@@ -85,8 +86,8 @@ impl State {
         let stranded = self.shards().filter(|row| self.strands(row, id, None)).count();
         if stranded > 0 {
             return Err(not_now(format!(
-                "without node {:?}, {stranded} shards would never have a majority of their replicas again: start it with \
-                 its data folder",
+                "without node {:?}, shards would permanently lose their quorum ({stranded} affected); start it with its \
+             data directory",
                 node.name
             )));
         }
@@ -109,7 +110,7 @@ impl State {
     pub(super) fn replace_seat(&mut self, failed: u64) -> Answer {
         let seat = self.nodes().find(|node| node.registry_replica_id == failed && failed != 0).cloned();
         let Some(mut node) = seat else {
-            return Err(not_now(format!("replica {failed} of the registry is replaced already")));
+            return Err(not_now(format!("replica {failed} of the registry has already been replaced")));
         };
         if self.registry_seats().count() == 1 {
             return Err(not_now(format!("node {:?} is the registry's only voter", node.name)));
@@ -125,12 +126,12 @@ impl State {
     pub(super) fn set_feature_level(&mut self, command: &SetFeatureLevel) -> Answer {
         let level = command.level;
         if level < self.level {
-            return Err(not_now(format!("the cluster runs at feature level {}; it never goes back", self.level)));
+            return Err(not_now(format!("the cluster runs at feature level {}, which cannot be lowered", self.level)));
         }
         if let Some(node) = self.nodes().find(|node| node.level_max < level) {
             return Err(error(
                 ErrorCode::FeatureLevel,
-                format!("node {:?} knows feature levels up to {}; upgrade it first", node.name, node.level_max),
+                format!("node {:?} supports feature levels up to {}; upgrade it first", node.name, node.level_max),
             ));
         }
         self.level = level;
@@ -168,14 +169,14 @@ impl State {
         let seated: BTreeSet<u64> = self.registry_seats().map(|(node, _)| node.0).collect();
         let (present, wanted) = (&command.present, &command.nodes);
         if present.iter().copied().collect::<BTreeSet<_>>() != seated {
-            return Err(not_now("the registry's seats have changed since the plan was made"));
+            return Err(not_now("the registry's voters have changed since the plan was made"));
         }
         let wanted: BTreeSet<u64> = wanted.iter().copied().collect();
         if wanted.is_empty() || wanted.len() > REGISTRY_SEATS_MAX {
-            return Err(invalid(format!("{} seats are asked for: use 1 to {REGISTRY_SEATS_MAX}", wanted.len())));
+            return Err(invalid(format!("the number of voters is {}: use 1 to {REGISTRY_SEATS_MAX}", wanted.len())));
         }
         if let Some(unknown) = wanted.iter().find(|id| self.node(NodeId(**id)).is_none()) {
-            return Err(error(ErrorCode::NotFound, format!("no node has the id {}", NodeId(*unknown))));
+            return Err(error(ErrorCode::NotFound, format!("there is no node with ID {}", NodeId(*unknown))));
         }
         for id in seated.symmetric_difference(&wanted) {
             let mut node = self.node(NodeId(*id)).expect("seats and plan name known nodes").clone();
@@ -207,13 +208,13 @@ fn check_bootstrap(level: u32, command: &Bootstrap) -> Result<(), Error> {
         return Err(error(
             ErrorCode::FeatureLevel,
             format!(
-                "a cluster of level {} is asked for by a command of level {level}; this version knows up to {FEATURE_LEVEL}",
+                "a command of level {level} requests a cluster of level {}; this version supports up to {FEATURE_LEVEL}",
                 command.level
             ),
         ));
     }
     if command.cluster_id == 0 || command.level == 0 {
-        return Err(invalid("a cluster's id and feature level are not 0"));
+        return Err(invalid("the cluster ID and feature level must not be 0"));
     }
     if !command.shards.is_power_of_two() || command.shards > SHARDS_MAX {
         return Err(invalid(format!("shards is {}: use a power of two from 1 to {SHARDS_MAX}", command.shards)));
@@ -227,7 +228,7 @@ fn check_bootstrap(level: u32, command: &Bootstrap) -> Result<(), Error> {
     let ids: BTreeSet<_> = command.nodes.iter().map(|node| node.id).collect();
     let names: BTreeSet<_> = command.nodes.iter().map(|node| &node.name).collect();
     if ids.len() < command.nodes.len() || names.len() < command.nodes.len() {
-        return Err(invalid("two of the nodes have one id or one name"));
+        return Err(invalid("two nodes have the same ID or name"));
     }
     let mut seats: Vec<_> = command.nodes.iter().map(|node| node.registry_replica_id).filter(|id| *id != 0).collect();
     seats.sort_unstable();
@@ -269,7 +270,7 @@ fn check_node(node: &NodeRecord, level: u32) -> Result<NodeRecord, Error> {
     for text in [&node.zone, &node.client_address, &node.peer_address, &node.version] {
         if text.len() > NODE_TEXT_BYTES_MAX {
             return Err(invalid(format!(
-                "zone, addresses and version of node {:?} have at most {NODE_TEXT_BYTES_MAX} bytes each",
+                "zone, addresses and version of node {:?} must be at most {NODE_TEXT_BYTES_MAX} bytes each",
                 node.name
             )));
         }
@@ -281,7 +282,7 @@ fn check_node(node: &NodeRecord, level: u32) -> Result<NodeRecord, Error> {
         return Err(error(
             ErrorCode::FeatureLevel,
             format!(
-                "node {:?} knows feature levels up to {}; the cluster runs at {level}: use a newer version",
+                "node {:?} supports feature levels up to {}; the cluster runs at {level}: use a newer version",
                 node.name, node.level_max
             ),
         ));
@@ -293,7 +294,7 @@ fn check_node(node: &NodeRecord, level: u32) -> Result<NodeRecord, Error> {
 fn check_renewal(known: &NodeRecord, node: &NodeRecord) -> Result<(), Error> {
     if known.name != node.name {
         let message = format!(
-            "data folder {} belongs to node {:?}; start it under that name, or {:?} with an empty folder",
+            "data directory {} belongs to node {:?}; start it under that name, or start {:?} with an empty directory",
             NodeId(node.id),
             known.name,
             node.name
@@ -302,8 +303,8 @@ fn check_renewal(known: &NodeRecord, node: &NodeRecord) -> Result<(), Error> {
     }
     if start_of(node).is_old(start_of(known)) {
         let message = format!(
-            "start {} of node {:?} is over, its start {} is registered: its data folder is an old copy, without what \
-             the node has acknowledged since; start it with an empty folder, and its replicas come back under new ids",
+            "start {} of node {:?} is older than its registered start {}: its data directory is an old copy that \
+             lacks acknowledged writes; start it with an empty directory, and its replicas are rebuilt under new IDs",
             node.generation, node.name, known.generation
         );
         return Err(error(ErrorCode::NodeRefused, message));

@@ -61,7 +61,7 @@ impl State {
             return Ok(());
         }
         let message = format!(
-            "the namespace {namespace} has as many topics as its quota allows, {max}: delete some, or have it raised (`weft \
+            "namespace {namespace} has reached its topic quota of {max}; delete topics or raise the quota (`weft \
              namespace quota set`)"
         );
         // To try again is of no use before somebody has changed something.

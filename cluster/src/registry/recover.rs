@@ -21,12 +21,12 @@ impl State {
         let stay: BTreeSet<u64> = command.nodes.iter().copied().collect();
         if command.cluster_id == 0 || !stay.contains(&command.registry) || self.node(NodeId(command.registry)).is_none()
         {
-            return Err(invalid("a recovery names a new cluster id, and a known node that has the registry"));
+            return Err(invalid("a recovery needs a new cluster ID and a known node that holds the registry"));
         }
         let of_shards = command.shards.iter().flat_map(|row| &row.replicas).map(|replica| replica.replica_id);
         let newest = of_shards.fold(command.registry_replica_id, u64::max);
         if newest > REPLICA_ID_MAX {
-            return Err(invalid(format!("replica {newest} cannot be")));
+            return Err(invalid(format!("replica ID {newest} is invalid")));
         }
         let left: BTreeMap<u32, &ShardRecord> = command.shards.iter().map(|row| (row.shard, row)).collect();
         for node in self.nodes().cloned().collect::<Vec<_>>() {

@@ -52,12 +52,12 @@ impl State {
         check(&schedule)?;
         let topic = TopicId(command.topic);
         let Some(record) = self.topic_by_id(topic).filter(|topic| topic.namespace == namespace) else {
-            let message = format!("there is no topic of id {topic} in namespace {namespace}");
+            let message = format!("there is no topic with ID {topic} in namespace {namespace}");
             return Err(error(ErrorCode::UnknownTopic, message));
         };
         let topic_name = record.name.clone();
         if self.schedule(&namespace, &schedule.name).is_some() {
-            return Err(not_now(format!("there is a schedule {namespace}/{} already: delete it first", schedule.name)));
+            return Err(not_now(format!("schedule {namespace}/{} already exists; delete it first", schedule.name)));
         }
         if self.schedules.len() >= SCHEDULES_MAX {
             return Err(full("schedules", SCHEDULES_MAX));
@@ -142,10 +142,10 @@ fn check(schedule: &Schedule) -> Result<(), Error> {
     if let Some(schedule::When::Cron(cron)) = &schedule.when
         && cron.expression.len().max(cron.time_zone.len()) > CRON_BYTES_MAX
     {
-        return Err(invalid(format!("cron.expression and cron.time_zone have at most {CRON_BYTES_MAX} bytes")));
+        return Err(invalid(format!("cron.expression and cron.time_zone must be at most {CRON_BYTES_MAX} bytes")));
     }
     if schedule.when.is_none() {
-        return Err(invalid("the schedule says no time"));
+        return Err(invalid("the schedule specifies no time"));
     }
     if CatchUp::try_from(schedule.catch_up).is_err() {
         return Err(invalid(format!("catch_up is {}: use 1 (none), 2 (last) or 3 (all)", schedule.catch_up)));

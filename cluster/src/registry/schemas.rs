@@ -22,17 +22,17 @@ impl State {
     pub(super) fn set_schema(&mut self, command: &SetSchema) -> Answer {
         let topic = TopicId(command.topic);
         if self.topic_by_id(topic).is_none() {
-            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic of id {topic}")));
+            return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {topic}")));
         }
         let definition = command.definition.clone().unwrap_or_default();
         check_definition(&definition)?;
         if command.compatibility() == Compatibility::Unspecified {
-            return Err(invalid("compatibility is not one: use 1 (none), 2 (backward), 3 (forward) or 4 (full)"));
+            return Err(invalid("compatibility is invalid: use 1 (none), 2 (backward), 3 (forward) or 4 (full)"));
         }
         let mut record = self.schema_of(topic).cloned().unwrap_or_default();
         let newest = record.versions.last();
         if newest.map_or(0, |newest| newest.id) != command.after {
-            return Err(not_now("the topic's schema was changed meanwhile: look at it, and set yours again"));
+            return Err(not_now("the topic's schema was changed concurrently; review it and set yours again"));
         }
         if newest.is_none_or(|newest| newest.definition.as_ref() != Some(&definition)) {
             let (id, created_ms) = (self.applied.map_or(0, |at| at.index), self.log_time.0);
@@ -53,7 +53,7 @@ impl State {
     pub(super) fn delete_schema(&mut self, command: &DeleteSchema) -> Answer {
         let topic = TopicId(command.topic);
         if !self.drop_schema(topic) {
-            return Err(error(ErrorCode::NotFound, format!("the topic of id {topic} has no schema")));
+            return Err(error(ErrorCode::NotFound, format!("the topic with ID {topic} has no schema")));
         }
         DONE
     }
@@ -75,7 +75,7 @@ impl State {
 
 fn check_definition(definition: &SchemaDefinition) -> Result<(), Error> {
     if definition.kind.is_none() {
-        return Err(invalid("the schema is empty: it has a JSON Schema, a protobuf message or a Thrift struct"));
+        return Err(invalid("the schema is empty: provide a JSON Schema, a protobuf message or a Thrift struct"));
     }
     let bytes = definition.encoded_len();
     if bytes > SCHEMA_BYTES_MAX {

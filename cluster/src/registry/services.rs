@@ -208,7 +208,7 @@ impl State {
         let Some(instance) = known else {
             return Err(error(
                 ErrorCode::NotFound,
-                format!("there is no instance {id}, or it has another home or registration by now"),
+                format!("there is no instance {id}, or its home node or registration has changed"),
             ));
         };
         self.instances.remove(&id);
@@ -291,7 +291,7 @@ impl State {
     /// What the descriptors mean is checked before they are proposed, as with schemas.
     fn check_descriptors(&self, service: &ServiceRecord, descriptors: &[u8]) -> Result<(), Error> {
         if !names::is_grpc(&service.name) && !descriptors.is_empty() {
-            return Err(invalid(format!("service {:?} has no descriptors: gRPC services do", service.name)));
+            return Err(invalid(format!("service {:?} cannot have descriptors: only gRPC services can", service.name)));
         }
         if descriptors.len() > DESCRIPTORS_BYTES_MAX {
             let message =
@@ -309,7 +309,7 @@ impl State {
     fn routes(&self, service: &ServiceRecord, routes: &[String]) -> Result<Vec<String>, Error> {
         if !service.name.starts_with(names::HTTP) {
             return Err(invalid(format!(
-                "service {:?} has no routes: HTTP services do, as \"http:shop\"",
+                "service {:?} cannot have routes: only HTTP services can, such as \"http:shop\"",
                 service.name
             )));
         }
@@ -402,7 +402,8 @@ impl State {
             let Some(holder) = holder.map(|holder| &holder.record.name) else { continue };
             return Err(not_now(match service.starts_with(names::HTTP) {
                 true => format!(
-                    "the route {name:?} belongs to service {holder:?}; give that one other routes first, or register as {holder:?}"
+                    "the route {name:?} belongs to service {holder:?}; change that service's routes first, or register as \
+             {holder:?}"
                 ),
                 false => format!(
                     "gRPC service {name:?} belongs to service {holder:?}; deregister that first, or register as {holder:?}"

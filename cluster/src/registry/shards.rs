@@ -69,7 +69,7 @@ impl State {
             .map(|replica| (replica.replica_id, *replica))
             .collect();
         if voters.is_empty() || replicas.len() < voters.len() {
-            return Err(not_now(format!("the table knows not all of replicas {voters:?} of shard {id}")));
+            return Err(not_now(format!("the shard table does not contain all of replicas {voters:?} of shard {id}")));
         }
         let reached = row.target.is_empty() || ids(&row.target) == voters;
         let target = if reached { Vec::new() } else { row.target.clone() };
@@ -103,7 +103,7 @@ impl State {
         };
         let wanted = if row.target.is_empty() { &row.replicas } else { &row.target };
         if !wanted.iter().any(|replica| replica.replica_id == failed) {
-            return Err(not_now(format!("replica {failed} of shard {shard} is replaced or moved away already")));
+            return Err(not_now(format!("replica {failed} of shard {shard} has already been replaced or moved")));
         }
         if row.replicas.len() == 1 {
             return Err(not_now(format!("replica {failed} is the only one of shard {shard}")));
@@ -156,7 +156,7 @@ impl State {
             return Err(not_now(format!("shard {} is planned on unknown node {}", row.shard, NodeId(*unknown))));
         }
         if !nodes.contains(&row.preferred) {
-            return Err(invalid(format!("shard {}'s preferred leader is none of its nodes", row.shard)));
+            return Err(invalid(format!("shard {}'s preferred leader is not one of its nodes", row.shard)));
         }
         Ok(())
     }

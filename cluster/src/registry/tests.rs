@@ -160,7 +160,7 @@ fn seats(state: &State) -> Vec<(u64, u64)> {
 #[test]
 fn a_cluster_is_founded_once_and_before_all_else() {
     let mut log = Log::new();
-    log.refused_with(create("t", 1), ErrorCode::FailedPrecondition, "not founded");
+    log.refused_with(create("t", 1), ErrorCode::FailedPrecondition, "not bootstrapped");
     let mut wrong = |change: fn(&mut Bootstrap), part: &str| {
         let Command::Bootstrap(mut command) = bootstrap(3) else { unreachable!() };
         change(&mut command);
@@ -170,9 +170,9 @@ fn a_cluster_is_founded_once_and_before_all_else() {
     wrong(|it| it.shards = 12, "power of two");
     wrong(|it| it.shards = 8_192, "1 to 4096");
     wrong(|it| it.replication = 0, "replication is 0");
-    wrong(|it| it.cluster_id = 0, "not 0");
-    wrong(|it| it.level = 3, "knows up to 2");
-    wrong(|it| it.nodes[1].name = "n1".into(), "one name");
+    wrong(|it| it.cluster_id = 0, "must not be 0");
+    wrong(|it| it.level = 3, "supports up to 2");
+    wrong(|it| it.nodes[1].name = "n1".into(), "same ID or name");
     wrong(|it| it.nodes[1].registry_replica_id = 7, "1..=k");
     wrong(|it| it.nodes.clear(), "1..=k");
     log.ok(bootstrap(3));
@@ -180,7 +180,7 @@ fn a_cluster_is_founded_once_and_before_all_else() {
     assert_eq!((state.cluster_id(), state.level(), state.shards_total(), state.replication()), (77, 1, 8, 3));
     assert_eq!(seats(state), [(1, 1), (2, 2), (3, 3)]);
     assert_eq!(state.shards().count(), 0);
-    log.refused_with(bootstrap(3), ErrorCode::FailedPrecondition, "founded already");
+    log.refused_with(bootstrap(3), ErrorCode::FailedPrecondition, "already bootstrapped");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_name_with_a_new_folder_supersedes_the_old_one() {
     log.refused_with(
         register(NodeRecord { generation: 3, ..node(2, "n2", "b") }),
         ErrorCode::NodeRefused,
-        "start 3 of node \"n2\" is over",
+        "start 3 of node \"n2\" is older than",
     );
     log.ok(register(NodeRecord { generation: 5, start: 50, ..node(2, "n2", "b") }));
     log.refused_with(
@@ -385,7 +385,7 @@ fn a_plan_gives_replicas_then_targets() {
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![(4, 1), (5, 2), (9, 4)]));
     log.ok(plan(2, &[(0, &[4, 1, 3])]));
     assert_eq!(row(&log.state, 0).1, [(9, 4), (4, 1), (6, 3)], "what is being filled keeps its id");
-    log.refused_with(moved(0, &[9, 99]), ErrorCode::FailedPrecondition, "knows not all");
+    log.refused_with(moved(0, &[9, 99]), ErrorCode::FailedPrecondition, "does not contain all");
     log.refused_with(moved(1, &[9]), ErrorCode::NotFound, "no row");
     log.ok(moved(0, &[4, 6, 9]));
     assert_eq!(row(&log.state, 0), (vec![(9, 4), (4, 1), (6, 3)], vec![]));
@@ -427,7 +427,7 @@ fn a_failed_replica_comes_back_under_a_new_id() {
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![]));
     log.ok(replace(1, 5));
     assert_eq!(row(&log.state, 0), (vec![(4, 1), (5, 2), (6, 3)], vec![(4, 1), (8, 2), (6, 3)]));
-    log.refused_with(replace(1, 5), ErrorCode::FailedPrecondition, "replaced or moved away already");
+    log.refused_with(replace(1, 5), ErrorCode::FailedPrecondition, "already been replaced or moved");
     log.refused_with(replace(1, 6), ErrorCode::FailedPrecondition, "another replica of shard s0 is being replaced");
     log.refused_with(replace(6, 7), ErrorCode::FailedPrecondition, "the only one");
     log.refused_with(replace(8, 1), ErrorCode::NotFound, "no row");
@@ -443,8 +443,8 @@ fn a_failed_replica_comes_back_under_a_new_id() {
     let seats: Vec<_> = log.state.registry_seats().collect();
     assert_eq!(seats, [(NodeId(1), 1), (NodeId(2), 2), (NodeId(3), 3)]);
     log.ok(replace(0, 2));
-    log.refused_with(replace(0, 2), ErrorCode::FailedPrecondition, "replaced already");
-    log.refused_with(replace(0, 0), ErrorCode::FailedPrecondition, "replaced already");
+    log.refused_with(replace(0, 2), ErrorCode::FailedPrecondition, "already been replaced");
+    log.refused_with(replace(0, 0), ErrorCode::FailedPrecondition, "already been replaced");
     let seats: Vec<_> = log.state.registry_seats().collect();
     assert_eq!(seats, [(NodeId(1), 1), (NodeId(2), 12), (NodeId(3), 3)]);
     check(&log.state);
@@ -458,12 +458,12 @@ fn levels_gate_commands() {
     log.refused_with(
         Command::SetFeatureLevel(SetFeatureLevel { level: 2 }),
         ErrorCode::FeatureLevel,
-        "\"n1\" knows feature levels up to 1",
+        "\"n1\" supports feature levels up to 1",
     );
     log.refused_with(
         Command::SetFeatureLevel(SetFeatureLevel { level: 0 }),
         ErrorCode::FailedPrecondition,
-        "never goes back",
+        "cannot be lowered",
     );
     for id in 1..=3 {
         log.ok(register(NodeRecord { generation: 2, level_max: 2, ..node(id, &format!("n{id}"), "a") }));
@@ -612,7 +612,7 @@ fn a_groups_settings_change_one_by_one() {
         (GroupSettings { backoff_factor: Some(0), ..none() }, "use 1 to 10"),
         (GroupSettings { backoff_jitter: Some(f64::NAN), ..none() }, "use 0 to 1"),
         (GroupSettings { order: Some(3), ..none() }, "order is 3"),
-        (GroupSettings { dead_letter_topic: Some("orders".into()), ..none() }, "its events would come again"),
+        (GroupSettings { dead_letter_topic: Some("orders".into()), ..none() }, "would be redelivered forever"),
         (GroupSettings { dead_letter_topic: Some("-".into()), ..none() }, "dead-letter topic"),
     ];
     for (settings, reason) in wrong {

@@ -85,7 +85,7 @@ impl State {
         names::check_topic_sizes(topic.partitions, event_bytes_max).map_err(invalid)?;
         if event_bytes_max < topic.event_bytes_max {
             let now = topic.event_bytes_max;
-            return Err(invalid(format!("event_bytes_max is {now} and may only grow, not become {event_bytes_max}")));
+            return Err(invalid(format!("event_bytes_max is {now} and cannot be lowered to {event_bytes_max}")));
         }
         let retention = retention::changed(topic.retention, command.retention);
         retention::check(&retention.unwrap_or_default()).map_err(invalid)?;

@@ -20,7 +20,8 @@ impl Webhook {
     /// # Errors
     /// One sentence that says what is wrong and what would be right.
     pub fn read(url: &str) -> Result<Webhook, String> {
-        const RULE: &str = "use https://host/path, without user, password or fragment, and escape what is no ASCII";
+        const RULE: &str =
+            "use https://host/path without user, password or fragment, and percent-encode non-ASCII characters";
         let wrong = || format!("the webhook {} is not allowed: {RULE}", shown(&shown_url(url)));
         if url.len() > WEBHOOK_BYTES_MAX {
             return Err(format!("the webhook's URL has {} bytes: use at most {WEBHOOK_BYTES_MAX}", url.len()));

@@ -125,7 +125,7 @@ pub fn check(retention: &Retention) -> Result<(), String> {
     let (age, bytes) = (retention.age_ms(), retention.partition_bytes());
     if age != 0 && !(AGE_MS_MIN..=AGE_MS_MAX).contains(&age) {
         return Err(format!(
-            "retention.age_ms is {age}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for ever"
+            "retention.age_ms is {age}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for no limit"
         ));
     }
     let (after, tombstones) = (retention.compact_after_ms(), retention.tombstones_ms());

@@ -33,7 +33,7 @@ pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -
         let namespace = names::namespace_or_default(namespace);
         let (service, namespace) = (names::shown(grpc_service), names::shown(namespace));
         let kind = if names::is_grpc(grpc_service) { "gRPC service" } else { "service" };
-        let message = format!("nobody has registered {kind} {service} in namespace {namespace}");
+        let message = format!("no {kind} {service} is registered in namespace {namespace}");
         error(ErrorCode::UnknownService, message)
     })
 }
@@ -56,7 +56,7 @@ pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
     let reason = view.registry.instances_of(service).map(|instance| match instance.healthy {
         false if instance.reason.is_empty() => format!("{} is not healthy", instance.address),
         false => format!("{} is not healthy: {}", instance.address, instance.reason),
-        true => format!("{}'s home node {} does not answer", instance.address, view.name_of(NodeId(instance.home))),
+        true => format!("{}'s home node {} is not responding", instance.address, view.name_of(NodeId(instance.home))),
     });
     let reason = reason.into_iter().next().unwrap_or_else(|| "none is registered".into());
     let message = format!("service {}/{} has no instance to call: {reason}", record.namespace, record.name);

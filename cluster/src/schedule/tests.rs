@@ -50,9 +50,9 @@ fn what_is_no_schedule_is_refused_with_its_place() {
     };
     assert!(said(cron("0 0 30 2 *", "")).contains("never fires"));
     assert!(said(cron("* * * * * *", "")).contains("every 1000 ms; use at least 10000 ms"));
-    assert!(said(cron("61 * * * *", "")).starts_with("cron.expression \"61 * * * *\" is not one: "));
+    assert!(said(cron("61 * * * *", "")).starts_with("cron.expression \"61 * * * *\" is invalid: "));
     assert!(said(cron("noon", "")).contains("fields"));
-    assert!(said(cron("0 0 * * *", "Mars/Olympus")).starts_with("cron.time_zone \"Mars/Olympus\" is not one"));
+    assert!(said(cron("0 0 * * *", "Mars/Olympus")).starts_with("cron.time_zone \"Mars/Olympus\" is unknown"));
     assert!(said(When::of(None, now)).contains("no time"));
     assert!(said(When::of(Some(&schedule::When::EveryMs(0)), now)).contains("every_ms"));
     assert!(said(When::of(Some(&schedule::When::EveryMs(500)), now)).contains("at least 10000 ms"));

@@ -33,17 +33,17 @@ pub enum When {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum WhenError {
-    #[error("the schedule says no time: use one of cron, every_ms and at_ms")]
+    #[error("the schedule specifies no time: use one of cron, every_ms and at_ms")]
     Nothing,
-    #[error("cron.expression {expression:?} is not one: {reason}; use `minute hour day-of-month month day-of-week`")]
+    #[error("cron.expression {expression:?} is invalid: {reason}; use `minute hour day-of-month month day-of-week`")]
     Cron { expression: String, reason: String },
     #[error("cron.expression {0:?} never fires")]
     Never(String),
-    #[error("cron.time_zone {0:?} is not one: use a name of the IANA database, as Europe/Zurich, or none for UTC")]
+    #[error("cron.time_zone {0:?} is unknown: use an IANA name such as Europe/Zurich, or omit it for UTC")]
     TimeZone(String),
     #[error("{field} fires every {ms} ms; use at least {min_ms} ms (events.schedule_interval_min)")]
     TooOften { field: &'static str, ms: i64, min_ms: i64 },
-    #[error("{field} is {ms}: it is a time up to 100 years ahead, in milliseconds")]
+    #[error("{field} is {ms}: use a time in milliseconds, at most 100 years ahead")]
     TooFar { field: &'static str, ms: u64 },
 }
 

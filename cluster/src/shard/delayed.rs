@@ -131,7 +131,7 @@ impl Delayed {
         if self.waiting.len() + count as usize <= DELAYED_EVENTS_MAX {
             return Ok(());
         }
-        let message = format!("this shard holds the {DELAYED_EVENTS_MAX} delayed events that may wait");
+        let message = format!("this shard has reached its limit of {DELAYED_EVENTS_MAX} delayed events");
         Err(Refusal::over(ErrorCode::Overloaded, "delayed_events_max", DELAYED_EVENTS_MAX as u64, message))
     }
 

@@ -89,7 +89,7 @@ pub struct Stored {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// As in docs/errors.md.
+    /// As in docs/reference/errors.md.
     pub code: ErrorCode,
     /// One sentence for a person.
     pub message: String,

@@ -1,4 +1,4 @@
-//! The one table of errors: what a client may do about each code, and how gRPC and HTTP say it. Nodes, the SDK and docs/errors.md have
+//! The one table of errors: what a client may do about each code, and how gRPC and HTTP say it. Nodes, the SDK and the manual have
 //! it from here; what the codes mean is said in `errors.proto`.
 
 use weft_proto::v1::{ErrorCode, Retry, error_meaning};

@@ -34,7 +34,7 @@ pub(crate) fn decompress(compression: Compression, block: &[u8], records: &mut [
     };
     let filled = filled.map_err(BatchError::Decompress)?;
     if filled != records.len() {
-        let message = format!("there are {filled} bytes of them, the envelopes say {}", records.len());
+        let message = format!("they have {filled} bytes, but the envelopes specify {}", records.len());
         return Err(BatchError::Decompress(message));
     }
     Ok(())
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use crate::{BATCH_BYTES_MAX, Batch, EVENT_BYTES_MAX, Envelope, HEADER_BYTES, Header, Limits, Packer, check};
 
-    /// The bytes that every later version must read: docs/protocol.md shows them too.
+    /// The bytes that every later version must read: docs/reference/client-protocol.md shows them too.
     const GOLDEN: &str = "900000001b84ab91a893c1e001010000000000000000000000000000000000000100000000000000\
          00000000000000000000000000000000010000000000000001000000000000000000000000000000\
          00000000000000000000000000000000000000000000000000000000000000000000000000000000\

@@ -10,7 +10,7 @@ pub enum BatchError {
     #[error("a batch has no events")]
     Empty,
     /// Fewer bytes than the header.
-    #[error("{have} bytes are no batch: its header alone has {needed}")]
+    #[error("the batch has only {have} bytes; its header alone needs {needed}")]
     Truncated {
         /// Bytes of a header.
         needed: usize,
@@ -18,7 +18,7 @@ pub enum BatchError {
         have: usize,
     },
     /// The length in the header is not that of the bytes.
-    #[error("the header says {stated} bytes, there are {have}")]
+    #[error("the header specifies {stated} bytes, but the batch has {have}")]
     Length {
         /// As the header says.
         stated: usize,
@@ -42,13 +42,13 @@ pub enum BatchError {
         computed: u32,
     },
     /// An event has a header without a name.
-    #[error("a header has an empty name: name it, or leave it out")]
+    #[error("a header has an empty name: name it or omit it")]
     HeaderName,
     /// A layout that this build does not know.
-    #[error("batch version {0} is unknown, this build knows 1")]
+    #[error("batch version {0} is unknown; this build supports 1")]
     Version(u8),
     /// The records are compressed in a way that this build does not read.
-    #[error("compression {0} is unknown, this build knows 0 (none), 1 (lz4) and 2 (zstd)")]
+    #[error("compression {0} is unknown; this build supports 0 (none), 1 (lz4) and 2 (zstd)")]
     Compression(u8),
     /// What is compressed is not the records that the envelopes tell of.
     #[error("the records cannot be decompressed: {0}")]
@@ -84,7 +84,7 @@ pub enum BatchError {
         max: usize,
     },
     /// The envelope table and the records do not fill the body exactly.
-    #[error("the envelopes say {stated} bytes of records, the body has {have}")]
+    #[error("the envelopes specify {stated} bytes of records, but the body has {have}")]
     Table {
         /// Sum of the envelopes' lengths.
         stated: u64,

@@ -8,7 +8,7 @@ use crate::{
     KEY_BYTES_MAX,
 };
 
-/// Checks an event against the limits of docs/protocol.md and returns the bytes of its encoded record
+/// Checks an event against the limits of docs/reference/client-protocol.md and returns the bytes of its encoded record
 /// (up to `TIME_BYTES_MAX` more are added where the packer fills in the time).
 ///
 /// # Errors

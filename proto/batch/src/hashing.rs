@@ -1,4 +1,4 @@
-//! Where keys go. Published with vectors in docs/protocol.md; never changed once released.
+//! Where keys go. Published with vectors in docs/reference/client-protocol.md; never changed once released.
 
 use xxhash_rust::xxh3::xxh3_64;
 

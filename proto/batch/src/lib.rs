@@ -1,14 +1,13 @@
-//! The packed batch: events packed once, by the SDK or by the ingress node, and then passed untouched through
-//! link, Raft, journal, segment and subscriber.
+//! The packed batch format. Events are packed once, by the SDK or the ingress node, and then pass unchanged through peer
+//! connections, Raft, the journal and segments to subscribers.
 //!
-//! Layout and limits: docs/protocol.md, "Packed batches". Everything is little-endian. A batch is a header of
-//! [`HEADER_BYTES`], whose `base_offset`, `term` and the like the shard stamps when it stores it, and a body that
-//! nobody touches: a table of envelopes, so that nodes dispatch and filter without decoding, then the records, which may be
-//! compressed.
+//! A batch is a header of [`HEADER_BYTES`] and an immutable body, both little-endian. The shard sets header fields such as
+//! `base_offset` and `term` when it stores the batch. The body is a table of envelopes, which lets nodes dispatch and filter without
+//! decoding, followed by the records, which may be compressed. See "Packed batches" in docs/reference/client-protocol.md.
 //!
-//! Pure: bytes in, bytes out. Hostile bytes are errors, never panics. Beside the batch lives what else clients and nodes
-//! must do alike: wait between tries ([`Backoff`]), draw what is left to chance ([`rng`]), read errors
-//! ([`codes`]), addresses, the names of handlers, and the headers of replies and of [`parked`] events.
+//! The format code does no I/O, and malformed input returns an error instead of panicking. The crate also holds other logic that
+//! clients and nodes share: retry delays ([`Backoff`]), random numbers ([`rng`]), error codes ([`codes`]), addresses, handler names,
+//! and the headers of replies and [`parked`] events.
 
 mod address;
 mod backoff;

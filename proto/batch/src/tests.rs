@@ -27,7 +27,7 @@ fn small() -> Bytes {
     packer.finish(Some((7, 3)), Some(Producer { id: 9, epoch: 2, first_sequence: 40 })).unwrap()
 }
 
-/// The bytes other languages must produce and read: docs/protocol.md shows them too.
+/// The bytes other languages must produce and read: docs/reference/client-protocol.md shows them too.
 const GOLDEN: &str = "dc000000b4616f0cb35e8cac01000000030000000700000000000000000000000200000000000000\
      0000000000000000000000000000000000c280f33b010000fac280f33b0100000900000000000000\
      020000000000000028000000000000000000000000000000a69681ce08f85b040000000000000000\
@@ -164,7 +164,7 @@ fn events_over_a_limit_are_refused_by_name() {
     let long = |e: &mut Event| e.headers = [("n".repeat(129), String::new())].into();
     assert_eq!(refused(&long), "header name bytes of 129, at most 128");
     let nameless = |e: &mut Event| e.headers = [(String::new(), "v".to_string())].into();
-    assert_eq!(refused(&nameless), "a header has an empty name: name it, or leave it out");
+    assert_eq!(refused(&nameless), "a header has an empty name: name it or omit it");
     let large = |e: &mut Event| e.headers = [("n".to_string(), "v".repeat(16 << 10))].into();
     assert_eq!(refused(&large), "header bytes of 16385, at most 16384");
     let data = |e: &mut Event| e.data = vec![0; EVENT_BYTES_MAX].into();

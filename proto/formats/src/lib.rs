@@ -1,7 +1,6 @@
-//! What events look like to clients that have no SDK of Weft: [`cloudevents`] over HTTP, and [`convert`] for those who want the data in
-//! another format.
+//! Event formats for clients without a Weft SDK: [`cloudevents`] over HTTP, and [`convert`] for converting event data to another format.
 //!
-//! Pure: bytes in, bytes out. Hostile bytes are errors, never panics. What becomes of what: docs/formats.md.
+//! The crate does no I/O, and malformed input returns an error instead of panicking. See docs/events/formats.md for the conversions.
 
 pub mod cloudevents;
 pub mod convert;

@@ -14,7 +14,7 @@ pub fn pool(files: Vec<FileDescriptorProto>) -> Result<DescriptorPool, String> {
     let mut pool = DescriptorPool::new();
     pool.add_file_descriptor_protos(files).map_err(|error| error.to_string())?;
     let wrong = pool.all_messages().find(|message| message.is_map_entry() && !is_entry(message));
-    wrong.map_or(Ok(()), |message| Err(format!("{} is no entry of a map", message.full_name())))?;
+    wrong.map_or(Ok(()), |message| Err(format!("{} is not a valid map entry", message.full_name())))?;
     Ok(pool)
 }
 

@@ -42,13 +42,13 @@ fn patterns() -> PatternOptions<Regex> {
 impl Json {
     pub(crate) fn new(text: &[u8]) -> Result<Json, Fault> {
         let source: Value =
-            serde_json::from_slice(text).map_err(|error| fault(format!("the schema is no JSON: {error}")))?;
+            serde_json::from_slice(text).map_err(|error| fault(format!("the schema is not valid JSON: {error}")))?;
         // Before the library compiles what it could not use.
         let shape = shape::measure(&source)?;
         let options = jsonschema::options_for::<Counted>().offline().with_pattern_options(patterns());
         let validator = options.build(&source).map_err(|error| {
             let path = error.instance_path().as_str().to_owned();
-            at(path, format!("this is no JSON Schema that can be used: {}", shown(&error.to_string())))
+            at(path, format!("invalid JSON Schema: {}", shown(&error.to_string())))
         })?;
         Ok(Json { source, bytes: text.len(), shape, validator })
     }
@@ -59,11 +59,12 @@ impl Json {
             let reason = format!("its datacontenttype is {}: use application/json, or none", shown(&essence));
             return Err(fault(reason));
         }
-        let value: Value = serde_json::from_slice(data).map_err(|error| fault(format!("it is no JSON: {error}")))?;
+        let value: Value =
+            serde_json::from_slice(data).map_err(|error| fault(format!("it is not valid JSON: {error}")))?;
         let extent = Extent::of(&value);
         if extent.levels * self.shape.levels > CALLS_MAX {
             let most = CALLS_MAX / self.shape.levels;
-            return Err(fault(format!("it has {} levels, and this schema takes at most {most}", extent.levels)));
+            return Err(fault(format!("it has {} levels, and this schema allows at most {most}", extent.levels)));
         }
         let steps_max = STEPS_MIN + STEPS_PER_BYTE * data.len() as u64;
         let each_value = 1 + u64::from(self.shape.subschemas) / 8;
@@ -71,7 +72,8 @@ impl Json {
         let fits = self.validator.is_valid(Node::new(&value, &steps));
         if steps.are_used_up() {
             return Err(fault(format!(
-                "to check it takes more than {steps_max} steps (schema_steps_max): its schema looks at the same values too often"
+                "validation takes more than {steps_max} steps (schema_steps_max): the schema evaluates the same values \
+             too often"
             )));
         }
         if fits {
@@ -89,7 +91,7 @@ impl Json {
             Err(error) if !steps.are_used_up() => {
                 Err(at(error.instance_path().as_str(), shown(&error.masked().to_string())))
             }
-            _ => Err(fault("it does not fit, in too many ways to say where")),
+            _ => Err(fault("it violates the schema in too many places to list")),
         }
     }
 

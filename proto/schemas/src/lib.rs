@@ -1,7 +1,7 @@
-//! Schemas of topics: whether an event's data fits one, and whether a new version may follow another.
+//! Topic schemas: validates event data, and checks whether a new schema version is compatible with the previous one.
 //!
-//! Pure: bytes in, a verdict out. Nothing is read from a network or a disk. Hostile bytes are errors, never panics. What is checked
-//! and what each rule of compatibility means: docs/schemas.md.
+//! The crate does no network or disk I/O, and malformed input returns an error instead of panicking. See docs/events/schemas.md for
+//! the validation and compatibility rules.
 
 mod descriptors;
 mod json;
@@ -83,7 +83,10 @@ impl Schema {
     /// would take more than [`STEPS_MIN`] steps and [`STEPS_PER_BYTE`] for each byte.
     pub fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
         if data.len() > DATA_BYTES_MAX {
-            return Err(fault(format!("data is checked up to {DATA_BYTES_MAX} bytes, and this has {}", data.len())));
+            return Err(fault(format!(
+                "validation is limited to {DATA_BYTES_MAX} bytes, and the data has {}",
+                data.len()
+            )));
         }
         match &self.0 {
             Kind::Json(schema) => schema.check(content_type, data),
@@ -101,7 +104,7 @@ impl Schema {
             (Kind::Json(new), Kind::Json(old)) => new.may_follow(old, rule),
             (Kind::Protobuf(new), Kind::Protobuf(old)) => new.may_follow(old, rule),
             (Kind::Thrift(new), Kind::Thrift(old)) => new.may_follow(old, rule),
-            _ => Err(fault("they are not of one kind: JSON Schema, protobuf or Thrift")),
+            _ => Err(fault("the versions are not of the same kind (JSON Schema, protobuf or Thrift)")),
         }
     }
 }

@@ -9,8 +9,8 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage, Value};
 use crate::{Compatibility, Fault, at, essence, fault, is_json, joined, pool, shown};
 
 /// Said of data that came without a content type: most often it is JSON.
-const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON say application/json, as with \
-                       weft publish --content-type application/json";
+const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON, set application/json, as with \
+             weft publish --content-type application/json";
 
 #[derive(Debug)]
 pub(crate) struct Protobuf {
@@ -22,7 +22,7 @@ impl Protobuf {
         let unusable = |reason: String| {
             let reason = shown(&reason);
             fault(format!(
-                "these are no descriptors with all imports (protoc --descriptor_set_out --include_imports): {reason}"
+                "not a descriptor set with all imports (protoc --descriptor_set_out --include_imports): {reason}"
             ))
         };
         let files = FileDescriptorSet::decode(descriptors).map_err(|error| unusable(error.to_string()))?;
@@ -60,7 +60,7 @@ impl Protobuf {
     fn check_binary(&self, data: &[u8]) -> Result<(), Fault> {
         let name = self.message.full_name();
         let message = DynamicMessage::decode(self.message.clone(), data)
-            .map_err(|error| fault(format!("it is no {name}: {}", shown(&error.to_string()))))?;
+            .map_err(|error| fault(format!("it is not a valid {name}: {}", shown(&error.to_string()))))?;
         nothing_unknown(&message, "")
     }
 

@@ -60,9 +60,9 @@ fn json_must_be_valid() {
     let wrong = schema.check("", br#"{"a/b": [1, "secret"]}"#).expect_err("that is no integer");
     assert_eq!(wrong.path, "/a~1b/1");
     assert!(!wrong.reason.contains("secret"), "data stays out of logs: {}", wrong.reason);
-    assert!(told(schema.check("", b"{")).contains("no JSON"));
+    assert!(told(schema.check("", b"{")).contains("not valid JSON"));
     assert!(told(schema.check("application/protobuf", b"{}")).contains("use application/json"));
-    assert!(told(schema.check("", &vec![b' '; DATA_BYTES_MAX + 1])).contains("up to 1048576 bytes"));
+    assert!(told(schema.check("", &vec![b' '; DATA_BYTES_MAX + 1])).contains("limited to 1048576 bytes"));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn what_is_no_schema_is_refused() {
         let fault = Schema::json(text.as_bytes()).expect_err("it is refused").to_string();
         assert!(fault.contains(part), "{fault}");
     };
-    refused("{", "no JSON");
+    refused("{", "not valid JSON");
     refused(r#"{"properties": {"a": {"type": "text"}}}"#, "/properties/a/type");
     refused(r#"{"$ref": "https://example.com/order.json"}"#, "example.com");
     refused(r#"{"pattern": "(?=a)b"}"#, "/pattern");
@@ -134,7 +134,7 @@ fn json_schemas_are_compared_as_sets_of_values() {
         assert_eq!((found.0.is_ok(), found.1.is_ok()), (backward, forward), "{old} -> {new}: {found:?}");
         assert_eq!(follows(Compatibility::Full).is_ok(), backward && forward);
         for fault in [found.0, found.1].into_iter().filter_map(Result::err) {
-            let is_unjudged = fault.reason.contains("cannot be judged");
+            let is_unjudged = fault.reason.contains("cannot determine");
             assert!(fault.path == path || is_unjudged, "{old} -> {new}: {fault}");
         }
     }
@@ -148,12 +148,17 @@ fn protobuf_messages_change_by_the_rules_of_the_wire() {
     let cases = [
         ("int32 a = 1;", "int32 a = 1; repeated Item b = 2;", both, ""),
         ("int32 a = 1; int32 b = 2;", "int32 a = 1; reserved 2;", both, ""),
-        ("int32 a = 1; int32 b = 2;", "int32 a = 1;", (false, false), "b: the field is gone: reserve its number, 2"),
+        (
+            "int32 a = 1; int32 b = 2;",
+            "int32 a = 1;",
+            (false, false),
+            "b: the field was removed: reserve its number, 2",
+        ),
         ("int32 a = 1; reserved 2;", "int32 a = 1; int32 b = 2;", (false, false), "b: the number 2 was reserved"),
         ("int32 a = 1;", "int64 a = 1;", (true, false), "a: the field was int32 and is int64 now"),
         ("int32 a = 1;", "string a = 1;", (false, false), "a: the field was int32"),
         ("int32 a = 1;", "repeated int32 a = 1;", (false, false), "a: the field is repeated"),
-        ("int32 a = 1;", "int32 b = 1;", (false, false), "a: the field is named b now"),
+        ("int32 a = 1;", "int32 b = 1;", (false, false), "a: the field was renamed to b"),
         ("int32 a = 1;", "optional int32 a = 1;", both, ""),
         ("int32 a = 1;", "oneof x { int32 a = 1; }", (false, false), "a: the field has moved into a oneof"),
         ("Order o = 1; map<string, State> s = 2;", "Order o = 1; map<string, State> s = 2;", both, ""),

@@ -47,15 +47,15 @@ impl Thrift {
         match essence.as_str() {
             json if is_json(json) => {
                 let json: Value =
-                    serde_json::from_slice(data).map_err(|wrong| fault(format!("it is no JSON: {wrong}")))?;
+                    serde_json::from_slice(data).map_err(|wrong| fault(format!("it is not valid JSON: {wrong}")))?;
                 self.check_json(&Type::Struct(self.name.clone()), &json).map_err(whole)
             }
             "" | "application/x-thrift" => {
                 let Err(binary) = self.check_in(Protocol::Binary, data) else { return Ok(()) };
                 let Err(compact) = self.check_in(Protocol::Compact, data) else { return Ok(()) };
                 Err(fault(format!(
-                    "it is no {} in Thrift's binary protocol ({binary}), nor in the compact one ({compact}); for JSON \
-                     say application/json, as with weft publish --content-type application/json",
+                    "it is not a valid {} in Thrift's binary protocol ({binary}) or compact protocol ({compact}); for JSON, \
+             set application/json, as with weft publish --content-type application/json",
                     self.name
                 )))
             }
@@ -87,7 +87,7 @@ impl Thrift {
             | (Type::Binary, Tree::Bytes(_))
             | (Type::Uuid, Tree::Uuid(_)) => Ok(()),
             (Type::Text, Tree::Bytes(bytes)) => {
-                std::str::from_utf8(bytes).map(drop).map_err(|_| fault("it is no text in UTF-8"))
+                std::str::from_utf8(bytes).map(drop).map_err(|_| fault("it is not UTF-8 text"))
             }
             (Type::Struct(name), Tree::Struct(fields)) => {
                 let (of, mut seen) = (self.of(name)?, BTreeSet::new());
@@ -107,7 +107,7 @@ impl Thrift {
                 self.check_value(key, its_key)?;
                 self.check_value(value, its_value)
             }),
-            _ => Err(fault(format!("it is no {of}"))),
+            _ => Err(fault(format!("it is not a valid {of}"))),
         }
     }
 
@@ -148,7 +148,7 @@ impl Thrift {
             (Type::Text | Type::Binary | Type::Uuid, json) => json.is_string(),
             _ => false,
         };
-        if fits { Ok(()) } else { Err(fault(format!("it is no {of}"))) }
+        if fits { Ok(()) } else { Err(fault(format!("it is not a valid {of}"))) }
     }
 
     fn of(&self, name: &str) -> Result<&Struct, Fault> {
@@ -162,7 +162,7 @@ fn complete(name: &str, of: &Struct, seen: &BTreeSet<i16>) -> Result<(), Fault> 
         return Err(fault(format!("it lacks {}, which {name} requires", of.fields[missing].name)));
     }
     if of.is_union && seen.len() != 1 {
-        return Err(fault(format!("{name} is a union: it has one field, and this has {}", seen.len())));
+        return Err(fault(format!("{name} is a union: it must have one field, but has {}", seen.len())));
     }
     Ok(())
 }

@@ -4,14 +4,15 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// All bytes so far are good, and more belong to them.
-    #[error("the bytes end within a message")]
+    #[error("the message is truncated")]
     Incomplete,
     /// Bytes behind a struct that was to be all.
     #[error("{0} bytes follow the struct")]
     Trailing(usize),
     /// The first bytes are of nothing that is known here.
     #[error(
-        "bytes that begin with {0} are no Thrift: framed, unframed, THeader and HTTP are, in binary, compact or JSON"
+        "data that begins with {0} is not Thrift: use the framed, unframed, THeader or HTTP transport with \
+             binary, compact or JSON"
     )]
     Unknown(String),
     /// TZlibTransport compresses a whole connection.
@@ -74,7 +75,7 @@ pub enum Error {
     #[error("not a THeader frame: {0}")]
     Header(&'static str),
     /// A transform of THeader other than zlib.
-    #[error("THeader's transform {0} is not supported: only 1, zlib, is")]
+    #[error("THeader transform {0} is not supported: use 1 (zlib)")]
     Transform(u64),
     /// Something of the HTTP around a message.
     #[error("not Thrift over HTTP: {0}")]

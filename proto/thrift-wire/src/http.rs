@@ -144,18 +144,18 @@ fn body(headers: &[Header<'_>], is_answer: bool, limits: Limits) -> Result<Body,
     let length = value(headers, "content-length");
     match value(headers, "transfer-encoding") {
         // Two lengths are how requests are smuggled past those who read the other one.
-        Some(_) if length.is_some() => Err(Error::Http("a body has a length or chunks, not both".into())),
+        Some(_) if length.is_some() => Err(Error::Http("a body cannot have both a length and chunked encoding".into())),
         Some(value) if value.eq_ignore_ascii_case("chunked") => Ok(Body::Chunks(BytesMut::new())),
-        Some(other) => Err(Error::Http(format!("the transfer encoding {other:?} is not known, only chunked"))),
+        Some(other) => Err(Error::Http(format!("the transfer encoding {other:?} is not supported: use chunked"))),
         None => match length {
             Some(text) => {
                 let length = text.parse().ok().filter(|_| text.bytes().all(|digit| digit.is_ascii_digit()));
-                let length = length.ok_or_else(|| Error::Http(format!("the length {text:?} is no number")))?;
+                let length = length.ok_or_else(|| Error::Http(format!("the length {text:?} is not a number")))?;
                 check(length, limits)?;
                 Ok(Body::Length(length as usize))
             }
             None if is_answer => Ok(Body::UntilClosed),
-            None => Err(Error::Http("a request says neither Content-Length nor chunks".into())),
+            None => Err(Error::Http("the request has neither Content-Length nor chunked encoding".into())),
         },
     }
 }
@@ -172,7 +172,7 @@ fn chunk(buffer: &mut BytesMut, body: &mut BytesMut, limits: Limits) -> Result<b
     let end = at + size as usize;
     let Some(after) = buffer.get(end..end + 2) else { return Err(Error::Incomplete) };
     if after != b"\r\n" {
-        return Err(Error::Http("a chunk is longer than it says".into()));
+        return Err(Error::Http("a chunk is longer than its declared size".into()));
     }
     body.extend_from_slice(&buffer[at..end]);
     buffer.advance(end + 2);

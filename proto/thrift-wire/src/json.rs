@@ -50,7 +50,7 @@ impl<'a> Text<'a> {
             self.at += 1;
         }
         let digits = std::str::from_utf8(&self.bytes[start..self.at]).unwrap_or_default();
-        digits.parse().map_err(|_| Error::Json("its head has a number that is none"))
+        digits.parse().map_err(|_| Error::Json("its header has an invalid number"))
     }
 
     fn name(&mut self) -> Result<&'a str, Error> {

@@ -1,17 +1,17 @@
-//! Apache Thrift on the wire: what a connection speaks, where a message ends, what its head says; exceptions, THeader, HTTP, and
-//! binary written as compact and back. No IDL is needed for any of it.
+//! The Apache Thrift wire formats: transport detection, message framing, message headers, exceptions, THeader, HTTP, and translation
+//! between the binary and compact protocols. None of it needs an IDL.
 //!
-//! Pure: bytes in, bytes out. Hostile bytes are errors, never panics, and every length and count is checked against [`Limits`]
-//! before anything is made for it.
+//! The crate does no I/O, and malformed input returns an error instead of panicking. Every length and count is checked against
+//! [`Limits`] before memory is allocated for it.
 //!
 //! ```text
 //! detect(first bytes) -> Transport      framed, unframed, THeader, HTTP, or TLS around one of them
-//! Messages::next(buffer) -> Message     a whole message, and what its transport says beside it
-//! Head::split(payload) -> Head, body    which method; the struct of its arguments or of its result
-//! field(body, ids) -> its bytes         one field of it
+//! Messages::next(buffer) -> Message     a complete message and its transport metadata
+//! Head::split(payload) -> Head, body    the method, and its argument or result struct
+//! field(body, ids) -> its bytes         one field of the struct
 //! translate(body)                       the same struct in another protocol
-//! Tree::read(body), write(protocol)     all that is in it, for who knows the IDL, and for tools
-//! Envelope::wrap(payload) -> bytes      a message, ready for a connection
+//! Tree::read(body), write(protocol)     the fully decoded struct, for tools and callers that have the IDL
+//! Envelope::wrap(payload) -> bytes      a message, framed for a connection
 //! ```
 
 mod binary;

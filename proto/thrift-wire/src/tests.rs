@@ -174,8 +174,8 @@ fn http_that_lies_is_refused() {
         other => panic!("{head}: {other:?}"),
     };
     assert!(refused("GET / HTTP/1.1").contains("not GET"));
-    assert!(refused("POST / HTTP/1.1\r\nContent-Length: +5").contains("no number"));
-    assert!(refused("POST / HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked").contains("not both"));
+    assert!(refused("POST / HTTP/1.1\r\nContent-Length: +5").contains("not a number"));
+    assert!(refused("POST / HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked").contains("cannot have both"));
     assert!(refused("POST / HTTP/1.1\r\nTransfer-Encoding: gzip").contains("gzip"));
     assert!(refused("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nabc").contains("longer"));
     let large = read(b"POST / HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n").map(|_| ());

@@ -128,7 +128,7 @@ fn inflate(packed: &[u8], max: usize) -> Result<Bytes, Error> {
     let mut message = Vec::new();
     // One byte more than is allowed says that there are more.
     let read = ZlibDecoder::new(packed).take(max as u64 + 1).read_to_end(&mut message);
-    read.map_err(|_| Error::Header("its message is not compressed as it says"))?;
+    read.map_err(|_| Error::Header("its message is not compressed as declared"))?;
     if message.len() > max {
         return Err(Error::TooLarge { what: "an unpacked message", bytes: message.len() as u64, max });
     }

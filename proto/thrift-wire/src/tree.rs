@@ -263,11 +263,11 @@ mod tests {
         let few = Limits { values_max: 3, ..Limits::default() };
         assert_eq!(Tree::of_json(json.as_bytes(), few), Err(Error::TooManyValues(3)));
         for (wrong, why) in [
-            (r#"{"1":{"str":7}}"#, "7 is no str"),
+            (r#"{"1":{"str":7}}"#, "7 is not a valid str"),
             (r#"{"1":{"i8":300}}"#, "300 is too large"),
             (r#"{"1":{"text":"a"}}"#, "the type \"text\" is unknown"),
-            (r#"{"a":{"str":"a"}}"#, "\"a\" is no field's id"),
-            (r#"{"1":{"lst":[]}}"#, "a container says the types"),
+            (r#"{"a":{"str":"a"}}"#, "\"a\" is not a field ID"),
+            (r#"{"1":{"lst":[]}}"#, "a container must begin with the types"),
             (r#"{"1":7}"#, "an object with a type"),
             ("{", "EOF"),
         ] {

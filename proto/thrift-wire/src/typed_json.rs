@@ -77,7 +77,7 @@ impl Seed<'_> {
             Kind::I32 => Tree::I32(number.try_into().map_err(small)?),
             Kind::I64 => Tree::I64(number),
             Kind::Double => Tree::Double(number as f64),
-            _ => return Err(E::custom(format_args!("{number} is no {}", name(self.kind)))),
+            _ => return Err(E::custom(format_args!("{number} is not a valid {}", name(self.kind)))),
         })
     }
 }
@@ -106,7 +106,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     /// Keys of maps are text, whatever their type is.
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Tree, E> {
-        let wrong = || E::custom(format_args!("{text:?} is no {}", name(self.kind)));
+        let wrong = || E::custom(format_args!("{text:?} is not a valid {}", name(self.kind)));
         match self.kind {
             Kind::Bytes => Ok(Tree::Bytes(Bytes::copy_from_slice(text.as_bytes()))),
             Kind::Uuid => {
@@ -120,7 +120,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut json: A) -> Result<Tree, A::Error> {
-        let short = || A::Error::custom("a container says the types and the number of its elements first");
+        let short = || A::Error::custom("a container must begin with the types and the number of its elements");
         let mut next_kind = || kind(&json.next_element::<String>()?.ok_or_else(short)?);
         let first = next_kind()?;
         let second = if self.kind == Kind::Map { next_kind()? } else { first };
@@ -138,17 +138,17 @@ impl<'de> Visitor<'de> for Seed<'_> {
         match self.kind {
             Kind::List => Ok(Tree::List(first, elements)),
             Kind::Set => Ok(Tree::Set(first, elements)),
-            _ => Err(A::Error::custom(format_args!("a list is no {}", name(self.kind)))),
+            _ => Err(A::Error::custom(format_args!("a list is not a valid {}", name(self.kind)))),
         }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut json: A) -> Result<Tree, A::Error> {
         if self.kind != Kind::Struct {
-            return Err(A::Error::custom(format_args!("an object is no {}", name(self.kind))));
+            return Err(A::Error::custom(format_args!("an object is not a valid {}", name(self.kind))));
         }
         let mut fields = Vec::new();
         while let Some(id) = json.next_key::<String>()? {
-            let id = id.parse().map_err(|_| A::Error::custom(format_args!("{id:?} is no field's id")))?;
+            let id = id.parse().map_err(|_| A::Error::custom(format_args!("{id:?} is not a field ID")))?;
             fields.push((id, json.next_value_seed(Field(self.left))?));
         }
         Ok(Tree::Struct(fields))

@@ -1,11 +1,11 @@
-//! Weft's own API for Thrift clients as `weft.thrift` has it, in Rust: what its structs are read into and written from, mostly
-//! the messages of `weft.v1`, and its service as a trait. A test holds both against the file.
+//! Rust bindings for Weft's Thrift API, `weft.thrift`: conversions between its structs and Rust types (mostly `weft.v1` messages),
+//! and its service as a trait. A test checks both against the IDL file.
 //!
 //! ```text
-//! Form::read(protocol, body) -> Tree            the struct of a call's arguments
-//! serve(&mut server, method, arguments, form)   makes the call: `server` is a `Weft`
-//! thrown(error, form)                           the result of a call that has failed
-//! handle_arguments(event, context)              a call of a user's `EventHandler`, and what it answers: handle_result
+//! Form::read(protocol, body) -> Tree            decodes a call's argument struct
+//! serve(&mut server, method, arguments, form)   dispatches the call to `server`, which implements `Weft`
+//! thrown(error, form)                           encodes the result of a failed call
+//! handle_arguments(event, context)              encodes a call to a user's `EventHandler`; handle_result decodes the response
 //! ```
 
 mod handler;

@@ -1,6 +1,6 @@
-//! JSON in front of gRPC: which HTTP request is which method, messages from JSON and back, and the OpenAPI document that says so.
+//! JSON-to-gRPC transcoding: maps HTTP requests to methods, converts messages to and from JSON, and generates the OpenAPI document.
 //!
-//! Pure: it knows descriptors, text and bytes, and no connection. The table of Weft's own API is `weft::ROUTES`.
+//! The crate works on descriptors, text and bytes, and does no I/O. `weft::ROUTES` is the route table of Weft's own API.
 
 mod api;
 mod comments;

@@ -50,7 +50,7 @@ pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault
     let tracked = serde_path_to_error::Deserializer::new(&mut input, &mut track);
     let message = DynamicMessage::deserialize_with_options(of.clone(), tracked, &options);
     let message = message.map_err(|error| fault(&error, &track.path()))?;
-    input.end().map_err(|error| Fault::new("", format!("something follows the message: {error}")))?;
+    input.end().map_err(|error| Fault::new("", format!("trailing data after the message: {error}")))?;
     Ok(message)
 }
 
@@ -62,7 +62,7 @@ pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessag
     let mut values = serde_json::Deserializer::from_slice(json).into_iter::<IgnoredAny>();
     let (mut messages, mut start) = (Vec::new(), 0);
     while let Some(value) = values.next() {
-        value.map_err(|error| Fault::new("", format!("this is no JSON: {error}")))?;
+        value.map_err(|error| Fault::new("", format!("invalid JSON: {error}")))?;
         let message = read(of, &json[start..values.byte_offset()]);
         let place = messages.len();
         messages.push(message.map_err(|fault| Fault { path: format!("[{place}].{}", fault.path), ..fault })?);
@@ -74,7 +74,7 @@ pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessag
 fn fault(error: &serde_json::Error, path: &serde_path_to_error::Path) -> Fault {
     match error.classify() {
         // Where it stops to be JSON is a place in the text, not a field.
-        Category::Syntax | Category::Eof | Category::Io => Fault::new("", format!("this is no JSON: {error}")),
+        Category::Syntax | Category::Eof | Category::Io => Fault::new("", format!("invalid JSON: {error}")),
         Category::Data => {
             let path = path.to_string();
             Fault::new(if path == "." { String::new() } else { path }, error.to_string())

@@ -18,7 +18,7 @@ impl Found<'_> {
             Body::None if body.iter().all(u8::is_ascii_whitespace) => DynamicMessage::new(of.clone()),
             Body::None => {
                 let method = self.operation.route.method;
-                return Err(Fault::new("", format!("a body came with {method}, which has none here: use the query")));
+                return Err(Fault::new("", format!("{method} takes no body on this route: use query parameters")));
             }
         };
         let fixed = self.operation.route.fixed.map(|(name, value)| (name, value.to_owned()));
@@ -69,7 +69,7 @@ pub(crate) fn is_parameter(field: &FieldDescriptor) -> bool {
 fn unknown(of: &MessageDescriptor, name: &str) -> Fault {
     let known: Vec<String> = of.fields().filter(is_parameter).map(|field| field.json_name().to_owned()).collect();
     let reason = match known.is_empty() {
-        true => "there is no such parameter, and no other".to_owned(),
+        true => "there is no such parameter; this route has none".to_owned(),
         false => format!("there is no such parameter; there are {}", known.join(", ")),
     };
     Fault::new(name, reason)
@@ -83,7 +83,7 @@ fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: &str, place
         return Ok(());
     }
     if message.has_field(field) && *message.get_field(field) != said {
-        let reason = format!("{place} says {value:?}, and another part of the request something else");
+        let reason = format!("{place} is {value:?}, which conflicts with another part of the request");
         return Err(Fault::new(field.json_name(), reason));
     }
     message.set_field(field, said);

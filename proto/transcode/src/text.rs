@@ -9,7 +9,7 @@ use prost_reflect::{FieldDescriptor, Kind, Value};
 /// # Errors
 /// What a field of this kind looks like.
 pub(crate) fn value(field: &FieldDescriptor, text: &str) -> Result<Value, String> {
-    let number = |value: Option<Value>| value.ok_or_else(|| format!("{text:?} is no {}", kind(field)));
+    let number = |value: Option<Value>| value.ok_or_else(|| format!("{text:?} is not a valid {}", kind(field)));
     match field.kind() {
         Kind::String => Ok(Value::String(text.to_owned())),
         Kind::Bool => number(text.parse().ok().map(Value::Bool)),
@@ -21,13 +21,13 @@ pub(crate) fn value(field: &FieldDescriptor, text: &str) -> Result<Value, String
         Kind::Double => number(text.parse().ok().map(Value::F64)),
         Kind::Bytes => {
             let bytes = BASE64_STANDARD.decode(text).or_else(|_| BASE64_URL_SAFE.decode(text));
-            bytes.map(|bytes| Value::Bytes(bytes.into())).map_err(|error| format!("{text:?} is no base64: {error}"))
+            bytes.map(|bytes| Value::Bytes(bytes.into())).map_err(|error| format!("{text:?} is not base64: {error}"))
         }
         Kind::Enum(of) => {
             let value = of.get_value_by_name(text).map(|value| value.number()).or_else(|| text.parse().ok());
             value.map(Value::EnumNumber).ok_or_else(|| {
                 let names: Vec<String> = of.values().map(|value| value.name().to_owned()).collect();
-                format!("{text:?} is none of {}", names.join(", "))
+                format!("{text:?} is not one of {}", names.join(", "))
             })
         }
         Kind::Message(_) => Err("an object belongs in the body".into()),

@@ -397,7 +397,7 @@ impl Client {
         let results = response.results.into_iter().map(|result| match result.result {
             Some(PublishOutcome::Receipt(receipt)) => Ok(receipt),
             Some(PublishOutcome::Error(error)) => Err(error.into()),
-            None => Err(Error::unknown("the node sent an empty answer")),
+            None => Err(Error::unknown("the node sent an empty response")),
         });
         Ok(results.collect())
     }
@@ -454,7 +454,7 @@ impl Client {
             (_, Some(why)) => why.to_string(),
             (Link::Down(Some(why)) | Link::Refused(why), None) => why.to_string(),
             (Link::Down(None), None) => "no connection yet".to_owned(),
-            (Link::Up(connection), None) => format!("{} has not answered yet", connection.address),
+            (Link::Up(connection), None) => format!("{} has not responded yet", connection.address),
         };
         Some(text)
     }
@@ -515,7 +515,7 @@ impl Client {
                 Ok(Err(status)) => Error::from(status),
                 // What was said before says why. This try may have taken effect all the same.
                 Err(_) => {
-                    let before = last.map_or_else(String::new, |why| format!("; before that: {why}"));
+                    let before = last.map_or_else(String::new, |why| format!("; previous error: {why}"));
                     return Err(Error::Deadline(format!("{what} at {}{before}", connection.address).into()));
                 }
             };
@@ -552,7 +552,7 @@ impl Client {
         match &*self.inner.link.borrow() {
             Link::Up(connection) => Ok(connection.clone()),
             Link::Down(Some(error)) | Link::Refused(error) => Err(error.clone()),
-            Link::Down(None) => Err(Error::Unreachable("no answer in time".into())),
+            Link::Down(None) => Err(Error::Unreachable("timed out".into())),
         }
     }
 

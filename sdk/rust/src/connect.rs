@@ -136,9 +136,7 @@ pub(crate) fn way(servers: &[String], connector: Connector, tls: &Tls) -> Result
     let servers = servers.iter().map(|server| server_address(server)).collect::<Result<Vec<_>, _>>()?;
     let wants = |wanted: bool| servers.iter().any(|server| split_scheme(server).0 == Some(wanted));
     if wants(true) && wants(false) {
-        return Err(Error::invalid(
-            "some servers are named with https:// and others with http://: it is TLS for all or for none",
-        ));
+        return Err(Error::invalid("some servers use https:// and others http://: use TLS for all or for none"));
     }
     let is_encrypted = wants(true) || tls.is_set() && !wants(false);
     let connector = if is_encrypted { connector.within(Secure::new(tls.clone())?) } else { connector };
@@ -203,12 +201,14 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
         }
         match error.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(io::ErrorKind::ConnectionRefused) => {
-                return format!("{REFUSED} {address}: is a node running there? `weft dev` starts a cluster to try");
+                return format!(
+                    "{REFUSED} {address}: is a node running there? `weft dev` starts a development cluster"
+                );
             }
-            Some(io::ErrorKind::TimedOut) => return format!("{address} does not answer"),
+            Some(io::ErrorKind::TimedOut) => return format!("{address} is not responding"),
             Some(io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
                 return format!(
-                    "{address} closes the connection: it is no node's client port, or the node is stopping"
+                    "{address} closed the connection: it is not a node's client port, or the node is stopping"
                 );
             }
             _ => cause = error.source(),
@@ -225,7 +225,7 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
         return tls::wants_certificate(address);
     }
     if text.contains("http2") || text.contains("h2 protocol") || text.contains("frame") {
-        return format!("{address} answers, but not as a node's client port does (gRPC)");
+        return format!("{address} responds, but is not a node's client port (gRPC)");
     }
     format!("{address}: {inmost}")
 }
@@ -334,14 +334,14 @@ mod tests {
         assert!(explain("a:1", &refused).starts_with("nothing listens on a:1"));
         assert_eq!(
             explain("a:1", &io::Error::other("http2 error")),
-            "a:1 answers, but not as a node's client port does (gRPC)"
+            "a:1 responds, but is not a node's client port (gRPC)"
         );
         assert_eq!(
             explain("a:1", &io::Error::other("failed to lookup address information")),
             "the name a does not resolve"
         );
         let closed = io::Error::from(io::ErrorKind::BrokenPipe);
-        assert!(explain("a:1", &closed).starts_with("a:1 closes the connection"));
+        assert!(explain("a:1", &closed).starts_with("a:1 closed the connection"));
         assert_eq!(explain("a:1", &io::Error::other("odd")), "a:1: odd");
     }
 }

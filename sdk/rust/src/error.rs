@@ -44,10 +44,10 @@ pub enum Error {
     #[error("no node can be reached: {0}")]
     Unreachable(Arc<str>),
     /// The connection was lost before the response arrived. The request may or may not have taken effect.
-    #[error("the connection was lost before the answer: {0}")]
+    #[error("the connection was lost before the response: {0}")]
     Lost(Arc<str>),
     /// The request timed out. It may or may not have taken effect.
-    #[error("no answer in time: {0}")]
+    #[error("timed out: {0}")]
     Deadline(Arc<str>),
     /// The request failed validation in the SDK and was not sent.
     #[error("{0}")]
@@ -99,7 +99,7 @@ impl Error {
     pub(crate) fn after(self, unsure: Option<Error>) -> Error {
         match unsure {
             Some(unsure) if self.retry() == Retry::Same => {
-                Error::unknown(format!("{self}; an earlier try may have taken effect: {unsure}"))
+                Error::unknown(format!("{self}; an earlier attempt may have taken effect: {unsure}"))
             }
             _ => self,
         }

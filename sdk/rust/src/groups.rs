@@ -123,7 +123,7 @@ impl Groups {
         let start = match start {
             StartAt::Earliest => v1::StartAt::Earliest,
             StartAt::Now => v1::StartAt::Now,
-            _ => return Err(Error::invalid("a group begins at the earliest event or now")),
+            _ => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
         let (start, settings) = (start.into(), Some(settings));
@@ -218,7 +218,7 @@ impl Groups {
             StartAt::Offset(offset) => (v1::StartAt::Offset, offset, 0),
             StartAt::Time(ms) => (v1::StartAt::Time, 0, ms),
             StartAt::Last(_) => {
-                return Err(Error::invalid("a group goes on at the start, the end, an offset or a time"));
+                return Err(Error::invalid("a group can seek only to the start, the end, an offset or a time"));
             }
         };
         let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());

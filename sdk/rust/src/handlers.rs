@@ -83,13 +83,13 @@ impl Handlers {
     pub async fn bind(&self, topic: &str, group: &str, handler: &str, binding: Binding) -> Result<Handler, Error> {
         let (service, method) = service_and_method(handler).ok_or_else(|| {
             Error::invalid(format!(
-                "{handler:?} is no handler: use SERVICE/Handle, SERVICE/HandleBatch or https://host/path"
+                "{handler:?} is not a handler: use SERVICE/Handle, SERVICE/HandleBatch or https://host/path"
             ))
         })?;
         let start = match binding.start {
             None | Some(StartAt::Earliest) => weft_proto::v1::StartAt::Earliest,
             Some(StartAt::Now) => weft_proto::v1::StartAt::Now,
-            Some(_) => return Err(Error::invalid("a group begins at the earliest event or now")),
+            Some(_) => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
         let request = BindHandlerRequest {
             topic: topic.to_owned(),

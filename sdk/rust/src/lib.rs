@@ -90,14 +90,14 @@ pub use tls::Tls;
 pub use token::{Channel, Token};
 pub use topics::Topics;
 pub use weft_proto::v1::{
-    Ack, Balance, ClusterStatus, Compatibility, Compression, Decision, Event, EventsWay, FlowPrediction, Grant, Group,
-    GroupCursor, GroupDescription, GroupFlow, GroupPosition, GroupSettings, Handled, HandledAs, HealthCheck, Instance,
-    Member, MemberState, PartitionDescription, Permission, ProtobufSchema, Quota, Receipt, RegisterInstanceResponse,
-    Retention, Role, Schedule, ScheduleDescription, Schema, SchemaDefinition, Service, ServiceDescription, Shard,
-    ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket, TicketState, Topic, TopicDescription,
-    Version,
+    Ack, Balance, CatchUp, ClusterStatus, Compatibility, Compression, Cron, Decision, Event, EventsWay, FlowPrediction,
+    Grant, Group, GroupCursor, GroupDescription, GroupFlow, GroupPosition, GroupSettings, Handled, HandledAs,
+    HealthCheck, Instance, Member, MemberState, PartitionDescription, Permission, ProtobufSchema, Quota, Receipt,
+    RegisterInstanceResponse, Retention, Role, Schedule, ScheduleDescription, Schema, SchemaDefinition, Service,
+    ServiceDescription, Shard, ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket, TicketState,
+    Topic, TopicDescription, Version,
 };
-pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schema_definition};
+pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.
 ///

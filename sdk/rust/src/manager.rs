@@ -116,7 +116,7 @@ impl ConnectionManager {
                 forbidden if connect::is_forbidden(&forbidden) => forbidden,
                 error => Error::Unreachable(format!("{address}: {error}").into()),
             }),
-            Err(_) => Err(Error::Unreachable(format!("{address}: no answer in time").into())),
+            Err(_) => Err(Error::Unreachable(format!("{address}: timed out").into())),
         }
     }
 
@@ -138,7 +138,7 @@ impl ConnectionManager {
                 },
                 members = next(&mut watch) => match members {
                     Ok(Some(update)) => self.nodes.learn(&update.members),
-                    Ok(None) => return Error::Lost(format!("{address}: the node ends the connection").into()),
+                    Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status)).into()),
                 },
             }

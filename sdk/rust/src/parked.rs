@@ -148,7 +148,7 @@ impl Parked {
         known.get(&partition).ok_or_else(|| {
             let topic = &self.dead_letter_topic;
             let message =
-                format!("the owner of partition {partition} of {topic} does not say what has been dealt with");
+                format!("the owner of partition {partition} of {topic} did not report which events are resolved");
             Error::refused(ErrorCode::NotReady, message)
         })
     }

@@ -38,7 +38,7 @@ impl Client {
     /// ```
     pub async fn request(&self, topic: &str, event: Event, timeout: Duration) -> Result<Event, Error> {
         let mut replies = self.request_many(topic, event, timeout, 1).await?;
-        replies.pop().ok_or_else(|| Error::unknown("the node sent an empty answer"))
+        replies.pop().ok_or_else(|| Error::unknown("the node sent an empty response"))
     }
 
     /// Publishes a request event and waits for up to `count` replies (at most 1,000).
@@ -76,7 +76,7 @@ impl Client {
         ack: Ack,
     ) -> Result<Vec<Event>, Error> {
         if timeout > REPLY_TIMEOUT_MAX {
-            return Err(Error::invalid(format!("replies are waited for 10 minutes at most, not {timeout:?}")));
+            return Err(Error::invalid(format!("the reply timeout must be at most 10 minutes, not {timeout:?}")));
         }
         let request = RequestEvent {
             topic: topic.to_owned(),
@@ -115,7 +115,7 @@ impl Client {
     /// ```
     pub async fn reply(&self, to: &Event, reply: Event) -> Result<(), Error> {
         let request = weft_batch::reply_to(to, reply)
-            .ok_or_else(|| Error::invalid("the event asks for no reply: it was published, not requested"))?;
+            .ok_or_else(|| Error::invalid("the event expects no reply: it was published, not sent as a request"))?;
         let reply = |channel, request| async move { EventsClient::new(channel).reply(request).await };
         self.rpc_once("reply", request, reply).await.map(drop)
     }

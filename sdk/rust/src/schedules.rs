@@ -15,8 +15,7 @@ use crate::error::Error;
 ///
 /// ```no_run
 /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
-/// use weft_proto::v1::{Cron, schedule::When};
-/// use weft_sdk::{Schedule, event};
+/// use weft_sdk::{Cron, Schedule, event, schedule::When};
 ///
 /// let cron = Cron { expression: "0 2 * * *".into(), time_zone: "Europe/Zurich".into() };
 /// let nightly = Schedule {
@@ -135,7 +134,7 @@ impl Schedules {
     /// `NotFound` if the ticket does not exist or is no longer retained.
     pub async fn ticket(&self, topic: &str, partition: u32, ticket: u64) -> Result<Ticket, Error> {
         self.client
-            .rpc("look at a ticket", self.ticket_of(topic, partition, ticket), |channel, request| async move {
+            .rpc("describe a ticket", self.ticket_of(topic, partition, ticket), |channel, request| async move {
                 SchedulesClient::new(channel).describe_ticket(request).await
             })
             .await

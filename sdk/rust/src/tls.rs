@@ -53,8 +53,7 @@ impl Tls {
     pub fn config(&self, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(self.believed()?), provider.clone());
-        let verifier =
-            verifier.build().map_err(|error| Error::invalid(format!("no authority is believed: {error}")))?;
+        let verifier = verifier.build().map_err(|error| Error::invalid(format!("no CA is trusted: {error}")))?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| Error::invalid(error.to_string()))?.with_webpki_verifier(verifier);
         let mut config = match &self.shown {
@@ -87,7 +86,7 @@ impl Tls {
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match found {
-        Ok(found) if found.is_empty() => Err(unusable(file, "holds no certificate in PEM")),
+        Ok(found) if found.is_empty() => Err(unusable(file, "contains no PEM certificate")),
         found => found.map_err(|error| unusable(file, error)),
     }
 }
@@ -145,7 +144,7 @@ pub(crate) fn is_told(why: &str) -> bool {
 pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     let why = match error {
         rustls::Error::InvalidCertificate(error) => format!("its certificate {}", fault(error)),
-        rustls::Error::InvalidMessage(_) => "it speaks none: write http:// before its address".to_owned(),
+        rustls::Error::InvalidMessage(_) => "the server does not use TLS: put http:// before its address".to_owned(),
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => return Some(wants_certificate(address)),
         _ => return None,
     };
@@ -155,28 +154,29 @@ pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
 fn fault(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => {
-            "is signed by nobody who is believed: name its authority (--tls-ca FILE or WEFT_TLS_CA)".to_owned()
+            "is signed by an untrusted CA; pass the CA certificate with --tls-ca FILE or WEFT_TLS_CA".to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired".to_owned(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: is this machine's clock right?".to_owned()
+            "is not valid yet: check this machine's clock".to_owned()
         }
         CertificateError::NotValidForNameContext { presented, .. } => {
             format!("is for other names: {}", presented.join(", "))
         }
-        other => format!("is not good: {other}"),
+        other => format!("is invalid: {other}"),
     }
 }
 
 /// What is said where a node refuses a client without a certificate.
 pub(crate) fn wants_certificate(address: &str) -> String {
-    format!("{TOLD}{address}: it wants to see a certificate: name one (--tls-cert FILE --tls-key FILE)")
+    format!("{TOLD}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE")
 }
 
 /// What is said where a node refuses a client without TLS.
 pub(crate) fn wants_tls(address: &str) -> String {
     format!(
-        "{TOLD}{address}: it speaks nothing else: write https:// before its address, or name its authority (--tls-ca FILE)"
+        "{TOLD}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
+             with --tls-ca FILE"
     )
 }
 
@@ -189,7 +189,7 @@ mod tests {
         let missing = Tls::default().ca_file("nowhere/ca.pem").config(&[]).expect_err("it is not there").to_string();
         assert!(missing.starts_with("nowhere/ca.pem: "), "{missing}");
         let empty = Tls::default().ca_file("/dev/null").config(&[]).expect_err("it is empty").to_string();
-        assert!(empty.contains("holds no certificate"), "{empty}");
+        assert!(empty.contains("contains no PEM certificate"), "{empty}");
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
         assert!(told(other.into()).contains("other names: weft.example"));
         assert!(told(CertificateError::UnknownIssuer.into()).contains("--tls-ca"));
         assert!(told(CertificateError::Expired.into()).contains("has expired"));
-        assert!(told(rustls::InvalidMessage::InvalidContentType.into()).contains("speaks none"));
+        assert!(told(rustls::InvalidMessage::InvalidContentType.into()).contains("does not use TLS"));
         assert!(told(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)).contains("--tls-cert"));
         assert!([told(CertificateError::Expired.into()), wants_tls("n1:7400")].iter().all(|told| is_told(told)));
         assert_eq!(explain("n1:7400", &rustls::Error::General("odd".into())), None);

@@ -28,9 +28,8 @@ impl Token {
         // The header of each JSON Web Token is an object, and begins so in base64.
         let is_one = ["weft_", "eyJ"].iter().any(|begin| text.trim().starts_with(begin));
         let value = HeaderValue::from_str(text.trim()).ok().filter(|_| is_one);
-        let mut value = value.ok_or_else(|| {
-            Error::invalid("this is no token: tokens of Weft begin with weft_, JSON Web Tokens with eyJ")
-        })?;
+        let mut value = value
+            .ok_or_else(|| Error::invalid("invalid token: Weft tokens begin with weft_, JSON Web Tokens with eyJ"))?;
         // It is in no log.
         value.set_sensitive(true);
         Ok(Token(value))

@@ -49,9 +49,9 @@ async fn times_without_end_are_refused() {
     let fake = Fake::start(fake::Log::default(), Fault::None).await;
     let client = client(&[&fake]).await;
     let handled = client.producer(TOPIC).handled(&[], Duration::MAX).open().await.map(drop);
-    assert!(handled.unwrap_err().to_string().contains("an hour at most"));
+    assert!(handled.unwrap_err().to_string().contains("at most one hour"));
     let reply = client.request(TOPIC, event("k", "?"), Duration::MAX).await;
-    assert!(reply.unwrap_err().to_string().contains("10 minutes at most"));
+    assert!(reply.unwrap_err().to_string().contains("at most 10 minutes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

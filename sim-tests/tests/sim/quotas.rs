@@ -72,7 +72,7 @@ async fn is_stored(client: &Client) -> bool {
         let answer = client.publish(TOPIC, vec![event], Ack::Committed).await;
         match answer.and_then(|mut receipts| receipts.remove(0)) {
             Ok(_) => return true,
-            Err(error) if error.to_string().contains("hold as many bytes as its quota allows") => return false,
+            Err(error) if error.to_string().contains("has reached its storage quota") => return false,
             Err(_) => sleep(ms(100)).await,
         }
     }

@@ -36,9 +36,9 @@ pub fn check_put(mut put: PutInstance) -> Result<PutInstance, Error> {
         put.grpc_services.push(put.service.clone());
     }
     if put.grpc_services.len() > GRPC_SERVICES_MAX {
-        return Err(invalid(format!("grpc_services has at most {GRPC_SERVICES_MAX} names")));
+        return Err(invalid(format!("grpc_services must have at most {GRPC_SERVICES_MAX} names")));
     }
-    let instance = put.instance.as_ref().ok_or_else(|| invalid("the registration holds no instance"))?;
+    let instance = put.instance.as_ref().ok_or_else(|| invalid("the registration contains no instance"))?;
     if !is_http {
         for name in &put.grpc_services {
             names::check_service("gRPC service", name).map_err(invalid)?;
@@ -55,15 +55,15 @@ fn instance_of(instance: &InstanceRecord) -> Result<InstanceRecord, Error> {
         return Err(invalid(format!("weight is {}: use 1 to {WEIGHT_MAX}", instance.weight)));
     }
     if instance.zone.len() > NODE_TEXT_BYTES_MAX || instance.tls_name.len() > NODE_TEXT_BYTES_MAX {
-        return Err(invalid(format!("zone and tls_name have at most {NODE_TEXT_BYTES_MAX} bytes each")));
+        return Err(invalid(format!("zone and tls_name must be at most {NODE_TEXT_BYTES_MAX} bytes each")));
     }
     if instance.tls_ca_pem.len() > INSTANCE_CA_BYTES_MAX {
-        return Err(invalid(format!("tls_ca_pem has at most {INSTANCE_CA_BYTES_MAX} bytes")));
+        return Err(invalid(format!("tls_ca_pem must be at most {INSTANCE_CA_BYTES_MAX} bytes")));
     }
     let bytes: usize = instance.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
     if instance.metadata.len() > INSTANCE_METADATA_MAX || bytes > INSTANCE_METADATA_BYTES_MAX {
         return Err(invalid(format!(
-            "metadata has at most {INSTANCE_METADATA_MAX} entries and {INSTANCE_METADATA_BYTES_MAX} bytes"
+            "metadata must have at most {INSTANCE_METADATA_MAX} entries and {INSTANCE_METADATA_BYTES_MAX} bytes"
         )));
     }
     if instance.ttl_ms != 0 && !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(&instance.ttl_ms) {
@@ -94,14 +94,14 @@ fn health_check(mut check: HealthCheck) -> Result<HealthCheck, Error> {
     check.unhealthy_after = or(check.unhealthy_after, UNHEALTHY_AFTER_DEFAULT);
     check.healthy_after = or(check.healthy_after, HEALTHY_AFTER_DEFAULT);
     if check.unhealthy_after.max(check.healthy_after) > CHECKS_IN_A_ROW_MAX {
-        return Err(invalid(format!("unhealthy_after and healthy_after are at most {CHECKS_IN_A_ROW_MAX}")));
+        return Err(invalid(format!("unhealthy_after and healthy_after must be at most {CHECKS_IN_A_ROW_MAX}")));
     }
     match check.kind.get_or_insert(Kind::Tcp(true)) {
         Kind::HttpPath(path) if !path.starts_with('/') || path.len() > NODE_TEXT_BYTES_MAX => {
             Err(invalid(format!("http_path is {path:?}: begin with / and use at most {NODE_TEXT_BYTES_MAX} bytes")))
         }
         Kind::GrpcService(name) if name.len() > NODE_TEXT_BYTES_MAX => {
-            Err(invalid(format!("grpc_service of the check has at most {NODE_TEXT_BYTES_MAX} bytes")))
+            Err(invalid(format!("grpc_service of the check must be at most {NODE_TEXT_BYTES_MAX} bytes")))
         }
         _ => Ok(check),
     }
@@ -110,7 +110,7 @@ fn health_check(mut check: HealthCheck) -> Result<HealthCheck, Error> {
 /// Every entry names a gRPC service that the service has, and a method or *.
 pub(super) fn methods(service: &ServiceRecord, methods: &[String]) -> Result<(), Error> {
     if methods.len() > IDEMPOTENT_METHODS_MAX {
-        return Err(invalid(format!("idempotent_methods has at most {IDEMPOTENT_METHODS_MAX} entries")));
+        return Err(invalid(format!("idempotent_methods must have at most {IDEMPOTENT_METHODS_MAX} entries")));
     }
     for entry in methods {
         let named = entry.split_once('/').filter(|(_, method)| !method.is_empty() && entry.len() <= 512);
@@ -130,7 +130,7 @@ pub(super) fn methods(service: &ServiceRecord, methods: &[String]) -> Result<(),
 /// Every entry names a method of this Thrift service, and fields; or this HTTP service, and a place in its requests.
 pub(super) fn call_keys(service: &ServiceRecord, call_keys: &[String]) -> Result<(), Error> {
     if call_keys.len() > CALL_KEYS_MAX {
-        return Err(invalid(format!("call_keys has at most {CALL_KEYS_MAX} entries")));
+        return Err(invalid(format!("call_keys must have at most {CALL_KEYS_MAX} entries")));
     }
     if service.name.starts_with(names::HTTP) {
         return http::call_keys(&service.name, call_keys);
@@ -141,7 +141,7 @@ pub(super) fn call_keys(service: &ServiceRecord, call_keys: &[String]) -> Result
         if named.is_none_or(|(name, _)| !name.starts_with(names::THRIFT) || name != service.name) {
             return Err(invalid(format!(
                 "{entry:?} names no argument of service {:?}: use thrift:SERVICE/METHOD=ID, or ID.ID for a field in a \
-                 struct; calls of gRPC have their key in the metadata weft-key",
+             struct; gRPC calls pass their key in the weft-key metadata",
                 service.name
             )));
         }

@@ -123,7 +123,7 @@ fn the_same_address_again_is_the_same_instance_with_new_settings() {
 fn a_service_goes_with_its_last_instance_unless_it_has_settings() {
     let mut log = Log::founded();
     let id = log.put("shop", &["shop.Cart"], "h:1");
-    log.refused(remove(id, 2), ErrorCode::NotFound, "another home");
+    log.refused(remove(id, 2), ErrorCode::NotFound, "home node or registration has changed");
     assert!(!log.0.instance_gone(InstanceId(id)), "it is there");
     log.ok(remove(id, 1));
     assert!(log.0.instance_gone(InstanceId(id)) && !log.0.instance_gone(InstanceId(id + 1)), "one was, one may come");
@@ -170,8 +170,8 @@ fn a_grpc_name_belongs_to_one_service() {
     let mut log = Log::founded();
     log.put("shop", &["shop.Cart"], "h:1");
     log.refused(put("shop.Cart", &[], "h:2"), ErrorCode::FailedPrecondition, "belongs to service \"shop\"");
-    log.refused(put("grpc.health.v1.Health", &[], "h:2"), ErrorCode::InvalidArgument, "Weft's own");
-    log.refused(put("weft.v1.Events", &[], "h:2"), ErrorCode::InvalidArgument, "Weft's own");
+    log.refused(put("grpc.health.v1.Health", &[], "h:2"), ErrorCode::InvalidArgument, "reserved for Weft");
+    log.refused(put("weft.v1.Events", &[], "h:2"), ErrorCode::InvalidArgument, "reserved for Weft");
     assert_eq!(log.0.services_all().count(), 1);
 }
 
@@ -268,7 +268,7 @@ fn descriptors_are_kept_within_their_limits() {
             ..Default::default()
         })
     };
-    log.refused(configure("thrift:Cart", vec![1]), ErrorCode::InvalidArgument, "gRPC services do");
+    log.refused(configure("thrift:Cart", vec![1]), ErrorCode::InvalidArgument, "only gRPC services can");
     let large = vec![1; DESCRIPTORS_BYTES_MAX + 1];
     log.refused(configure("shop.Cart", large), ErrorCode::TooLarge, "use at most 131072");
     log.ok(configure("shop.Cart", vec![1; DESCRIPTORS_BYTES_MAX]));
@@ -367,7 +367,7 @@ fn a_lease_that_ran_out_does_not_end_a_newer_registration() {
     let id = log.put("shop.Cart", &[], "h1:80");
     let remove =
         |registered_ms| Command::RemoveInstance(RemoveInstance { id, home: 1, registered_ms, ..Default::default() });
-    log.refused(remove(4_999), ErrorCode::NotFound, "another home or registration");
+    log.refused(remove(4_999), ErrorCode::NotFound, "home node or registration has changed");
     log.ok(remove(5_000));
     assert!(log.0.service("", "shop.Cart").is_none());
 }
@@ -387,8 +387,8 @@ fn a_thrift_service_and_a_grpc_service_may_have_one_name() {
     assert_eq!((thrift.grpc_services(), thrift.instances().len()), (&[][..], 1));
     let ping = HealthCheck { kind: Some(Kind::ThriftMethod("ping".into())), ..Default::default() };
     for (service, grpc_services, instance, part) in [
-        ("shop", &["thrift:Cart"][..], at("h1:81"), "no gRPC service name"),
-        ("thrift:Cart", &["shop.Cart"][..], at("h1:91"), "leave grpc_services out"),
+        ("shop", &["thrift:Cart"][..], at("h1:81"), "not a gRPC service name"),
+        ("thrift:Cart", &["shop.Cart"][..], at("h1:91"), "omit grpc_services"),
         ("thrift:thrift:Cart", &[], at("h1:91"), "not allowed"),
         ("Cart", &[], InstanceRecord { check: Some(ping), ..at("h1:81") }, "thrift:Cart"),
         ("Cart", &[], InstanceRecord { thrift: speaks(""), ..at("h1:81") }, "thrift:Cart"),
@@ -412,19 +412,19 @@ fn an_http_service_has_routes_and_keys() {
         ("shop.Cart", "write http://HOST/PATH"),
         ("http://", "name or an IPv4 address"),
         ("http://h:80/x", "without a port"),
-        ("http://h/a b", "no spaces"),
-        ("http://h/a//b", "no empty segments"),
-        ("http://*/", "the node's own"),
-        ("http://*/v1/topics", "the node's own"),
-        ("http://Localhost", "the node's own"),
-        ("http://10.0.0.7/v1", "the node's own"),
+        ("http://h/a b", "must not contain spaces"),
+        ("http://h/a//b", "or empty segments"),
+        ("http://*/", "reserved for the node"),
+        ("http://*/v1/topics", "reserved for the node"),
+        ("http://Localhost", "reserved for the node"),
+        ("http://10.0.0.7/v1", "reserved for the node"),
     ] {
         log.refused(put("http:other", &[route], "h1:82"), ErrorCode::InvalidArgument, part);
     }
-    log.refused(put("shop", &["http:shop"], "h1:82"), ErrorCode::InvalidArgument, "no gRPC service name");
+    log.refused(put("shop", &["http:shop"], "h1:82"), ErrorCode::InvalidArgument, "not a gRPC service name");
     let taken = "the route \"http://*/shop\" belongs to service \"http:shop\"";
     log.refused(put("http:other", &["http://*/shop"], "h1:82"), ErrorCode::FailedPrecondition, taken);
-    log.refused(put("http:v1", &[], "h1:82"), ErrorCode::InvalidArgument, "the node's own");
+    log.refused(put("http:v1", &[], "h1:82"), ErrorCode::InvalidArgument, "reserved for the node");
 
     let configure = |entry: &str| {
         Command::ConfigureService(ConfigureService {
@@ -469,7 +469,7 @@ fn the_routes_of_a_service_are_replaced_and_do_not_pile_up() {
     log.put("http:other", &["http://shop.example"], "h1:82");
     for (route, code, part) in [
         ("http://*/site", ErrorCode::FailedPrecondition, "belongs to service \"http:site\""),
-        ("http://*/", ErrorCode::InvalidArgument, "the node's own"),
+        ("http://*/", ErrorCode::InvalidArgument, "reserved for the node"),
     ] {
         log.refused(configure("http:shop", &[route]), code, part);
     }
@@ -477,7 +477,7 @@ fn the_routes_of_a_service_are_replaced_and_do_not_pile_up() {
     log.ok(configure("http:shop", &[]));
     assert_eq!(routes(&log), ["http://*/shop"]);
     log.put("shop.Cart", &[], "h1:83");
-    log.refused(configure("shop.Cart", &["http://*/cart"]), ErrorCode::InvalidArgument, "has no routes");
+    log.refused(configure("shop.Cart", &["http://*/cart"]), ErrorCode::InvalidArgument, "cannot have routes");
 }
 
 #[test]

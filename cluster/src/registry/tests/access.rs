@@ -47,7 +47,7 @@ fn roles_are_granted_and_go_with_their_grants() {
     let mut log = upgraded();
     log.refused_with(grant("writer", "alice", false), ErrorCode::NotFound, "no role \"writer\"");
     log.refused_with(set(role("writer", &[])), ErrorCode::InvalidArgument, "must allow something");
-    log.refused_with(set(role(ADMIN, &[Permission::Call])), ErrorCode::FailedPrecondition, "always there");
+    log.refused_with(set(role(ADMIN, &[Permission::Call])), ErrorCode::FailedPrecondition, "built in");
     log.ok(set(role("writer", &[Permission::Publish])));
     assert_eq!(log.state.role("writer").expect("it is there").namespaces, ["default"]);
     for to in ["alice", "group:ops", "anonymous", "spiffe://shop/cart"] {
@@ -84,7 +84,7 @@ fn a_handler_is_granted_roles_and_no_token_has_its_name() {
     of_group.token.as_mut().expect("it has one").groups.push(NAME.into());
     log.refused_with(Command::PutToken(of_group), ErrorCode::InvalidArgument, "is not allowed");
     log.ok(grant(ADMIN, "alice", false));
-    log.refused_with(grant(ADMIN, "alice", true), ErrorCode::FailedPrecondition, "nobody would be left");
+    log.refused_with(grant(ADMIN, "alice", true), ErrorCode::FailedPrecondition, "no administrator left");
     log.ok(grant(ADMIN, NAME, true));
 }
 
@@ -94,7 +94,7 @@ fn the_last_administrator_cannot_be_locked_out() {
     let operator = Role { namespaces: vec!["*".into()], topics: vec![], ..role("operator", &[Permission::Admin]) };
     log.ok(set(operator.clone()));
     log.ok(grant("operator", "alice", false));
-    let locked_out = "nobody would be left";
+    let locked_out = "no administrator left";
     log.refused_with(grant("operator", "alice", true), ErrorCode::FailedPrecondition, locked_out);
     log.refused_with(delete_role("operator"), ErrorCode::FailedPrecondition, locked_out);
     let narrow = Role { topics: vec!["orders".into()], ..operator };
@@ -111,7 +111,7 @@ fn tokens_are_revoked_but_for_the_last_of_an_administrator() {
     log.refused_with(token("1", "anonymous", 1), ErrorCode::InvalidArgument, "is not allowed");
     log.ok(token("1", "alice", 1));
     log.ok(token("1", "alice", 1));
-    log.refused_with(token("1", "alice", 2), ErrorCode::FailedPrecondition, "another token");
+    log.refused_with(token("1", "alice", 2), ErrorCode::FailedPrecondition, "a token with this ID already exists");
     log.ok(token("2", "bob", 2));
     log.refused_with(revoke("1", false), ErrorCode::FailedPrecondition, "last token of an administrator");
     log.ok(revoke("2", false));
@@ -131,7 +131,7 @@ fn a_token_that_has_ended_is_nobodys() {
         Command::PutToken(PutToken { token: Some(TokenRecord { expires_ms, ..token }) })
     };
     log.ok(grant(ADMIN, "alice", false));
-    log.refused_with(until("1", log.time), ErrorCode::InvalidArgument, "have ended already");
+    log.refused_with(until("1", log.time), ErrorCode::InvalidArgument, "expiry is in the past");
     log.ok(until("1", log.time + 10));
     log.ok(until("2", 0));
     assert_eq!(log.state.next_token_end(Millis(0)), Some(Millis(log.time + 10)));
@@ -156,7 +156,7 @@ fn a_namespace_has_as_many_topics_as_its_quota_allows() {
     log.ok(set("", 1));
     log.ok(set("shop", 5));
     log.ok(create("a", 1));
-    log.refused_with(create("b", 1), ErrorCode::Overloaded, "as many topics as its quota allows, 1");
+    log.refused_with(create("b", 1), ErrorCode::Overloaded, "reached its topic quota of 1");
     log.refused_with(create("a", 1), ErrorCode::TopicExists, "exists");
     assert_eq!((log.state.quota("").map(|it| it.slot), log.state.quota("shop").map(|it| it.slot)), (Some(0), Some(1)));
     assert_eq!(State::from_proto(log.state.to_proto()).unwrap(), log.state);
@@ -212,7 +212,7 @@ fn what_nodes_must_not_lose_has_a_topic_beyond_the_quota() {
     log.ok(group(1, "g"));
     log.ok(Command::SetQuota(SetQuota { quota: Some(Quota { topics_max: 1, ..Quota::default() }) }));
     let parked = create("a.g.parked", 1);
-    log.refused_with(parked.clone(), ErrorCode::Overloaded, "as many topics as its quota allows, 1");
+    log.refused_with(parked.clone(), ErrorCode::Overloaded, "reached its topic quota of 1");
     let Command::CreateTopic(create) = parked else { panic!("it makes a topic") };
     let beyond = Command::CreateTopic(CreateTopic { beyond_quota: true, ..create });
     log.ok(beyond.clone());

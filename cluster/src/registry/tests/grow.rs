@@ -36,8 +36,8 @@ fn nodes_are_drained_as_long_as_one_stays() {
     let mut log = upgraded();
     log.ok(drain(1, ""));
     log.ok(drain(2, ""));
-    log.refused_with(drain(3, ""), ErrorCode::FailedPrecondition, "nobody to take what it holds");
-    log.refused_with(drain(9, ""), ErrorCode::NotFound, "no node has the id");
+    log.refused_with(drain(3, ""), ErrorCode::FailedPrecondition, "they cannot be moved");
+    log.refused_with(drain(9, ""), ErrorCode::NotFound, "no node with ID");
     assert_eq!(draining(&log), [1, 2]);
     log.ok(register(NodeRecord { generation: 3, ..new(1, "n1") }));
     log.ok(register(new(22, "n2")));
@@ -70,7 +70,7 @@ fn an_edge_node_is_gone_when_the_node_that_it_follows_says_so() {
 #[test]
 fn a_node_is_drained_once_its_successor_is_here() {
     let mut log = upgraded();
-    log.refused_with(drain(1, "n1"), ErrorCode::InvalidArgument, "its own place");
+    log.refused_with(drain(1, "n1"), ErrorCode::InvalidArgument, "cannot replace itself");
     log.refused_with(drain(1, "not a name"), ErrorCode::InvalidArgument, "node name");
     log.ok(drain(1, "n4"));
     assert!(draining(&log).is_empty(), "nothing moves before n4 is here");
@@ -78,7 +78,7 @@ fn a_node_is_drained_once_its_successor_is_here() {
     assert!(draining(&log).is_empty());
     log.ok(register(new(4, "n4")));
     assert_eq!(draining(&log), [1]);
-    log.refused_with(drain(2, "n1"), ErrorCode::FailedPrecondition, "drained itself");
+    log.refused_with(drain(2, "n1"), ErrorCode::FailedPrecondition, "itself drained");
     log.ok(drain(2, "n5"));
     assert_eq!(draining(&log), [1, 2]);
     log.ok(undo(1));
@@ -113,7 +113,7 @@ fn a_cluster_goes_on_with_what_is_left_of_it() {
         change(&mut wrong);
         Command::Recover(wrong)
     };
-    log.refused_with(wrong(|it| it.cluster_id = 0), ErrorCode::InvalidArgument, "new cluster id");
+    log.refused_with(wrong(|it| it.cluster_id = 0), ErrorCode::InvalidArgument, "new cluster ID");
     log.refused_with(wrong(|it| it.registry = 2), ErrorCode::InvalidArgument, "known node");
     log.ok(Command::Recover(recover));
     let state = &log.state;

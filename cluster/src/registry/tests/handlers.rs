@@ -96,7 +96,7 @@ fn what_is_no_handler_or_no_filter_is_refused() {
     let invalid = ErrorCode::InvalidArgument;
     log.refused_with(bind("none", Some(("a", HANDLE))), ErrorCode::UnknownGroup, "no group \"none\"");
     log.refused_with(bind("g", Some(("", HANDLE))), invalid, "the service name \"\"");
-    log.refused_with(bind("g", Some(("weft.v1.Events", HANDLE))), invalid, "Weft's own");
+    log.refused_with(bind("g", Some(("weft.v1.Events", HANDLE))), invalid, "reserved for Weft");
     log.refused_with(bind("g", Some(("a", "Get"))), invalid, "use Handle or HandleBatch");
     for service in ["127.0.0.1:9756", "ftp:"] {
         log.refused_with(bind("g", Some((service, "fail"))), invalid, "a webhook begins with http:// or https://");
@@ -104,8 +104,8 @@ fn what_is_no_handler_or_no_filter_is_refused() {
     log.refused_with(bind("g", Some(("https://a b/", HANDLE))), invalid, "use https://host/path");
     log.refused_with(bind("g", Some(("https://a/b", HANDLE_BATCH))), invalid, "a webhook has no method");
     let service = HandlerRecord { service: "a".into(), ..webhook() };
-    log.refused_with(rebind(Some(service), None), invalid, "structured is for webhooks");
-    log.refused_with(configure("typ = a"), invalid, "the filter is wrong at character 1: \"typ\" is unknown");
+    log.refused_with(rebind(Some(service), None), invalid, "structured applies only to webhooks");
+    log.refused_with(configure("typ = a"), invalid, "invalid filter at character 1: \"typ\" is unknown");
 }
 
 #[test]

@@ -39,18 +39,18 @@ fn versions(log: &Log, topic: u32) -> Vec<u32> {
 fn schemas_have_versions_and_go_with_their_topic() {
     Log::founded().refused_with(set(1, 0, json("{}")), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();
-    log.refused_with(set(1, 0, json("{}")), ErrorCode::UnknownTopic, "no topic of id t1");
+    log.refused_with(set(1, 0, json("{}")), ErrorCode::UnknownTopic, "no topic with ID t1");
     log.ok(create("orders", 1));
     log.refused_with(delete_schema(1), ErrorCode::NotFound, "no schema");
     log.ok(set(1, 0, json("{}")));
     let first = newest(&log, 1);
-    log.refused_with(set(1, 0, json("true")), ErrorCode::FailedPrecondition, "changed meanwhile");
+    log.refused_with(set(1, 0, json("true")), ErrorCode::FailedPrecondition, "changed concurrently");
     log.ok(set(1, first, json("{}")));
     assert_eq!((versions(&log, 1), newest(&log, 1)), (vec![1], first), "it is the same");
     log.ok(set(1, first, json("true")));
     assert_eq!(versions(&log, 1), [1, 2]);
     assert_eq!(State::from_proto(log.state.to_proto()).unwrap(), log.state);
-    log.refused_with(set(1, first, json("false")), ErrorCode::FailedPrecondition, "changed meanwhile");
+    log.refused_with(set(1, first, json("false")), ErrorCode::FailedPrecondition, "changed concurrently");
     check(&log.state);
     log.ok(delete_schema(1));
     assert_eq!(versions(&log, 1), []);

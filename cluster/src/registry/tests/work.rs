@@ -56,7 +56,7 @@ fn the_largest_event_of_a_topic_may_grow() {
     log.ok(resize(8 << 20));
     log.ok(configure("a", Some(5)));
     assert_eq!(max(&log), 8 << 20);
-    log.refused_with(resize(was), ErrorCode::InvalidArgument, "event_bytes_max is 8388608 and may only grow");
+    log.refused_with(resize(was), ErrorCode::InvalidArgument, "event_bytes_max is 8388608 and cannot be lowered");
     log.refused_with(resize((8 << 20) + 1), ErrorCode::InvalidArgument, "use 1 to 8388608");
     check(&log.state);
 }
@@ -103,10 +103,10 @@ fn parked_events_do_not_go_round_in_circles() {
     log.refused_with(parks(3, "a"), ErrorCode::InvalidArgument, "group g of b parks into c");
     log.ok(parks(3, "elsewhere"));
     log.ok(parks(4, "a"));
-    log.refused_with(group(1, "h"), ErrorCode::InvalidArgument, "events that the group parks go to a.h.parked");
+    log.refused_with(group(1, "h"), ErrorCode::InvalidArgument, "the group's parked events go to a.h.parked");
     let settings = GroupSettings { dead_letter_topic: Some("a".into()), ..GroupSettings::default() };
     let change = ConfigureGroup { topic: 3, name: "g".into(), settings: Some(settings) };
-    log.refused_with(Command::ConfigureGroup(change), ErrorCode::InvalidArgument, "could come back");
+    log.refused_with(Command::ConfigureGroup(change), ErrorCode::InvalidArgument, "could loop back");
 }
 
 #[test]

@@ -239,7 +239,9 @@ async fn calls_of_a_connection_are_answered_in_order_and_failures_do_not_end_it(
     assert_eq!(Head::split(&first.payload).expect("a message").0.kind, MessageType::Reply);
     let unknown = exception(&client.next().await.expect("an answer"));
     assert!(
-        unknown.starts_with("UNKNOWN_SERVICE: nobody has registered") && unknown.ends_with("(node n1)"),
+        unknown.starts_with("UNKNOWN_SERVICE: no service")
+            && unknown.contains("is registered in")
+            && unknown.ends_with("(node n1)"),
         "{unknown}"
     );
     let lost = exception(&client.next().await.expect("an answer"));

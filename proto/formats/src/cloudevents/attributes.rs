@@ -57,7 +57,7 @@ impl Draft {
         let event = &mut self.event;
         match name {
             "specversion" if value == "1.0" => self.specversion = true,
-            "specversion" => return Err(Wrong::new(name, format!("is {}: only 1.0 is known", shown(&value)))),
+            "specversion" => return Err(Wrong::new(name, format!("is {}: only 1.0 is supported", shown(&value)))),
             "id" => event.id = value,
             "source" => event.source = value,
             "type" => event.r#type = value,
@@ -67,7 +67,7 @@ impl Draft {
             DELIVER_AT => event.deliver_at_ms = milliseconds(name, &value)?,
             TTL => {
                 event.ttl_s = value.parse().map_err(|_| {
-                    Wrong::new(name, format!("is {}: give whole seconds, 0 to {}", shown(&value), u32::MAX))
+                    Wrong::new(name, format!("is {}: use whole seconds, 0 to {}", shown(&value), u32::MAX))
                 })?
             }
             "partitionkey" => return self.key(name, value.into()),
@@ -78,20 +78,20 @@ impl Draft {
             }
             HEADERS => {
                 let headers: BTreeMap<String, String> = serde_json::from_str(&value)
-                    .map_err(|error| Wrong::new(name, format!("is no JSON object of strings: {error}")))?;
+                    .map_err(|error| Wrong::new(name, format!("is not a JSON object of strings: {error}")))?;
                 headers.into_iter().try_for_each(|(name, value)| self.header(name, value))?;
             }
             _ if PLACE.contains(&name) => {}
-            "data" => return Err(Wrong::new(name, "is no attribute: data goes into the body")),
+            "data" => return Err(Wrong::new(name, "is not an attribute: send data in the body")),
             _ if has_letters_and_digits(name) => return self.header(name.to_owned(), value),
-            _ => return Err(Wrong::new(name, "is no name for an attribute: use lower-case letters and digits")),
+            _ => return Err(Wrong::new(name, "is not a valid attribute name: use lower-case letters and digits")),
         }
         Ok(())
     }
 
     fn key(&mut self, name: &str, key: Bytes) -> Result<(), Wrong> {
         if !self.event.key.is_empty() {
-            return Err(Wrong::new(name, format!("is a second key: give partitionkey or {KEY_BASE64}")));
+            return Err(Wrong::new(name, format!("is a second key: use either partitionkey or {KEY_BASE64}")));
         }
         self.event.key = key;
         Ok(())
@@ -99,7 +99,7 @@ impl Draft {
 
     fn header(&mut self, name: String, value: String) -> Result<(), Wrong> {
         if self.event.headers.len() == HEADERS_MAX {
-            return Err(Wrong::new(&name, format!("is one too many: an event has at most {HEADERS_MAX} extensions")));
+            return Err(Wrong::new(&name, format!("exceeds the limit: an event has at most {HEADERS_MAX} extensions")));
         }
         self.event.headers.insert(name, value);
         Ok(())
@@ -139,7 +139,9 @@ fn milliseconds(name: &str, value: &str) -> Result<i64, Wrong> {
         return Ok(0);
     }
     let time = value.parse::<Timestamp>().ok().map(Timestamp::as_millisecond).filter(|ms| *ms >= 0);
-    time.ok_or_else(|| Wrong::new(name, format!("is {}: give a time since 1970 as 2018-04-05T17:31:00Z", shown(value))))
+    time.ok_or_else(|| {
+        Wrong::new(name, format!("is {}: use a time since 1970, such as 2018-04-05T17:31:00Z", shown(value)))
+    })
 }
 
 fn has_letters_and_digits(name: &str) -> bool {

@@ -26,7 +26,7 @@ pub(super) fn read(headers: &HeaderMap, content_type: &str, body: Bytes) -> Resu
         let values: Vec<&HeaderValue> = headers.get_all(header).iter().take(2).collect();
         let read = match values[..] {
             [value] => text(value).and_then(|text| draft.set(name, text).map_err(Some)),
-            _ => Err(Some(Wrong::new(name, "is there twice: one header each"))),
+            _ => Err(Some(Wrong::new(name, "appears twice: send one header per attribute"))),
         };
         read.map_err(|wrong| wrong.unwrap_or_else(|| Wrong::new(name, "is not UTF-8, percent-encoded")).of(None))?;
     }

@@ -89,7 +89,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
                         return Err(A::Error::custom(format!("an event has at most {HEADERS_MAX} extensions")));
                     }
                     if members.iter().any(|(known, _)| *known == name) {
-                        return Err(A::Error::custom(format!("`{}` is there twice", shown(&name))));
+                        return Err(A::Error::custom(format!("`{}` appears twice", shown(&name))));
                     }
                     members.push((name, value));
                 }
@@ -107,7 +107,7 @@ fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
     for (name, value) in members {
         if matches!(&*name, "data" | "data_base64") {
             if let Some((other, _)) = data.replace((name, value)) {
-                return Err(Wrong::new(&other, "is there beside other data: give data or data_base64"));
+                return Err(Wrong::new(&other, "conflicts with other data: use either data or data_base64"));
             }
         } else if let Some(value) = attribute(&name, value)? {
             draft.set(&name, value)?;
@@ -118,7 +118,7 @@ fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
         Some((name, value)) if name == "data" => plain(value, &mut draft, body)?,
         Some((_, value)) if value.get() == "null" => Bytes::new(),
         Some((name, value)) => {
-            let text = string(value).ok_or_else(|| Wrong::new(&name, "is no string: give base64"))?;
+            let text = string(value).ok_or_else(|| Wrong::new(&name, "is not a string: use base64"))?;
             let bytes = STANDARD.decode(&*text);
             bytes.map_err(|error| Wrong::new(&name, format!("is not base64: {error}")))?.into()
         }
@@ -131,11 +131,11 @@ fn attribute(name: &str, value: &RawValue) -> Result<Option<String>, Wrong> {
     match value.get() {
         "null" => Ok(None),
         text if text.starts_with(['{', '[']) => {
-            Err(Wrong::new(name, "is no string, number or boolean: send it as data"))
+            Err(Wrong::new(name, "is not a string, number or boolean: send it as data"))
         }
         text if text.starts_with('"') => match string(value) {
             Some(text) => Ok(Some(text.into_owned())),
-            None => Err(Wrong::new(name, "is a string with half a character in it")),
+            None => Err(Wrong::new(name, "is a string with an unpaired surrogate")),
         },
         text => Ok(Some(text.to_owned())),
     }
@@ -155,7 +155,7 @@ fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wro
         let content_type = shown(draft.content_type());
         Wrong::new(
             "data",
-            format!("is no string, and datacontenttype is {content_type}: give a string, or data_base64"),
+            format!("is not a string, but datacontenttype is {content_type}: use a string or data_base64"),
         )
     })?;
     Ok(text.into_owned().into())

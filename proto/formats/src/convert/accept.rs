@@ -12,7 +12,7 @@ pub struct Accept(Vec<String>);
 
 /// A header that says nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not what can be accepted: write application/json, or application/cbor;q=0.9, application/json;q=0.5")]
+#[error("`{0}` is not a valid accept value: write application/json, or application/cbor;q=0.9, application/json;q=0.5")]
 pub struct BadAccept(String);
 
 /// What becomes of an event's data.

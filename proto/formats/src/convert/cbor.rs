@@ -29,8 +29,8 @@ struct Reader<'a> {
 
 fn broken(error: Error<std::io::Error>) -> Unconvertible {
     match error {
-        Error::Io(_) => Unconvertible::new("it ends too early"),
-        Error::Syntax(at) => Unconvertible(format!("it is broken at byte {at}")),
+        Error::Io(_) => Unconvertible::new("it is truncated"),
+        Error::Syntax(at) => Unconvertible(format!("it is malformed at byte {at}")),
     }
 }
 
@@ -73,7 +73,7 @@ impl Reader<'_> {
             }
             // A tag says how to take what follows, and no other format has one.
             Header::Tag(_) => self.value(depth + 1)?,
-            Header::Simple(_) | Header::Break => return Err(Unconvertible::new("it has a value without a meaning")),
+            Header::Simple(_) | Header::Break => return Err(Unconvertible::new("it has an unsupported value")),
         })
     }
 

@@ -66,7 +66,9 @@ struct Json<'a>(&'a Value);
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Value::Float(number) if !number.is_finite() => Err(S::Error::custom(format!("JSON has no {number}"))),
+            Value::Float(number) if !number.is_finite() => {
+                Err(S::Error::custom(format!("JSON cannot represent {number}")))
+            }
             Value::Bytes(bytes) => to.serialize_str(&STANDARD.encode(bytes)),
             Value::List(values) => to.collect_seq(values.iter().map(Json)),
             Value::Map(members) => {

@@ -88,10 +88,14 @@ pub fn convert(data: &Bytes, content_type: &str, accept: &Accept, message: Optio
     let known = if content_type.is_empty() && json::is(data) { "application/json" } else { content_type };
     let (converted, kept) = match accept.wanted(known) {
         Wanted::AsItWas => (None, None),
-        Wanted::Nothing => (None, Some(format!("it is {}, and nothing accepted can be made of it", named(known)))),
+        Wanted::Nothing => {
+            (None, Some(format!("it is {}, which cannot be converted to an accepted type", named(known))))
+        }
         Wanted::Format(to, media_type) => match into(data, known, to, message) {
             Ok(data) => (Some((data, media_type.to_owned())), None),
-            Err(Unconvertible(why)) => (None, Some(format!("{} cannot become {media_type}: {why}", named(known)))),
+            Err(Unconvertible(why)) => {
+                (None, Some(format!("{} cannot be converted to {media_type}: {why}", named(known))))
+            }
         },
     };
     let (data, content_type) = converted.unwrap_or_else(|| (data.clone(), content_type.to_owned()));
@@ -115,7 +119,7 @@ fn into(
     message: Option<&MessageDescriptor>,
 ) -> Result<Bytes, Unconvertible> {
     let from = Format::of(media::essence(content_type))
-        .ok_or_else(|| Unconvertible::new("its format is not one that is converted"))?;
+        .ok_or_else(|| Unconvertible::new("its format does not support conversion"))?;
     let value = match from {
         Format::Json => json::read(data)?,
         Format::MessagePack => msgpack::read(data)?,

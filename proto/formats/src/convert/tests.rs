@@ -53,7 +53,7 @@ fn the_best_of_what_is_accepted_decides() {
     }
     for bad in ["json", "application/json;q=2", "application/json;q=much", "*/json", "/", "a/b c"] {
         let error = Accept::parse(&format!("text/plain, {bad}")).expect_err(bad).to_string();
-        assert!(error.starts_with(&format!("`{bad}` is not what can be accepted")), "{error}");
+        assert!(error.starts_with(&format!("`{bad}` is not a valid accept value")), "{error}");
     }
 }
 
@@ -101,8 +101,18 @@ fn what_cannot_be_converted_says_why_and_stays() {
     let file = "<a>&passwords;</a>";
     let attributes: String = (0..300).map(|index| format!(" a{index}=\"\"")).collect();
     let table: [(&str, &[u8], &str, &str); 21] = [
-        ("image/png", b"?", "application/json", "image/png cannot become application/json: its format is not one"),
-        ("", b"tea", "application/json", "data without a content type cannot become application/json: its format"),
+        (
+            "image/png",
+            b"?",
+            "application/json",
+            "image/png cannot be converted to application/json: its format does not support conversion",
+        ),
+        (
+            "",
+            b"tea",
+            "application/json",
+            "data without a content type cannot be converted to application/json: its format",
+        ),
         ("application/json", b"{", "application/xml", "EOF while parsing an object at line 1"),
         ("application/json", b"[1] 2", "application/cbor", "trailing characters"),
         (
@@ -111,27 +121,37 @@ fn what_cannot_be_converted_says_why_and_stays() {
             "application/cbor",
             "-99999999999999999999 does not fit into 64 bits",
         ),
-        ("application/json", b"\"\\u0000\"", "application/xml", "XML has no character \\u{0}"),
-        ("application/json", b"{\"a\":1,\"a\":2}", "application/xml", "a map has a key twice"),
-        ("application/json", deep.as_bytes(), "application/xml", "more than 100 lists and maps"),
+        ("application/json", b"\"\\u0000\"", "application/xml", "XML cannot represent the character \\u{0}"),
+        ("application/json", b"{\"a\":1,\"a\":2}", "application/xml", "a map has a duplicate key"),
+        ("application/json", deep.as_bytes(), "application/xml", "nested more than 100 deep"),
         ("application/json", many.as_bytes(), "application/xml", "more than 262144 values"),
-        ("application/cbor", &[0x81; 200], "application/json", "more than 100 lists and maps"),
-        ("application/cbor", b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff", "application/json", "it ends too early"),
+        ("application/cbor", &[0x81; 200], "application/json", "nested more than 100 deep"),
+        ("application/cbor", b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff", "application/json", "it is truncated"),
         ("application/cbor", b"\x01\x02", "application/json", "1 bytes follow its value"),
-        ("application/cbor", b"\xfb\x7f\xf8\0\0\0\0\0\0", "application/json", "JSON has no NaN"),
-        ("application/cbor", b"\xa1\x80\x01", "application/json", "a key of a map is no text, integer or boolean"),
-        ("application/msgpack", b"\xdd\xff\xff\xff\xff", "application/json", "application/msgpack cannot become"),
-        ("application/msgpack", b"\xd4\x01\x02", "application/json", "an extension type, which only MessagePack knows"),
-        ("application/xml", bomb.as_bytes(), "application/json", "it has a DTD, and those are not read"),
+        ("application/cbor", b"\xfb\x7f\xf8\0\0\0\0\0\0", "application/json", "JSON cannot represent NaN"),
+        ("application/cbor", b"\xa1\x80\x01", "application/json", "a map key is not a string, integer or boolean"),
+        (
+            "application/msgpack",
+            b"\xdd\xff\xff\xff\xff",
+            "application/json",
+            "application/msgpack cannot be converted to",
+        ),
+        (
+            "application/msgpack",
+            b"\xd4\x01\x02",
+            "application/json",
+            "an extension type, which only MessagePack supports",
+        ),
+        ("application/xml", bomb.as_bytes(), "application/json", "it has a DTD, which is not supported"),
         (
             "application/xml",
             file.as_bytes(),
             "application/json",
-            "it has the entity passwords, and those are not looked up",
+            "it has the entity passwords, and custom entities are not supported",
         ),
         ("application/xml", b"<p>so <b>bold</b></p>", "application/json", "element p has text between its elements"),
         ("application/xml", b"<a><b></b>", "application/json", "element a is not closed"),
-        ("application/protobuf", b"\x08\x01", "application/json", "no schema says which protobuf message it is"),
+        ("application/protobuf", b"\x08\x01", "application/json", "no schema specifies its protobuf message type"),
     ];
     for (content_type, data, wanted, expected) in table {
         let why = to(content_type, data, wanted).expect_err(expected);
@@ -140,7 +160,7 @@ fn what_cannot_be_converted_says_why_and_stays() {
     let xml = format!("<a{attributes}/>");
     assert!(text(to("application/xml", xml, "application/json")).contains("more than 256 attributes"));
     let html = to("application/json", "1", "text/html").expect_err("nobody writes HTML here");
-    assert_eq!(html, "it is application/json, and nothing accepted can be made of it");
+    assert_eq!(html, "it is application/json, which cannot be converted to an accepted type");
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub(super) fn name(key: &Value) -> Result<Cow<'_, str>, Unconvertible> {
         Value::Signed(number) => Ok(number.to_string().into()),
         Value::Unsigned(number) => Ok(number.to_string().into()),
         Value::Bool(value) => Ok(value.to_string().into()),
-        _ => Err(Unconvertible::new("a key of a map is no text, integer or boolean")),
+        _ => Err(Unconvertible::new("a map key is not a string, integer or boolean")),
     }
 }
 
@@ -73,7 +73,7 @@ impl ValueBudget {
     /// Takes one value, `depth` lists and maps deep.
     pub(super) fn take(&self, depth: usize) -> Result<(), Unconvertible> {
         if depth > DEPTH_MAX {
-            return Err(Unconvertible(format!("more than {DEPTH_MAX} lists and maps are within each other")));
+            return Err(Unconvertible(format!("lists and maps are nested more than {DEPTH_MAX} deep")));
         }
         let left = self.0.get().checked_sub(1);
         self.0.set(left.ok_or_else(|| Unconvertible(format!("it holds more than {VALUES_MAX} values")))?);
@@ -144,7 +144,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
 
     /// Only MessagePack has these.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, _: D) -> Result<Value, D::Error> {
-        Err(D::Error::custom("it has an extension type, which only MessagePack knows"))
+        Err(D::Error::custom("it has an extension type, which only MessagePack supports"))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {

@@ -41,7 +41,7 @@ impl Version<'_> {
 }
 
 fn unjudged(error: &CanonicalizationError) -> String {
-    format!("it cannot be judged whether the versions are compatible: {}", shown(&error.to_string()))
+    format!("cannot determine whether the versions are compatible: {}", shown(&error.to_string()))
 }
 
 /// The versions of who writes data and of who reads it.
@@ -70,7 +70,7 @@ impl Pair<'_> {
         let sources = self.reader.source.pointer(&path).zip(self.writer.source.pointer(&path));
         let left = if let Difference::LeftOver(left) = &difference { left.as_ref() } else { None };
         let example = sources.and_then(|(reader, writer)| example::between(reader, writer, left));
-        let example = example.map(|data| format!("; {} is refused, for example", shown(&data.to_string())));
+        let example = example.map(|data| format!("; {} is rejected, for example", shown(&data.to_string())));
         // The library cannot judge all that an example proves.
         if let (Difference::Unjudged(why), None) = (&difference, &example) {
             return Err(at(path, why));
@@ -80,7 +80,7 @@ impl Pair<'_> {
         {
             return Err(at(format!("{path}/{keyword}"), what + &example.unwrap_or_default()));
         }
-        let what = "data that fits one version does not fit the other";
+        let what = "data that is valid in one version is invalid in the other";
         let more = example.or_else(|| left.map(|left| format!(": {}", shown(&left.to_string()))));
         Err(at(path, what.to_owned() + &more.unwrap_or_default()))
     }
@@ -94,7 +94,7 @@ impl Pair<'_> {
             Containment::Yes => Ok(()),
             Containment::No => Err(Difference::LeftOver(left_over(&reader, &writer))),
             Containment::Unknown => {
-                Err(Difference::Unjudged("it cannot be judged whether the versions are compatible here".to_owned()))
+                Err(Difference::Unjudged("cannot determine whether the versions are compatible here".to_owned()))
             }
         }
     }

@@ -62,9 +62,11 @@ impl<'a> Walk<'a> {
         let Some(keywords) = part.schema.as_object() else { return Ok(Shape { subschemas: 1, levels: 1 }) };
         match self.seen.get(&std::ptr::from_ref(part.schema)) {
             Some(Some(shape)) => return Ok(*shape),
-            Some(None) => return Err(fault("a part of it refers back to itself for the same value, which never ends")),
+            Some(None) => {
+                return Err(fault("a subschema refers back to itself for the same value, which never terminates"));
+            }
             None if level == LEVELS_MAX => {
-                return Err(fault(format!("more than {LEVELS_MAX} levels of it look at the same value")));
+                return Err(fault(format!("more than {LEVELS_MAX} levels of it apply to the same value")));
             }
             None => self.seen.insert(part.schema, None),
         };
@@ -78,10 +80,10 @@ impl<'a> Walk<'a> {
         }
         shape.levels += 1;
         if shape.subschemas > SUBSCHEMAS_MAX {
-            return Err(fault(format!("more than {SUBSCHEMAS_MAX} subschemas of it look at the same value")));
+            return Err(fault(format!("more than {SUBSCHEMAS_MAX} subschemas of it apply to the same value")));
         }
         if shape.levels > LEVELS_MAX {
-            return Err(fault(format!("more than {LEVELS_MAX} levels of it look at the same value")));
+            return Err(fault(format!("more than {LEVELS_MAX} levels of it apply to the same value")));
         }
         self.seen.insert(part.schema, Some(shape));
         Ok(shape)
@@ -125,7 +127,11 @@ impl<'a> Part<'a> {
 
     fn referred(&self, reference: &str) -> Result<Part<'a>, Fault> {
         let found = self.resolver.lookup(reference).map_err(|error| {
-            fault(format!("the reference {} leads nowhere in it: {}", shown(reference), shown(&error.to_string())))
+            fault(format!(
+                "the reference {} cannot be resolved within the schema: {}",
+                shown(reference),
+                shown(&error.to_string())
+            ))
         })?;
         let (schema, resolver, draft) = found.into_inner();
         Ok(Part { schema, resolver, draft })

@@ -40,10 +40,10 @@ impl Changes {
     fn removed(&self, new: &MessageDescriptor, was: &FieldDescriptor, path: &str) -> Result<(), Fault> {
         let number = was.number();
         if !is_reserved(new, number) {
-            return Err(at(path, format!("the field is gone: reserve its number, {number}")));
+            return Err(at(path, format!("the field was removed: reserve its number, {number}")));
         }
         if self.rule.forward() && was.cardinality() == Cardinality::Required {
-            return Err(at(path, "the field is gone, and the old version requires it"));
+            return Err(at(path, "the field was removed, but the old version requires it"));
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Changes {
     fn added(&self, old: &MessageDescriptor, is: &FieldDescriptor, path: &str) -> Result<(), Fault> {
         let number = is.number();
         if is_reserved(old, number) {
-            return Err(at(path, format!("the number {number} was reserved: take one that had no meaning before")));
+            return Err(at(path, format!("the number {number} was reserved: use a number that was never used")));
         }
         if self.rule.backward() && is.cardinality() == Cardinality::Required {
             return Err(at(path, "the field is new and required, and old messages do not have it"));
@@ -61,16 +61,16 @@ impl Changes {
 
     fn field(&mut self, new: &FieldDescriptor, old: &FieldDescriptor, path: &str) -> Result<(), Fault> {
         if new.json_name() != old.json_name() {
-            return Err(at(path, format!("the field is named {} now: messages in JSON have its name", new.name())));
+            return Err(at(path, format!("the field was renamed to {}, which breaks JSON messages", new.name())));
         }
         if new.is_list() != old.is_list() || new.is_map() != old.is_map() {
-            return Err(at(path, "the field is repeated in one version alone"));
+            return Err(at(path, "the field is repeated in only one version"));
         }
         let required = |field: &FieldDescriptor| field.cardinality() == Cardinality::Required;
         if self.rule.backward() && required(new) && !required(old)
             || self.rule.forward() && required(old) && !required(new)
         {
-            return Err(at(path, "the field is required in one version alone"));
+            return Err(at(path, "the field is required in only one version"));
         }
         if oneof(new) != oneof(old) {
             return Err(at(path, "the field has moved into a oneof, or out of one"));
@@ -105,7 +105,7 @@ fn values(new: &EnumDescriptor, old: &EnumDescriptor, path: &str) -> Result<(), 
     });
     match gone {
         Some(was) => {
-            Err(at(path, format!("the value {} = {} is gone from {}", was.name(), was.number(), new.full_name())))
+            Err(at(path, format!("the value {} = {} was removed from {}", was.name(), was.number(), new.full_name())))
         }
         None => Ok(()),
     }

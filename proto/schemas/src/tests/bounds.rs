@@ -69,10 +69,10 @@ fn schemas_that_could_take_long_are_refused() {
         of_definitions(all.into())
     };
     let twice = |level: usize| json!({"allOf": [{"$ref": format!("#/$defs/a{}", level + 1)}, {"$ref": format!("#/$defs/a{}", level + 1)}]});
-    refused(doubling(&twice, 30), "subschemas of it look at the same value");
+    refused(doubling(&twice, 30), "subschemas of it apply to the same value");
     refused(
         doubling(&|level| json!({"$ref": format!("#/$defs/a{}", level + 1)}), 100),
-        "levels of it look at the same value",
+        "levels of it apply to the same value",
     );
 }
 

@@ -16,7 +16,7 @@ fn a_change_is_told_in_words_and_with_an_example() {
         (
             note.clone(),
             with(note.clone(), "required", json!(["note"])),
-            r#"/required: "note" is required now; {} is refused"#,
+            r#"/required: "note" is required now; {} is rejected"#,
         ),
         (note.clone(), object("note", number), r#"/properties/note/type: type was "string" and is "integer" now; "a""#),
         (
@@ -27,7 +27,7 @@ fn a_change_is_told_in_words_and_with_an_example() {
         (
             object("note", json!({"enum": ["x", "y"]})),
             object("note", json!({"enum": ["x"]})),
-            r#"/properties/note/enum: "y" is not among the values any more; "y" is refused, for example"#,
+            r#"/properties/note/enum: "y" is not among the values any more; "y" is rejected, for example"#,
         ),
         (
             object("note", json!({"type": "string", "maxLength": 9})),

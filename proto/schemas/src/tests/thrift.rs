@@ -55,11 +55,11 @@ fn structs_are_read_in_both_protocols_and_as_json() {
         assert_eq!(schema.content_type_of(&data), Some(media_type));
         let told = |fields: Vec<(i16, Tree)>| told(schema.check(media_type, &Tree::Struct(fields).write(protocol)));
         assert_eq!(told(Vec::new()), "it lacks total, which Order requires");
-        assert_eq!(told(vec![(1, Tree::I32(5))]), "total: it is no i64");
+        assert_eq!(told(vec![(1, Tree::I32(5))]), "total: it is not a valid i64");
         assert_eq!(told(vec![(1, Tree::I64(5)), (9, text())]), "Order has no field of id 9");
-        assert_eq!(told(vec![items(vec![item(text()), item(Tree::I8(1))])]), "items[1].name: it is no string");
+        assert_eq!(told(vec![items(vec![item(text()), item(Tree::I8(1))])]), "items[1].name: it is not a valid string");
         let no_text = item(Tree::Bytes(vec![0xff].into()));
-        assert_eq!(told(vec![items(vec![no_text])]), "items[0].name: it is no text in UTF-8");
+        assert_eq!(told(vec![items(vec![no_text])]), "items[0].name: it is not UTF-8 text");
         let both = Tree::Struct(vec![(1, Tree::I64(1)), (2, Tree::I32(1))]);
         assert!(told(vec![(4, both)]).starts_with("paid: Amount is a union"));
         assert!(schema.check(media_type, &[&data[..], b"more"].concat()).is_err(), "it is all of the data");
@@ -67,8 +67,8 @@ fn structs_are_read_in_both_protocols_and_as_json() {
     let json = |json: Value| schema.check("application/json", json.to_string().as_bytes());
     let order = json!({"total": 5, "items": [{"name": "tea"}], "notes": {"7": "hot"}, "paid": {"points": 3}});
     assert_eq!(json(order.clone()), Ok(()));
-    assert_eq!(told(json(json!({"total": 5, "items": [{"name": 1}]}))), "items[0].name: it is no string");
-    assert_eq!(told(json(json!({"total": 5, "notes": {"x": "hot"}}))), "notes[0]: it is no i16");
+    assert_eq!(told(json(json!({"total": 5, "items": [{"name": 1}]}))), "items[0].name: it is not a valid string");
+    assert_eq!(told(json(json!({"total": 5, "notes": {"x": "hot"}}))), "notes[0]: it is not a valid i16");
     assert_eq!(told(json(json!({"totl": 5}))), "Order has no field totl");
     assert!(told(schema.check("", order.to_string().as_bytes())).contains("--content-type application/json"));
     assert!(told(schema.check("text/plain", b"")).contains("application/vnd.apache.thrift.compact"));
@@ -81,7 +81,7 @@ fn what_describes_no_struct_is_refused() {
         |description: &Value, name: &str| told(Schema::thrift(description.to_string().as_bytes(), name).map(drop));
     assert!(refused(&json!({"a": 1}), "Order").contains("thrift --gen json:merge"));
     assert!(refused(&described(&[]), "Odrer").contains("there are Amount, Item, Order"));
-    assert!(refused(&described(&[field(1, "a", "float", "")]), "Order").starts_with("Order.a: float is no type"));
+    assert!(refused(&described(&[field(1, "a", "float", "")]), "Order").starts_with("Order.a: float is not a type"));
     let other = of(field(1, "a", "struct", ""), json!({"typeId": "struct", "class": "other.Item"}));
     assert!(refused(&described(&[other]), "Order").contains("other.Item is not described"));
 }
@@ -96,9 +96,9 @@ fn structs_change_by_the_rules_of_the_wire() {
         (vec![a()], vec![a(), b("optional")], both, ""),
         (vec![a(), itself("struct")], vec![a(), itself("struct"), b("req_out")], both, ""),
         (vec![a()], vec![a(), b("required")], (false, true), "b: the field is new and required"),
-        (vec![a(), b("optional")], vec![a(), b("required")], (false, true), "b: the field is required in one"),
-        (vec![a(), b("optional")], vec![a()], (false, false), "b: the field is gone: keep it"),
-        (vec![a()], vec![field(1, "c", "i32", "optional")], (false, false), "a: the field is named c now"),
+        (vec![a(), b("optional")], vec![a(), b("required")], (false, true), "b: the field is required in only one"),
+        (vec![a(), b("optional")], vec![a()], (false, false), "b: the field was removed: keep it"),
+        (vec![a()], vec![field(1, "c", "i32", "optional")], (false, false), "a: the field was renamed to c"),
         (vec![a()], vec![field(1, "a", "i64", "optional")], (false, false), "a: the field was i32 and is i64 now"),
     ];
     for (old, new, (backward, forward), part) in cases {
@@ -110,7 +110,7 @@ fn structs_change_by_the_rules_of_the_wire() {
             }
         }
     }
-    assert!(told(struct_of(&[]).may_follow(&order(""), Compatibility::Full)).contains("not of one kind"));
+    assert!(told(struct_of(&[]).may_follow(&order(""), Compatibility::Full)).contains("not of the same kind"));
 }
 
 #[test]

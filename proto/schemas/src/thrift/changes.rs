@@ -36,13 +36,18 @@ struct Changes {
 impl Changes {
     fn structs(&mut self, new: &Struct, old: &Struct, path: &str) -> Result<(), Fault> {
         if new.is_union != old.is_union {
-            return Err(at(path, "it is a union in one version alone"));
+            return Err(at(path, "it is a union in only one version"));
         }
         for (id, was) in &old.fields {
             let path = joined(path, &was.name);
             match new.fields.get(id) {
                 Some(is) => self.field(is, was, &path)?,
-                None => return Err(at(path, format!("the field is gone: keep it, as nothing else reserves id {id}"))),
+                None => {
+                    return Err(at(
+                        path,
+                        format!("the field was removed: keep it, because nothing else reserves id {id}"),
+                    ));
+                }
             }
         }
         let is_new = |(id, field): &(&i16, &Field)| field.is_required && !old.fields.contains_key(*id);
@@ -56,12 +61,12 @@ impl Changes {
 
     fn field(&mut self, new: &Field, old: &Field, path: &str) -> Result<(), Fault> {
         if new.name != old.name {
-            return Err(at(path, format!("the field is named {} now: structs in JSON have its name", new.name)));
+            return Err(at(path, format!("the field was renamed to {}, which breaks JSON structs", new.name)));
         }
         if self.rule.backward() && new.is_required && !old.is_required
             || self.rule.forward() && old.is_required && !new.is_required
         {
-            return Err(at(path, "the field is required in one version alone"));
+            return Err(at(path, "the field is required in only one version"));
         }
         if !self.same(&new.of, &old.of, path) {
             return Err(at(path, format!("the field was {} and is {} now", old.of, new.of)));

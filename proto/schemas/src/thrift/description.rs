@@ -92,7 +92,7 @@ impl Description {
     pub(super) fn read(text: &[u8]) -> Result<Description, Fault> {
         let program: Program = serde_json::from_slice(text).map_err(|wrong| {
             let wrong = shown(&wrong.to_string());
-            fault(format!("this is not what `thrift --gen json:merge` writes of an IDL: {wrong}"))
+            fault(format!("not the output of `thrift --gen json:merge`: {wrong}"))
         })?;
         let mut structs = BTreeMap::new();
         for Written { name, is_union, fields } in program.structs {
@@ -109,7 +109,10 @@ impl Description {
             let is_open = |field: &&Field| field.of.structs().any(|inner| description.find(inner).is_none());
             if let Some(field) = of.fields.values().find(is_open) {
                 let place = format!("{}.{}", shown(name), shown(&field.name));
-                return Err(at(place, format!("{} is not described: write it with its includes", field.of)));
+                return Err(at(
+                    place,
+                    format!("{} is not described: generate the description with its includes", field.of),
+                ));
             }
         }
         Ok(description)
@@ -157,7 +160,7 @@ impl Type {
             ("map", Some(inner)) => {
                 Type::Map(of(&inner.key_type_id, &inner.key_type)?, of(&inner.value_type_id, &inner.value_type)?)
             }
-            _ => return Err(format!("{} is no type, or says too little", shown(id))),
+            _ => return Err(format!("{} is not a type, or is incomplete", shown(id))),
         })
     }
 

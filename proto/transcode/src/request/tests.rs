@@ -52,10 +52,10 @@ fn what_does_not_fit_is_named() {
     assert_eq!(path, "name");
     assert!(reason.ends_with("there are namespace"), "{reason}");
     let (path, reason) = wrong("GET", "/v1/topics/t/partitions/x/tickets/1", "");
-    assert_eq!((&*path, &*reason), ("partition", "\"x\" is no whole number from 0 to 4294967295"));
+    assert_eq!((&*path, &*reason), ("partition", "\"x\" is not a valid whole number from 0 to 4294967295"));
     let (path, reason) = wrong("PATCH", "/v1/topics/a", r#"{"name": "b"}"#);
     assert_eq!(path, "name");
     assert!(reason.contains("\"a\""), "{reason}");
     let (_, reason) = wrong("GET", "/v1/topics", "{}");
-    assert!(reason.contains("use the query"), "{reason}");
+    assert!(reason.contains("use query parameters"), "{reason}");
 }

@@ -176,7 +176,9 @@ impl ProducerBuilder {
     pub async fn open(self) -> Result<Producer, Error> {
         let handled_timeout = self.settings.handled_timeout;
         if handled_timeout > HANDLED_TIMEOUT_MAX {
-            return Err(Error::invalid(format!("groups are waited for an hour at most, not {handled_timeout:?}")));
+            return Err(Error::invalid(format!(
+                "the handled timeout must be at most one hour, not {handled_timeout:?}"
+            )));
         }
         let described = self.client.topics().describe(&self.topic).await?;
         let topic = described.topic.ok_or_else(|| Error::unknown("the node sent a description without a topic"))?;

@@ -90,7 +90,7 @@ impl Sender {
         let opening = events.publish_stream(ReceiverStream::new(frames));
         match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(answers) => Ok(Stream { requests, answers: answers?.into_inner() }),
-            Err(_) => Err(Error::Lost(format!("{}: no answer to a publish stream", connection.address).into())),
+            Err(_) => Err(Error::Lost(format!("{}: no response to a publish stream", connection.address).into())),
         }
     }
 
@@ -144,7 +144,7 @@ impl Sender {
         };
         self.shared.tell(finished);
         match elsewhere {
-            Some(error) => Err(Error::Lost(format!("the node did not come to an owner: {error}").into())),
+            Some(error) => Err(Error::Lost(format!("the node could not reach a shard owner: {error}").into())),
             None => Ok(()),
         }
     }
@@ -157,7 +157,7 @@ impl Sender {
         let waiting = self.shared.lock().waiting_since();
         match waiting {
             Some(since) if since.elapsed() >= self.answer_timeout() => {
-                Err(Error::Lost(format!("no answer to a batch in {:?}", self.answer_timeout()).into()))
+                Err(Error::Lost(format!("no response to a batch in {:?}", self.answer_timeout()).into()))
             }
             _ => Ok(()),
         }
@@ -169,7 +169,7 @@ impl Sender {
         loop {
             let Some(lane) = self.shared.lock().unnumbered() else { return Ok(()) };
             if !self.settings.name.is_empty() {
-                let message = "events before it are missing: the numbers of this named producer cannot go on";
+                let message = "earlier events are missing: this named producer's sequence cannot continue";
                 self.end(Error::unknown(message));
                 return Ok(());
             }

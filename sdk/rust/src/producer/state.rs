@@ -129,7 +129,7 @@ impl State {
         let lane = self.lanes.get_mut(index);
         let lane = lane.ok_or_else(|| Error::invalid(format!("the topic has no partition {partition}")))?;
         let bytes = lane.copy(batch, first_sequence, self.generation, Instant::now()).ok_or_else(|| {
-            Error::invalid(format!("{first_sequence} is not the next number of partition {partition}"))
+            Error::invalid(format!("{first_sequence} is not the next sequence number of partition {partition}"))
         })?;
         self.copies = true;
         self.note_sealed(1);
@@ -239,7 +239,7 @@ impl State {
                 rest = Duration::from_millis(error.retry_after_ms.into()).min(REST_MAX);
                 Error::from(error)
             }
-            None => Error::unknown("the node sent an empty answer"),
+            None => Error::unknown("the node sent an empty response"),
         };
         let pause = BACKOFF.pause(lane.tries(), self.rng.roll()).max(rest);
         match lane.refused(answer.request_id, &error, Instant::now(), pause) {
@@ -249,7 +249,7 @@ impl State {
             (Outcome::Split(_), _) if self.copies => self.end(error, finished),
             (Outcome::Split(generation), _) => *self.unanswered.entry(generation).or_default() += 1,
             (Outcome::Done | Outcome::Again, _) => {
-                tracing::debug!(%error, partition = index, "a batch will be sent again");
+                tracing::debug!(%error, partition = index, "retrying a batch");
                 if gave_up(&error) {
                     self.elsewhere = Some(error.clone());
                 }
@@ -279,7 +279,7 @@ impl State {
             while let Some((batch, unknown)) = self.lanes[index].expire(limit) {
                 let why = self.waits_for.as_ref().or(last);
                 let message = why.map_or_else(|| "no answer".into(), Error::to_string);
-                let message = format!("given up after {:?}: {message}", self.settings.timeout);
+                let message = format!("gave up after {:?}: {message}", self.settings.timeout);
                 let error = match why {
                     _ if unknown => Error::unknown(message),
                     // What nodes say is told under their code: a full disk is no lost connection.
@@ -309,7 +309,7 @@ impl State {
     /// Goes on under another identity. What may be stored under the former one ends here with an unknown outcome.
     pub(crate) fn renumber(&mut self, index: usize, identity: Identity, finished: &mut Finished) {
         for batch in self.lanes[index].renumber(identity) {
-            let error = Error::unknown("it may be stored, and its producer's numbers cannot go on");
+            let error = Error::unknown("it may be stored, and its producer's sequence cannot continue");
             self.finish(index, batch, Err(error), finished);
         }
         self.retire(index);

@@ -83,7 +83,7 @@ impl ConsumerStream {
         };
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
         let (first, responses) =
-            opened.map_err(|_| Error::Lost(format!("{}: no answer", connection.address).into()))??;
+            opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
         self.shared.lock().begin();
         self.received(first)?;
         self.tries = 0;
@@ -174,7 +174,7 @@ impl ConsumerStream {
             self.end(error);
             return false;
         }
-        tracing::debug!(%error, "a consumer goes on elsewhere");
+        tracing::debug!(%error, "consumer is reconnecting");
         if let Some(connection) = connection {
             self.client.give_up(&connection, &error);
         }

@@ -256,9 +256,9 @@ impl State {
                 refused => {
                     // What an earlier try has acked is no longer given out: that is what such a refusal may say.
                     let refused = refused.map(|error| match resent && error.code() == ErrorCode::FailedPrecondition {
-                        true => {
-                            Error::unknown("the ack was sent before, and that answer was lost: it may be committed")
-                        }
+                        true => Error::unknown(
+                            "the response to an earlier attempt of the ack was lost: it may be committed",
+                        ),
                         false => error,
                     });
                     for confirm in confirms {

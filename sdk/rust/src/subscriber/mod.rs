@@ -143,7 +143,7 @@ impl SubscriberBuilder {
             || self.partition.is_some()
             || self.until_end
         {
-            return Err(Error::invalid("a group begins at the earliest event or now, over all partitions"));
+            return Err(Error::invalid("a group must start at the earliest event or now, on all partitions"));
         }
         let credit = self.credit.unwrap_or(group::CREDIT);
         let open = SubscribeOpen { group: name.to_owned(), credit, ..self.frame() };

@@ -270,7 +270,7 @@ impl Observer {
         if error.retry() == Retry::Never {
             return Err(error);
         }
-        tracing::debug!(%error, "an observer goes on elsewhere");
+        tracing::debug!(%error, "observer is reconnecting");
         self.client.give_up(&state.connection, &error);
         self.rest_until = Some(Instant::now() + self.client.backoff(self.tries));
         self.tries = self.tries.saturating_add(1);
@@ -341,7 +341,7 @@ impl Observer {
             }
         };
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
-        let responses = opened.map_err(|_| Error::Lost(format!("{}: no answer", connection.address).into()))??;
+        let responses = opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
         let number = self.next_feed;
         self.next_feed += 1;
         let ended = (number, Err(tonic::Status::unavailable("the node ended the subscription")));
@@ -379,7 +379,10 @@ async fn places(builder: &SubscriberBuilder, pinned: Pinned) -> Result<(Topic, B
         let Some(missing) = missing else { return Ok((topic, held)) };
         let pause = builder.client.backoff(tries);
         if Instant::now() + pause >= deadline {
-            let message = format!("partition {missing} of topic {} has no owner that says where it ends", topic.name);
+            let message = format!(
+                "the end offset of partition {missing} of topic {} is unknown: its owner is not responding",
+                topic.name
+            );
             return Err(Error::refused(ErrorCode::NoOwner, message));
         }
         tokio::time::sleep(pause).await;

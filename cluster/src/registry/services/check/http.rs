@@ -38,7 +38,7 @@ pub(super) fn complete(put: &mut PutInstance) -> Result<(), Error> {
     let check = put.instance.as_ref().and_then(|instance| instance.check.as_ref()?.kind.as_ref());
     let has_thrift = put.instance.as_ref().is_some_and(|instance| instance.thrift.is_some());
     if has_thrift || matches!(check, Some(Kind::ThriftMethod(_))) {
-        return Err(invalid("an HTTP service has nothing that Thrift needs: leave it out"));
+        return Err(invalid("an HTTP service cannot have Thrift settings: omit them"));
     }
     put.grpc_services = named(&put.service, &put.grpc_services)?;
     Ok(())
@@ -75,7 +75,7 @@ pub(super) fn check_method(entry: &str, method: &str) -> Result<(), Error> {
         return Ok(());
     }
     let right = format!("{}{}", &entry[..entry.len() - method.len()], method.to_ascii_uppercase());
-    Err(invalid(format!("{entry:?} matches no request, since methods of HTTP are written in capitals: use {right:?}")))
+    Err(invalid(format!("{entry:?} matches no request, because HTTP methods are upper case: use {right:?}")))
 }
 
 /// Every entry is "http:NAME=header:HEADER" or "http:NAME=path:NUMBER".
@@ -86,8 +86,8 @@ pub(super) fn call_keys(service: &str, call_keys: &[String]) -> Result<(), Error
     match call_keys.iter().find(|entry| !is_good(entry)) {
         None => Ok(()),
         Some(entry) => Err(invalid(format!(
-            "{entry:?} names no place in requests to {service:?}: use {service}=header:NAME, or {service}=path:2 for the second \
-             segment of the path"
+            "{entry:?} names no part of a request to {service:?}: use {service}=header:NAME, or {service}=path:2 for \
+             the second path segment"
         ))),
     }
 }

@@ -19,20 +19,20 @@ pub(super) fn check(service: &str, grpc_services: &[String], instance: &Instance
     };
     if !service.starts_with(THRIFT) {
         if let Some(name) = grpc_services.iter().find(|name| !names::is_grpc(name)) {
-            return Err(invalid(format!("{name:?} is no gRPC service name: register the instance as {name:?}")));
+            return Err(invalid(format!("{name:?} is not a gRPC service name: register the instance as {name:?}")));
         }
         return match instance.thrift.is_some() || method.is_some() {
             true => Err(invalid(format!(
-                "only Thrift services have what Thrift needs: register it as \"{THRIFT}{service}\""
+                "only Thrift services can have Thrift settings: register it as \"{THRIFT}{service}\""
             ))),
             false => Ok(()),
         };
     }
     if grpc_services != [service] {
-        return Err(invalid("a Thrift service has no gRPC service names: leave grpc_services out"));
+        return Err(invalid("a Thrift service has no gRPC service names: omit grpc_services"));
     }
     if method.is_some_and(|method| method.is_empty() || method.len() > NODE_TEXT_BYTES_MAX) {
-        return Err(invalid(format!("thrift_method of the check has 1 to {NODE_TEXT_BYTES_MAX} bytes")));
+        return Err(invalid(format!("thrift_method of the check must be 1 to {NODE_TEXT_BYTES_MAX} bytes")));
     }
     let Some(thrift) = &instance.thrift else { return Ok(()) };
     let known =

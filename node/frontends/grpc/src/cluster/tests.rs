@@ -126,9 +126,9 @@ async fn shards_are_transferred_to_live_holders() {
     });
     for (shard, node, code, part) in [
         (4, "n2", ErrorCode::NotFound, "no shard 4: the cluster has 4"),
-        (0, "n9", ErrorCode::NotFound, "there are n1, n2, n3"),
+        (0, "n9", ErrorCode::NotFound, "known nodes: n1, n2, n3"),
         (3, "n3", ErrorCode::FailedPrecondition, "n1, n2 do"),
-        (0, "n3", ErrorCode::FailedPrecondition, "does not answer"),
+        (0, "n3", ErrorCode::FailedPrecondition, "is not responding"),
     ] {
         let refused = frontend.transfer(shard, node).await.expect_err(part);
         assert!(refused.code() == code && refused.message.contains(part), "{refused:?}");
@@ -174,7 +174,7 @@ async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.registry_voters, status.registry_failures_max), (1, 0));
-    let told = |problem: &String| problem.contains("the registry bears no further failure: 1 of 3 nodes vote");
+    let told = |problem: &String| problem.contains("the registry cannot tolerate another failure: 1 of 3 nodes vote");
     assert!(status.problems.iter().any(told), "{:?}", status.problems);
 }
 
@@ -219,19 +219,19 @@ async fn the_cluster_is_described() {
     };
     fenced(&mut frontend, 1);
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
-    assert_eq!(status.problems, ["1 replicas on n2 failed a check and are to be filled anew"]);
+    assert_eq!(status.problems, ["replicas on n2 failed an integrity check and must be rebuilt (1)"]);
     assert!(!status.healthy);
     fenced(&mut frontend, 0);
     *frontend.backend.missing.lock() = vec![(NodeId(2), "certificate expired".into())];
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
-    assert_eq!(status.problems, ["n1 has no link with n2, which others reach: certificate expired"]);
+    assert_eq!(status.problems, ["n1 has no link with n2, although other nodes do: certificate expired"]);
     // Its links say that it is dead; others reach it.
     frontend.registry.change(|view| {
         view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Down;
         view.cut_off.insert(NodeId(2));
     });
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("status").into_inner();
-    assert!(status.problems.iter().any(|it| it.contains("no link with n2, which others reach")), "{status:?}");
+    assert!(status.problems.iter().any(|it| it.contains("no link with n2, although other nodes do")), "{status:?}");
     frontend.registry.change(|view| {
         view.members.get_mut(&NodeId(2)).expect("a member").state = MemberState::Alive;
         view.cut_off.clear();
@@ -271,7 +271,8 @@ async fn of_an_event_is_told_what_groups_have_made_of_it() {
     frontend.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
     let told = frontend.client.list_decisions(why).await.expect("decisions").into_inner().now;
-    let wanted = ["orders/0/3 is held", "group billing has not handled it: nobody consumes", "orders/0/3 is well"];
+    let wanted =
+        ["orders/0/3 is stored", "group billing has not handled it: the group has no consumers", "orders/0/3 is well"];
     assert_eq!(told, wanted);
     let why = v1::ListDecisionsRequest { about: "bills/0/3".into(), ..Default::default() };
     let refused = frontend.client.list_decisions(why).await.map(drop).expect_err("there is no such topic");

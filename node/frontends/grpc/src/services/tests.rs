@@ -182,7 +182,7 @@ async fn what_is_wrong_is_said_in_one_sentence() {
     let many = (0..101).map(|number| format!("s{number}")).collect();
     let cases = [
         (v1::RegisterInstanceRequest { service: String::new(), ..cart("h:1") }, "service name"),
-        (v1::RegisterInstanceRequest { service: "weft.v1.Events".into(), ..cart("h:1") }, "Weft's own"),
+        (v1::RegisterInstanceRequest { service: "weft.v1.Events".into(), ..cart("h:1") }, "reserved for Weft"),
         (v1::RegisterInstanceRequest { namespace: "a b".into(), ..cart("h:1") }, "namespace name"),
         (cart("h1"), "host:port"),
         (cart("h1:0"), "host:port"),

@@ -159,7 +159,10 @@ fn wrong_annotations_are_told_and_take_nothing_away() {
             json!({"weft.dev/service": "http:a,http:b", "weft.dev/port": "web", "weft.dev/path": "/a"}),
             "one HTTP service",
         ),
-        (json!({"weft.dev/service": "http:a", "weft.dev/port": "web", "weft.dev/path": "/v1"}), "the node's own"),
+        (
+            json!({"weft.dev/service": "http:a", "weft.dev/port": "web", "weft.dev/path": "/v1"}),
+            "reserved for the node",
+        ),
         (json!({"weft.dev/service": "shop Cart", "weft.dev/port": "grpc"}), "shop Cart"),
         (json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc", "weft.dev/tls": "yes"}), "\"true\""),
     ];

@@ -38,7 +38,7 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
             Event::Text(text) => add(&mut open, &text.xml10_content())?,
             Event::CData(text) => add(&mut open, &text.xml10_content())?,
             Event::GeneralRef(reference) => add(&mut open, character(&reference)?.encode_utf8(&mut [0; 4]))?,
-            Event::DocType(_) => return Err(Unconvertible::new("it has a DTD, and those are not read")),
+            Event::DocType(_) => return Err(Unconvertible::new("it has a DTD, which is not supported")),
             Event::Eof => break,
             Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) => {}
         }
@@ -71,7 +71,9 @@ fn character(reference: &BytesRef) -> Result<char, Unconvertible> {
         "amp" => Ok('&'),
         "quot" => Ok('"'),
         "apos" => Ok('\''),
-        other => Err(Unconvertible(format!("it has the entity {}, and those are not looked up", shown(other)))),
+        other => {
+            Err(Unconvertible(format!("it has the entity {}, and custom entities are not supported", shown(other))))
+        }
     }
 }
 
@@ -114,7 +116,7 @@ impl Element {
     }
 
     fn value(mut self) -> Result<Value, Unconvertible> {
-        let wrong = |kind: &str, text: &str| Unconvertible(format!("{} is no {kind}", shown(text)));
+        let wrong = |kind: &str, text: &str| Unconvertible(format!("{} is not a valid {kind}", shown(text)));
         let is_plain = self.members.is_empty();
         Ok(match self.kind.as_deref() {
             None if is_plain => Value::Text(self.text),

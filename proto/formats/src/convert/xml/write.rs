@@ -51,7 +51,7 @@ fn members(members: &[(Value, Value)], output: &mut Output) -> Result<(), Unconv
         }
         // Elements of one name are a list.
         if !known.insert(key) {
-            return Err(Unconvertible::new("a map has a key twice"));
+            return Err(Unconvertible::new("a map has a duplicate key"));
         }
     }
     Ok(())
@@ -74,7 +74,7 @@ fn escaped(text: &str) -> Result<String, Unconvertible> {
             '\n' => escaped.push_str("&#10;"),
             '\r' => escaped.push_str("&#13;"),
             '\0'..'\x20' | '\u{FFFE}' | '\u{FFFF}' => {
-                return Err(Unconvertible(format!("XML has no character {}", letter.escape_unicode())));
+                return Err(Unconvertible(format!("XML cannot represent the character {}", letter.escape_unicode())));
             }
             _ => escaped.push(letter),
         }

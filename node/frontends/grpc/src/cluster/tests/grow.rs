@@ -57,11 +57,14 @@ async fn a_node_that_runs_is_removed_once_it_holds_nothing() {
         ErrorCode::FailedPrecondition,
         "holds 3 replicas, a vote in the registry: drain it",
     );
-    refused(frontend.drain("n9").await, ErrorCode::NotFound, "there are n1, n2, n3");
+    refused(frontend.drain("n9").await, ErrorCode::NotFound, "known nodes: n1, n2, n3");
     let warnings = frontend.drain("n3").await.expect("drained");
     assert_eq!(
         warnings,
-        ["with 2 nodes left each shard has 2 copies, not 3: if one of the two is away, nothing is stored"]
+        [
+            "the number of nodes drops to 2, and so does the number of replicas per shard (configured: 3): \
+             if either node is down, nothing can be stored"
+        ]
     );
     refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
     let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
