@@ -61,10 +61,8 @@ async fn a_node_that_runs_is_removed_once_it_holds_nothing() {
     let warnings = frontend.drain("n3").await.expect("drained");
     assert_eq!(
         warnings,
-        [
-            "the number of nodes drops to 2, and so does the number of replicas per shard (configured: 3): \
-             if either node is down, nothing can be stored"
-        ]
+        ["the number of nodes drops to 2, and so does the number of replicas per shard (configured: 3): \
+             if either node is down, nothing can be stored"]
     );
     refused(frontend.remove("n3").await, ErrorCode::FailedPrecondition, "holds 3 replicas");
     let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
