@@ -1,5 +1,5 @@
-//! Publishes what the shards of this node have in their outboxes: events that a group has given up go to its dead-letter topic,
-//! each once, whoever owns the shard meanwhile.
+//! Publishes the outboxes of this node's shards. Each dead-lettered event reaches its dead-letter topic exactly once, even if the shard
+//! leader changes.
 //!
 //! A record is routed first: its topic is made if it is not there, and the shard notes the partition and the sequence number.
 //! Then it is published under that number, and forgotten once its receipt is here.
@@ -42,7 +42,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// What the headers of a parked event may add to it.
 const HEADERS_BYTES: u32 = 16 << 10;
 
-/// What is counted.
+/// Outbox metrics.
 #[derive(Clone, Default)]
 pub struct OutboxMetrics {
     published: Counter,
@@ -50,14 +50,22 @@ pub struct OutboxMetrics {
 }
 
 impl OutboxMetrics {
-    /// Makes them visible under `weft_outbox_*`.
+    /// Registers the metrics as `weft_outbox_*`.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
-        registry.register("weft_outbox_published", "Events published from outboxes", self.published.clone());
-        registry.register("weft_outbox_failures", "Turns of outboxes that were put off", self.failed.clone());
+        registry.register(
+            "weft_outbox_published",
+            "Number of events published from shard outboxes to dead-letter topics",
+            self.published.clone(),
+        );
+        registry.register(
+            "weft_outbox_failures",
+            "Number of failed attempts to drain a shard outbox, which are retried",
+            self.failed.clone(),
+        );
     }
 }
 
-/// Empties the outboxes of this node's shards for as long as the node runs.
+/// Drains the outboxes of this node's shards until shutdown.
 pub fn start(
     shards: ShardManager,
     forward: Forwarder,
@@ -123,7 +131,7 @@ impl OutboxRelay {
         }
         if waiting > 0 && placed.is_empty() && homeless.is_empty() && dropped.is_empty() {
             anyhow::bail!(
-                "this node's copy of the registry does not know the topics or groups of {waiting} records yet"
+                "this node's registry does not have the topics or groups of pending outbox records yet (records: {waiting})"
             );
         }
         match homeless.is_empty() && dropped.is_empty() {
@@ -204,7 +212,7 @@ impl OutboxRelay {
                 match self.change(Command::CreateTopic(create)).await? {
                     Outcome::Topic(topic) => topic,
                     // It is there, and this node's copy of the registry follows.
-                    other => anyhow::bail!("make the dead-letter topic {name}: {other:?}"),
+                    other => anyhow::bail!("cannot create dead-letter topic {name}: {other:?}"),
                 }
             }
         };
@@ -226,14 +234,14 @@ impl OutboxRelay {
         let change = ConfigureTopic { namespace, name, event_bytes_max: Some(bytes), ..ConfigureTopic::default() };
         match self.change(Command::ConfigureTopic(change)).await? {
             Outcome::Topic(topic) => Ok(topic),
-            other => anyhow::bail!("have a dead-letter topic take larger events: {other:?}"),
+            other => anyhow::bail!("cannot raise the event size limit of a dead-letter topic: {other:?}"),
         }
     }
 
     async fn change(&self, command: Command) -> Result<Outcome> {
         let command = weft_cluster::registry::command(command);
         let outcome = self.registry.propose(&self.caller, command, CHANGE_TIMEOUT).await.map_err(told)?;
-        outcome.outcome.context("the registry's outcome is empty")
+        outcome.outcome.context("the registry returned an empty result")
     }
 
     /// Publishes records, and has those forgotten that have a receipt.
@@ -280,7 +288,7 @@ impl OutboxRelay {
         let registry = self.forward.view().registry.clone();
         let topic = registry.topic_by_id(TopicId(record.topic)).map_or("?", |topic| topic.name.as_str());
         let group = registry.group_by_id(GroupId(record.group)).map_or("?", |group| group.name.as_str());
-        format!("an event that group {group} of topic {topic} has given up")
+        format!("an event dead-lettered by group {group} of topic {topic}")
     }
 
     /// A partition that has forgotten this shard gets all that is left for it under new numbers.
@@ -304,15 +312,15 @@ impl OutboxRelay {
         // The largest events of all have no room for more headers.
         let event = if told.encoded_len() <= max as usize { told } else { event };
         let mut packer = Packer::new(Limits { event_bytes: max as usize, ..Limits::default() });
-        packer.push(&event, record.parked_ms).context("pack a parked event")?;
+        packer.push(&event, record.parked_ms).context("encode a dead-lettered event")?;
         Ok(Some(packer.finish(Some((place.topic, place.partition)), Some(producer(shard, place)))?))
     }
 
     async fn event(&self, shard: ShardId, record: &OutboxRecord) -> Result<Option<(u64, Event)>> {
         let partition = PartitionId { topic: TopicId(record.topic), index: record.partition };
-        let stored = self.shards.event(shard, partition, record.offset).await.context("read a parked event")?;
+        let stored = self.shards.event(shard, partition, record.offset).await.context("read a dead-lettered event")?;
         let Some((epoch, event)) = stored else { return Ok(None) };
-        Ok(Some((epoch, Event::decode(event).context("read a parked event")?)))
+        Ok(Some((epoch, Event::decode(event).context("read a dead-lettered event")?)))
     }
 }
 

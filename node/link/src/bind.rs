@@ -24,12 +24,12 @@ pub(super) async fn bind_both(
     let mut tries = 0;
     loop {
         let bound = host.quic(bind, buffers, endpoint.clone(), server.clone()).await;
-        let (endpoint, granted) = bound.map_err(|error| named("bind UDP for links,", error))?;
+        let (endpoint, granted) = bound.map_err(|error| named("cannot bind UDP for peer connections on", error))?;
         tries += 1;
         match host.listen(endpoint.local_addr()?).await {
             Ok(listener) => return Ok((endpoint, listener, granted)),
             Err(_) if bind.port() == 0 && tries < TRIES => {}
-            Err(error) => return Err(named("bind TCP for the tripwire,", error)),
+            Err(error) => return Err(named("cannot bind TCP for liveness connections on", error)),
         }
     }
 }
@@ -45,7 +45,7 @@ pub(super) fn report(config: &LinkConfig, granted: SocketBuffers, metrics: &Metr
             asked,
             receive,
             send,
-            "the system cut the UDP buffers of links: bursts will be lost and sent again; raise the sysctls \
+            "the kernel limited the UDP buffers for peer connections, so bursts will be dropped and retransmitted; raise the sysctls \
              net.core.rmem_max and net.core.wmem_max"
         );
     } else {

@@ -39,7 +39,7 @@ impl Links {
     pub fn certificate_expired(&self) -> Option<String> {
         let until = self.inner.certificate.lock().until;
         (self.inner.host.wall() > until).then(|| {
-            "this node's certificate has expired, and no new link comes up: make another with `weft ca issue`"
+            "this node's certificate has expired, so new peer connections fail; issue a new one with `weft ca issue`"
                 .to_owned()
         })
     }

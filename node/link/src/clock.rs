@@ -89,7 +89,7 @@ impl Links {
         tracing::error!(
             wall_ms = mine.0,
             median_ms = median.0,
-            "this node's wall clock is {} s from the median of its shards' voters: their median is used; set the clock",
+            "this node's wall clock is {} s from the median of its shards' voters, so the median is used instead; correct the clock",
             (mine.0.saturating_sub(median.0)) / 1000
         );
     }

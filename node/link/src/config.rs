@@ -98,8 +98,8 @@ impl LinkConfig {
     pub fn check(&self) -> Result<(), String> {
         if !(MTU_MIN..=MTU_MAX).contains(&self.mtu) {
             return Err(format!(
-                "link.mtu is {}, but must be {MTU_MIN} to {MTU_MAX}: ten datagrams leave in one system call, which \
-                 takes at most 64 KiB, and what is larger would be lost without a hint",
+                "link.mtu is {}, but must be {MTU_MIN} to {MTU_MAX}: one system call sends ten datagrams and at most 64 KiB, so larger \
+                 ones would be dropped silently",
                 self.mtu
             ));
         }

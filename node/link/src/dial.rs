@@ -97,8 +97,11 @@ pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
         let address = *slot.address.lock();
         // After a restart with an empty folder another node answers there: dialling it would give a second link.
         let taken = inner.link_at(address).is_some_and(|link| link.peer.id != slot.id);
-        let result =
-            if taken { Err(DialError::Failed("another node is there".into())) } else { dial(&inner, address).await };
+        let result = if taken {
+            Err(DialError::Failed("a different node is at this address".into()))
+        } else {
+            dial(&inner, address).await
+        };
         if let Err(error) = &result {
             let since = slot.missing.lock().take().map_or_else(Instant::now, |(since, _)| since);
             *slot.missing.lock() = Some((since, error.to_string()));
@@ -143,7 +146,7 @@ async fn pause(slot: &Slot, pause: Duration) {
 pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialError> {
     let turn = inner.table().dials.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))).clone();
     let result = {
-        let _turn = turn.acquire().await.map_err(|_| DialError::Failed("the node stops".into()))?;
+        let _turn = turn.acquire().await.map_err(|_| DialError::Failed("the node is shutting down".into()))?;
         match inner.link_at(address) {
             Some(link) => Ok(link.peer.clone()),
             None => dial_now(inner, address).await,
@@ -202,7 +205,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
     };
     let (connection, (hello, mut send)) = timeout(inner.config.handshake_timeout, shake)
         .await
-        .map_err(|_| DialError::Failed("no answer in time".into()))??;
+        .map_err(|_| DialError::Failed("the connection attempt timed out".into()))??;
     let _ = send.finish();
     let refuse = |refusal: Refusal| {
         connection.close(refusal.code(), refusal.reason().as_bytes());
@@ -255,13 +258,13 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
         let mut head = [0; 2];
         receive.read_exact(&mut head).await.map_err(|_| "it sent no Hello".to_owned())?;
         if head != [KIND_HELLO, Lane::Control as u8] {
-            return Err("its first stream is no Hello".to_owned());
+            return Err("its first stream is not a Hello".to_owned());
         }
         let hello = read_hello(receive).await.map_err(|reason| reason.unwrap_or("it sent no Hello".into()))?;
         Ok((connection, hello, send))
     };
     let shaken = timeout(inner.config.handshake_timeout, shake).await;
-    let (connection, hello, mut send) = shaken.map_err(|_| "its handshake took too long".to_owned())??;
+    let (connection, hello, mut send) = shaken.map_err(|_| "its handshake timed out".to_owned())??;
     let refuse = |refusal: Refusal| {
         connection.close(refusal.code(), refusal.reason().as_bytes());
         refusal.reason().to_owned()
@@ -296,7 +299,7 @@ async fn write_hello(inner: &Inner, send: &mut SendStream) -> Option<()> {
 async fn read_hello(receive: RecvStream) -> Result<Hello, Option<String>> {
     let mut reader = FrameReader::new(receive, HELLO_BYTES_MAX);
     match reader.next().await {
-        Ok(Some(frame)) => Hello::decode(frame).map_err(|_| Some("its Hello cannot be read".into())),
+        Ok(Some(frame)) => Hello::decode(frame).map_err(|_| Some("its Hello cannot be decoded".into())),
         Ok(None) => Err(Some("it sent no Hello".into())),
         Err(super::frame::Broken::Rules(reason)) => Err(Some(reason)),
         Err(super::frame::Broken::Lost) => Err(None),
@@ -314,11 +317,11 @@ fn why(error: ConnectionError) -> DialError {
     match error {
         ConnectionError::ApplicationClosed(close) if close.error_code == code::REFUSED => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
-            DialError::Refused(NodeId(0), format!("it refuses this node: {reason}"))
+            DialError::Refused(NodeId(0), format!("it rejects this node: {reason}"))
         }
         ConnectionError::ApplicationClosed(close) if close.error_code == code::FOREIGN => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
-            DialError::Foreign(format!("it refuses this node: {reason}"))
+            DialError::Foreign(format!("it rejects this node: {reason}"))
         }
         ConnectionError::ApplicationClosed(close) if close.error_code == code::NAMESAKE => {
             DialError::Namesake(String::from_utf8_lossy(&close.reason).into_owned())
@@ -337,11 +340,11 @@ fn why(error: ConnectionError) -> DialError {
 fn certificate(error: &ConnectionError) -> Option<String> {
     let (who, code, reason) = match error {
         ConnectionError::TransportError(error) => {
-            ("this node refuses its certificate", u64::from(error.code), error.reason.clone())
+            ("this node rejects its certificate", u64::from(error.code), error.reason.clone())
         }
         ConnectionError::ConnectionClosed(close) => {
             let reason = String::from_utf8_lossy(&close.reason).into_owned();
-            ("it refuses this node's certificate", u64::from(close.error_code), reason)
+            ("it rejects this node's certificate", u64::from(close.error_code), reason)
         }
         _ => return None,
     };
@@ -349,7 +352,8 @@ fn certificate(error: &ConnectionError) -> Option<String> {
     let reason = reason.split(": verification time").next().unwrap_or_default();
     let advice = match code.checked_sub(TLS_ALERT)? {
         UNKNOWN_CA | DECRYPT_ERROR => {
-            "; the two are not of one CA: issue both with the same one (`weft ca issue`), and give both its ca.pem as tls.ca"
+            "; the two certificates have different CAs: issue both from one CA (`weft ca issue`), and set tls.ca to its ca.pem on both \
+             nodes"
         }
         alert if alert <= u64::from(u8::MAX) => "",
         _ => return None,
@@ -366,7 +370,7 @@ impl Inner {
             reasons.clear();
         }
         if reasons.insert(reason.to_owned()) {
-            tracing::warn!(reason, "no link; this is logged once");
+            tracing::warn!(reason, "cannot connect to a peer (logged once)");
         }
     }
 }

@@ -146,7 +146,9 @@ impl FrameReader {
             }
             match self.stream.read_chunks(&mut *self.chunks).await {
                 Ok(Some(count)) => self.chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
-                Ok(None) if self.decoder.midway() => return Err(Broken::Rules("it ended within a frame".into())),
+                Ok(None) if self.decoder.midway() => {
+                    return Err(Broken::Rules("the stream ended in the middle of a frame".into()));
+                }
                 Ok(None) => return Ok(None),
                 Err(_) => return Err(Broken::Lost),
             }

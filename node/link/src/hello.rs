@@ -67,17 +67,17 @@ pub(super) fn check(
 ) -> Result<Peer, String> {
     if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > PROTOCOL_MAX {
         return Err(format!(
-            "it speaks link protocols {} to {}, this node {PROTOCOL_MIN} to {PROTOCOL_MAX}",
+            "it supports link protocols {} to {}, but this node supports {PROTOCOL_MIN} to {PROTOCOL_MAX}",
             hello.protocol_min, hello.protocol_max
         ));
     }
     let texts = [&hello.name, &hello.zone, &hello.version, &hello.client_address, &hello.peer_address];
     if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
-        return Err(format!("its Hello has a text over {TEXT_BYTES_MAX} bytes"));
+        return Err(format!("its Hello has a string longer than {TEXT_BYTES_MAX} bytes"));
     }
     if certified != Some(&hello.name) {
         return Err(format!(
-            "it calls itself `{}`, but its certificate names `{}`",
+            "it identifies as `{}`, but its certificate names `{}`",
             hello.name,
             certified.unwrap_or("nobody")
         ));
@@ -89,14 +89,17 @@ pub(super) fn check(
         return Err(if is_itself(me, hello) {
             "it is this node itself".into()
         } else {
-            "it has this node's own id: two nodes run on copies of one data folder".into()
+            "it has this node's own ID: two nodes run on copies of one data directory".into()
         });
     }
     if is_foreign(cluster, hello) {
-        return Err(format!("it is part of cluster {:016x}, this node of {cluster:016x}", hello.cluster_id));
+        return Err(format!(
+            "it belongs to cluster {:016x}, but this node belongs to {cluster:016x}",
+            hello.cluster_id
+        ));
     }
     let mut peer_address: SocketAddr =
-        hello.peer_address.parse().map_err(|_| format!("its peer address `{}` is no address", hello.peer_address))?;
+        hello.peer_address.parse().map_err(|_| format!("its peer address `{}` is invalid", hello.peer_address))?;
     if peer_address.ip().is_unspecified() {
         peer_address.set_ip(from.ip());
     }

@@ -267,7 +267,7 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
     let reason = loop {
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,
-            Ok(Some(_)) => break Some("an answer is shorter than its head".to_owned()),
+            Ok(Some(_)) => break Some("a response is shorter than its header".to_owned()),
             Ok(None) | Err(Broken::Lost) => break None,
             Err(Broken::Rules(reason)) => break Some(reason),
         };
@@ -356,7 +356,7 @@ pub(super) async fn serve(
     let reason = loop {
         let mut frame = match reader.next().await {
             Ok(Some(frame)) if frame.len() >= HEAD_BYTES => frame,
-            Ok(Some(_)) => break "a request is shorter than its head".to_owned(),
+            Ok(Some(_)) => break "a request is shorter than its header".to_owned(),
             Ok(None) | Err(Broken::Lost) => return,
             Err(Broken::Rules(reason)) => break reason,
         };
@@ -387,7 +387,7 @@ fn outgoing(number: u64, answered: Result<Parts, String>, lane: Lane, room: Opti
     };
     let bytes = parts.iter().map(Bytes::len).sum();
     if bytes > lane.frame_bytes_max() {
-        let reason = format!("the answer of {bytes} bytes is over the limit of {}", lane.frame_bytes_max());
+        let reason = format!("the response of {bytes} bytes is over the limit of {}", lane.frame_bytes_max());
         return outgoing(number, Err(reason), lane, room);
     }
     Outgoing { number, flags, parts, bytes, claim: None, _room: room, _queued: None }

@@ -1,7 +1,7 @@
-//! Links: the QUIC connections between nodes, mTLS always. Everything node-to-node runs on them.
+//! Links: the QUIC connections that carry all traffic between nodes, always with mutual TLS.
 //!
-//! A link carries lanes. Small requests of a lane share one long-lived ordered stream per direction, and
-//! what is queued at one wake-up leaves in one flush; bulk and deliver open streams of their own.
+//! A link carries several traffic classes (`Lane`). Small requests of a class share one long-lived ordered stream per direction, and
+//! all that are queued at one wake-up leave in one flush. Bulk transfers and deliveries open their own streams.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,13 +146,13 @@ pub enum LinkError {
     #[error("no link to {0}")]
     NotSent(NodeId),
     /// It may or may not have been acted on.
-    #[error("the link to {0} was lost before the answer")]
+    #[error("the link to {0} was lost before the response")]
     Lost(NodeId),
     /// It may or may not be acted on yet.
-    #[error("{0} did not answer in time")]
+    #[error("the request to {0} timed out")]
     Deadline(NodeId),
     /// The peer's door refused it before acting on it.
-    #[error("{0} refused: {1}")]
+    #[error("{0} rejected the request: {1}")]
     Refused(NodeId, String),
     /// A frame over the lane's limit.
     #[error("a frame of {bytes} bytes is over the limit of {bytes_max}")]
@@ -278,7 +278,8 @@ impl Links {
     ) -> io::Result<Links> {
         config.check().map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
         if me.peer_address.ip().is_unspecified() {
-            let reason = format!("peers cannot reach {}: set the address that they are told", me.peer_address);
+            let reason =
+                format!("peers cannot reach {}; set the address that this node advertises to them", me.peer_address);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let certificate = credentials.certificate();
@@ -343,7 +344,7 @@ impl Links {
     /// Tells all peers that this node stops, closes all links and waits until that is sent (at most 1 s).
     pub async fn close(&self) {
         self.inner.closing.cancel();
-        self.inner.endpoint.close(code::STOPPING, b"the node stops");
+        self.inner.endpoint.close(code::STOPPING, b"the node is shutting down");
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.inner.endpoint.wait_idle()).await;
     }
 
@@ -540,7 +541,7 @@ impl Inner {
         let name = self.slot(peer).and_then(|slot| slot.current()).map(|link| link.label());
         let label = name.unwrap_or(metrics::PeerLabel { peer: peer.to_string() });
         self.metrics.streams_broken.get_or_create(&label).inc();
-        tracing::warn!(peer = label.peer, ?lane, reason, "stream closed: the peer broke the rules");
+        tracing::warn!(peer = label.peer, ?lane, reason, "stream closed: the peer violated the protocol");
     }
 }
 

@@ -62,54 +62,126 @@ pub(super) struct Metrics {
 
 impl Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_link_rtt_seconds", "Round trip of the link", self.rtt_seconds.clone());
+        registry.register("weft_link_rtt_seconds", "Round-trip time to the peer in seconds", self.rtt_seconds.clone());
         let ahead = &self.clock_ahead_seconds;
-        registry.register("weft_link_clock_ahead_seconds", "The peer's wall clock minus this node's", ahead.clone());
+        registry.register(
+            "weft_link_clock_ahead_seconds",
+            "Seconds by which the peer's wall clock is ahead of this node's",
+            ahead.clone(),
+        );
         let far = &self.clock_refused;
-        registry.register("weft_link_clock_refused", "Log times taken from the voters' median", far.clone());
+        registry.register(
+            "weft_link_clock_refused",
+            "Number of log timestamps taken from the voters' median because this node's clock was off",
+            far.clone(),
+        );
         let CertificateMetrics { days_left, refused } = self.certificate.clone();
-        registry.register("weft_link_certificate_days_left", "Until this node's certificate expires", days_left);
-        registry.register("weft_link_certificate_refused", "1 while new files of it are not taken", refused);
+        registry.register(
+            "weft_link_certificate_days_left",
+            "Days until this node's peer certificate expires",
+            days_left,
+        );
+        registry.register(
+            "weft_link_certificate_refused",
+            "1 while new peer certificate files are rejected, otherwise 0",
+            refused,
+        );
         let authority = self.authority.clone();
-        registry.register("weft_link_authority", "1: believed; 2: has signed this node's certificate, too", authority);
-        registry.register("weft_link_sent_bytes", "UDP payload sent", self.sent_bytes.clone());
-        registry.register("weft_link_received_bytes", "UDP payload received", self.received_bytes.clone());
-        registry.register("weft_link_lost_packets", "Packets that QUIC sent again", self.lost_packets.clone());
-        registry.register("weft_link_open", "Links that are open", self.open.clone());
-        registry.register("weft_link_connects", "Links that came up", self.connects.clone());
-        registry.register("weft_link_verdict", "0 up, 1 suspect, 2 dead", self.verdict.clone());
-        registry.register("weft_link_deaths", "Verdicts of dead", self.deaths.clone());
-        registry.register("weft_link_suspicions", "Verdicts of suspect", self.suspicions.clone());
-        registry.register("weft_link_requests", "Requests sent", self.requests.clone());
+        registry.register(
+            "weft_link_authority",
+            "Status of each cluster CA: 1 if trusted, 2 if it also signed this node's certificate",
+            authority,
+        );
+        registry.register("weft_link_sent_bytes", "Bytes of UDP payload sent to peers", self.sent_bytes.clone());
+        registry.register(
+            "weft_link_received_bytes",
+            "Bytes of UDP payload received from peers",
+            self.received_bytes.clone(),
+        );
+        registry.register(
+            "weft_link_lost_packets",
+            "Number of QUIC packets lost on peer connections",
+            self.lost_packets.clone(),
+        );
+        registry.register("weft_link_open", "Number of open peer connections", self.open.clone());
+        registry.register("weft_link_connects", "Number of peer connections established", self.connects.clone());
+        registry.register("weft_link_verdict", "Peer status: 0 if up, 1 if suspect, 2 if dead", self.verdict.clone());
+        registry.register("weft_link_deaths", "Number of times a peer was declared dead", self.deaths.clone());
+        registry.register(
+            "weft_link_suspicions",
+            "Number of times a peer was declared suspect",
+            self.suspicions.clone(),
+        );
+        registry.register("weft_link_requests", "Number of requests sent to peers", self.requests.clone());
         registry.register(
             "weft_link_calls_held",
-            "Small calls that waited for room at their peer",
+            "Number of small calls that waited for capacity at their peer",
             self.calls_held.clone(),
         );
         let queued = self.queue_bytes.clone();
-        registry.register("weft_link_queue_bytes", "Bytes of requests that wait to be sent", queued);
+        registry.register("weft_link_queue_bytes", "Bytes of requests queued for peers", queued);
         let (not_sent, lost, late) = (&self.requests_not_sent, &self.requests_lost, &self.requests_late);
-        registry.register("weft_link_requests_not_sent", "Requests of which no byte left", not_sent.clone());
-        registry.register("weft_link_requests_lost", "Requests whose link was lost", lost.clone());
-        registry.register("weft_link_requests_late", "Requests not answered in time", late.clone());
+        registry.register(
+            "weft_link_requests_not_sent",
+            "Number of peer requests that failed before any byte was sent",
+            not_sent.clone(),
+        );
+        registry.register("weft_link_requests_lost", "Number of peer requests whose connection was lost", lost.clone());
+        registry.register("weft_link_requests_late", "Number of peer requests that timed out", late.clone());
         let broken = &self.streams_broken;
         registry.register(
             "weft_link_streams_broken",
-            "Streams closed because the peer broke the rules",
+            "Number of streams closed because the peer violated the protocol",
             broken.clone(),
         );
-        registry.register("weft_link_refused", "Peers refused, and refusals by peers", self.refused.clone());
+        registry.register(
+            "weft_link_refused",
+            "Number of peer connections rejected by this node or by the peer",
+            self.refused.clone(),
+        );
         let over = &self.handshakes_over_limit;
-        registry.register("weft_link_handshakes_over_limit", "Handshakes refused at link.handshakes_max", over.clone());
+        registry.register(
+            "weft_link_handshakes_over_limit",
+            "Number of peer handshakes rejected at link.handshakes_max",
+            over.clone(),
+        );
         let failed = &self.handshakes_failed;
-        registry.register("weft_link_handshakes_failed", "Handshakes that came in and failed", failed.clone());
-        registry.register("weft_link_dials_failed", "Dials that failed", self.dials_failed.clone());
-        registry.register("weft_link_gossip_dropped", "SWIM packets dropped", self.gossip_dropped.clone());
-        registry.register("weft_link_tripwires_refused", "Tripwires refused", self.tripwires_refused.clone());
+        registry.register(
+            "weft_link_handshakes_failed",
+            "Number of inbound peer handshakes that failed",
+            failed.clone(),
+        );
+        registry.register(
+            "weft_link_dials_failed",
+            "Number of failed attempts to connect to a peer",
+            self.dials_failed.clone(),
+        );
+        registry.register(
+            "weft_link_gossip_dropped",
+            "Number of gossip (SWIM) packets dropped by peer connections",
+            self.gossip_dropped.clone(),
+        );
+        registry.register(
+            "weft_link_tripwires_refused",
+            "Number of TCP liveness connections rejected",
+            self.tripwires_refused.clone(),
+        );
         let (receive, send) = (&self.socket_receive_bytes, &self.socket_send_bytes);
-        registry.register("weft_link_socket_receive_bytes", "UDP receive buffer granted", receive.clone());
-        registry.register("weft_link_socket_send_bytes", "UDP send buffer granted", send.clone());
-        registry.register("weft_link_mtu_bytes", "Bytes of the largest packets: link.mtu", self.mtu_bytes.clone());
+        registry.register(
+            "weft_link_socket_receive_bytes",
+            "Bytes of UDP receive buffer granted by the kernel",
+            receive.clone(),
+        );
+        registry.register(
+            "weft_link_socket_send_bytes",
+            "Bytes of UDP send buffer granted by the kernel",
+            send.clone(),
+        );
+        registry.register(
+            "weft_link_mtu_bytes",
+            "Maximum peer packet size in bytes (link.mtu)",
+            self.mtu_bytes.clone(),
+        );
     }
 
     /// Tells which authorities are believed now, and which of them has signed this node's certificate.

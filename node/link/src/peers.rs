@@ -351,7 +351,7 @@ impl Inner {
                 return Some(slot.clone());
             }
             if table.slots.len() >= PEERS_MAX {
-                tracing::error!(%node, "more than {PEERS_MAX} peers are known; this one is left out");
+                tracing::error!(%node, "more than {PEERS_MAX} peers are known; ignoring this one");
                 return None;
             }
             let slot = Arc::new(Slot::new(node, address, on_demand));
@@ -401,7 +401,7 @@ impl Inner {
             peer = link.peer.name, node = %id, %generation, address = %link.peer.peer_address,
             dialled = link.dialled, "link up"
         );
-        self.set_verdict(&slot, &link.peer, Verdict::Up, "there is a link to it");
+        self.set_verdict(&slot, &link.peer, Verdict::Up, "it is connected");
         self.tasks.spawn("link", super::serve::run(self.clone(), slot.clone(), link.clone()));
         if link.dialled {
             self.tasks.spawn("link tripwire", super::tripwire::keep(self.clone(), link));
@@ -422,14 +422,14 @@ impl Inner {
         let same = slots.iter().filter(|slot| slot.id == id && up(&id)).find_map(|slot| slot.current());
         if let Some(same) = same.filter(|same| same.peer.name != *name && !same.is_closed()) {
             same.probe.notify_one();
-            let reason = format!("its data folder is that of node `{}`, which answers", same.peer.name);
+            let reason = format!("its data directory is that of node `{}`, which is running", same.peer.name);
             return Err(Refusal::Namesake(reason));
         }
         let mut others = slots.iter().filter(|slot| slot.id != id && up(&slot.id)).filter_map(|slot| slot.current());
         let Some(other) = others.find(|other| other.peer.name == *name && !other.is_closed()) else { return Ok(()) };
         // It may be the one whose place the newcomer takes: then it will not answer.
         other.probe.notify_one();
-        Err(Refusal::Namesake(format!("its name `{name}` is that of node {}, which answers", other.peer.id)))
+        Err(Refusal::Namesake(format!("its name `{name}` is used by node {}, which is running", other.peer.id)))
     }
 
     /// A peer says that another node has this one's name or folder. While any peer has a link with this one, it is the
@@ -503,7 +503,7 @@ impl Inner {
             Verdict::Up => tracing::debug!(peer = peer.name, "up"),
             Verdict::Suspect => {
                 self.metrics.suspicions.get_or_create(&label).inc();
-                tracing::warn!(peer = peer.name, "suspect: nothing new is sent there");
+                tracing::warn!(peer = peer.name, "peer is suspect; sending it no new requests");
             }
             Verdict::Dead => {
                 self.metrics.deaths.get_or_create(&label).inc();
@@ -514,7 +514,7 @@ impl Inner {
 
     /// A peer does not answer any more.
     pub(super) fn mark_dead(&self, slot: &Slot, peer: &Peer) {
-        if self.set_verdict(slot, peer, Verdict::Dead, "it answered no ping") {
+        if self.set_verdict(slot, peer, Verdict::Dead, "it did not respond to pings") {
             told_dead(peer);
         }
     }

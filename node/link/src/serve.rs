@@ -83,9 +83,9 @@ pub(super) async fn run(inner: Arc<Inner>, slot: Arc<Slot>, link: Arc<Link>) {
     }
     let end = end_of(&ended);
     let because = match end {
-        End::Stopped => "it said that it stops",
-        End::Reset => "its process has ended, and a later one answers in its place",
-        End::Lost => "the link to it is lost",
+        End::Stopped => "it announced its shutdown",
+        End::Reset => "its process exited, and a new process responds at its address",
+        End::Lost => "the connection to it was lost",
     };
     match Verdict::after(end, slot.dead.load(Ordering::Acquire)) {
         Verdict::Dead if end == End::Stopped => {
@@ -173,12 +173,12 @@ impl Watch {
                 Effect::Probe(number) => drop(link.connection.send_datagram(numbered(DATAGRAM_PROBE, number))),
                 Effect::SetVerdict(Verdict::Dead) => inner.mark_dead(slot, &link.peer),
                 Effect::SetVerdict(verdict) => {
-                    let heard = if verdict == Verdict::Up { "it is heard again" } else { "it is silent" };
+                    let heard = if verdict == Verdict::Up { "it is responding again" } else { "it is silent" };
                     inner.set_verdict(slot, &link.peer, verdict, heard);
                 }
                 Effect::Retire => slot.set_aside(link),
-                Effect::Close(Because::Dead) => link.connection.close(code::DEAD, b"no ping was answered"),
-                Effect::Close(Because::Retired) => link.connection.close(code::RETIRED, b"the link is out of use"),
+                Effect::Close(Because::Dead) => link.connection.close(code::DEAD, b"it did not respond to pings"),
+                Effect::Close(Because::Retired) => link.connection.close(code::RETIRED, b"the link is idle"),
             }
         }
         if link.aside.load(Ordering::Acquire) {
@@ -258,7 +258,11 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
     }
     let from = link.peer.id;
     let Some(lane) = Lane::from_byte(head[1]) else {
-        return inner.broken_stream(from, Lane::Control, &format!("it opened a stream of unknown lane {}", head[1]));
+        return inner.broken_stream(
+            from,
+            Lane::Control,
+            &format!("it opened a stream of unknown traffic class {}", head[1]),
+        );
     };
     let _ = send.set_priority(lane.priority());
     inner.clone().tasks.spawn_on(lane.workers(), "link lane served", async move {

@@ -112,7 +112,7 @@ impl Inner {
 fn old(start: Start, met: Start) -> Refusal {
     let (mine, known) = (start.generation, met.generation);
     Refusal::Old(match mine == known {
-        true => format!("another start {mine} of it was here before"),
-        false => format!("its start {known} was here before, this is start {mine}"),
+        true => format!("a different start with generation {mine} was seen before"),
+        false => format!("its generation {known} was seen before, but this is generation {mine}"),
     })
 }

@@ -257,7 +257,7 @@ async fn a_foreign_ca_is_refused_by_both() {
     let (a, b) = (node(&ours, 1, "n1").await, node(&theirs, 2, "n2").await);
     let error = a.links.dial(b.at()).await.expect_err("refused");
     assert!(
-        matches!(&error, LinkError::Refused(_, reason) if reason.starts_with("this node refuses its certificate (invalid peer certificate") && reason.contains("as tls.ca")),
+        matches!(&error, LinkError::Refused(_, reason) if reason.starts_with("this node rejects its certificate (invalid peer certificate") && reason.contains("set tls.ca")),
         "{error}"
     );
     assert!(a.links.peers().is_empty() && b.links.peers().is_empty());
@@ -268,7 +268,7 @@ async fn a_foreign_ca_is_refused_by_both() {
     assert_eq!(lock_reasons(&a), 1);
     // The other side says whose fault it is, too.
     let theirs: Vec<String> = b.links.inner.reasons.lock().iter().cloned().collect();
-    assert!(theirs.iter().all(|reason| reason.contains("it refuses this node's certificate")), "{theirs:?}");
+    assert!(theirs.iter().all(|reason| reason.contains("it rejects this node's certificate")), "{theirs:?}");
 }
 
 #[tokio::test]
@@ -317,7 +317,7 @@ async fn a_peer_without_a_link_is_told_with_the_reason() {
         }
     };
     let reason = tokio::time::timeout(TIMEOUT, missing).await.expect("it is told");
-    assert!(reason.contains("this node refuses its certificate"), "{reason}");
+    assert!(reason.contains("this node rejects its certificate"), "{reason}");
     assert_eq!(a.links.missing(Duration::from_secs(600)), []);
 }
 
@@ -338,7 +338,7 @@ async fn a_certificate_of_another_name_is_refused() {
     let a = node(&ca, 1, "n1").await;
     let liar = Raw::connect(&ca, "n2", me(3, "n3", 1), a.at()).await;
     let reason = liar.refused().await;
-    assert!(reason.contains("calls itself `n3`") && reason.contains("names `n2`"), "{reason}");
+    assert!(reason.contains("identifies as `n3`") && reason.contains("names `n2`"), "{reason}");
 }
 
 #[tokio::test]
@@ -352,7 +352,7 @@ async fn another_cluster_and_a_second_node_of_one_name_are_refused() {
     let namesake = Raw::connect(&ca, "n1", me(3, "n1", 1), a.at()).await;
     assert!(namesake.refused().await.contains("this node's own"));
     let namesake = Raw::connect(&ca, "n2", me(4, "n2", 1), a.at()).await;
-    assert!(namesake.refused().await.contains("which answers"));
+    assert!(namesake.refused().await.contains("which is running"));
     let namesake = node(&ca, 5, "n1").await;
     let refused = namesake.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, reason)) if reason.contains("two nodes")), "{refused:?}");
@@ -366,17 +366,17 @@ async fn another_cluster_and_a_second_node_of_one_name_are_refused() {
     alone.links.inner.refused_for_name("a copy says so");
     assert!(alone.links.inner.namesake.is_quiet());
     let copy = Raw::connect(&ca, "n3", me(1, "n3", 1), a.at()).await;
-    assert!(copy.refused().await.contains("copies of one data folder"));
+    assert!(copy.refused().await.contains("copies of one data directory"));
     // A copy of n2's folder under another name is refused, and makes the real n2 no old one. The first n2 here has been
     // asked meanwhile whether it lives, which only a node can answer.
     let real = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(real.accepted().await);
     let copy = Raw::connect(&ca, "n3", me(2, "n3", 5), a.at()).await;
-    assert!(copy.refused().await.contains("is that of node `n2`, which answers"));
+    assert!(copy.refused().await.contains("is that of node `n2`, which is running"));
     let again = Raw::connect(&ca, "n2", Me { cluster: 0, ..me(2, "n2", 1) }, a.at()).await;
     assert!(again.accepted().await);
     let old = Raw::connect(&ca, "n2", me(2, "n2", 0), a.at()).await;
-    assert!(old.refused().await.contains("its start 1 was here before, this is start 0"));
+    assert!(old.refused().await.contains("its generation 1 was seen before, but this is generation 0"));
 }
 
 #[tokio::test]
@@ -392,9 +392,9 @@ async fn an_old_copy_of_a_folder_is_refused_and_told() {
     a.links.remember([(NodeId(2), Start { generation: Generation(3), id: 30 })].into(), keep);
     assert_eq!(keeping.recv().await.expect("kept")[&NodeId(2)].id, 30);
     let before = Raw::connect(&ca, "n2", of(2, 20), a.at()).await;
-    assert!(before.refused().await.contains("its start 3 was here before, this is start 2"));
+    assert!(before.refused().await.contains("its generation 3 was seen before, but this is generation 2"));
     let beside = Raw::connect(&ca, "n2", of(3, 31), a.at()).await;
-    assert!(beside.refused().await.contains("another start 3 of it was here before"));
+    assert!(beside.refused().await.contains("a different start with generation 3 was seen before"));
     let same = Raw::connect(&ca, "n2", of(3, 30), a.at()).await;
     assert!(same.accepted().await);
     let newer = Raw::connect(&ca, "n2", of(4, 40), a.at()).await;
@@ -403,12 +403,12 @@ async fn an_old_copy_of_a_folder_is_refused_and_told() {
     assert_eq!(keeping.try_recv().expect("kept")[&NodeId(2)].generation, Generation(4));
     // What the registry says ends a link that is there.
     a.links.met([(NodeId(2), Start { generation: Generation(5), id: 50 })]);
-    assert!(newer.refused().await.contains("its start 5 was here before"));
+    assert!(newer.refused().await.contains("its generation 5 was seen before"));
     let copy = started(&ca, of(4, 41), 0).await.expect("links start");
     let refused = copy.links.dial(a.at()).await;
     assert!(matches!(&refused, Err(LinkError::Refused(_, why)) if why.contains("start 5")), "{refused:?}");
     let told = tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("it knows that its start is over");
-    assert!(told.contains("its start 5 was here before, this is start 4"), "{told}");
+    assert!(told.contains("its generation 5 was seen before, but this is generation 4"), "{told}");
 }
 
 #[tokio::test]

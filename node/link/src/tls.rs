@@ -55,9 +55,8 @@ pub(super) fn settings(
         let name = &credentials.name;
         return Err(bad(format!("the certificate names the node `{name}`, but this node's name is `{}`", me.name)));
     }
-    weft_tls::verify(&credentials.chain, &credentials.roots, &provider, time.current_time()).map_err(|error| {
-        bad(format!("the certificate of `{}` is not good under the CA's: {error}", credentials.name))
-    })?;
+    weft_tls::verify(&credentials.chain, &credentials.roots, &provider, time.current_time())
+        .map_err(|error| bad(format!("the certificate of `{}` is not valid for the CA: {error}", credentials.name)))?;
     let transport = Arc::new(transport(config)?);
 
     let mut server = weft_tls::server(host, &credentials, Clients::Certified, &[ALPN]).map_err(bad)?;

@@ -62,7 +62,7 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                tracing::warn!(%error, "tripwires cannot be accepted");
+                tracing::warn!(%error, "cannot accept TCP liveness connections");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }

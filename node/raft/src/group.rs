@@ -340,10 +340,10 @@ impl RaftReplica {
         self.inner.stopped.cancel();
         self.inner.serving.close();
         if timeout(SERVED_TIMEOUT, self.inner.serving.wait()).await.is_err() {
-            tracing::info!(group = %self.inner.id, "stops while requests of peers are served");
+            tracing::info!(group = %self.inner.id, "stopping the replica while peer requests are in progress");
         }
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(group = %self.inner.id, %error, "the replica did not stop in order");
+            tracing::warn!(group = %self.inner.id, %error, "the replica did not shut down gracefully");
         }
         self.withdraw();
         self.stir();
@@ -414,10 +414,10 @@ impl RaftReplica {
         self.inner.stopped.cancel();
         match state {
             Err(Fatal::Panicked) => {
-                host.abort(&format!("the replica {} of {} failed a check", self.inner.replica, self.inner.id))
+                host.abort(&format!("replica {} of {} failed an integrity check", self.inner.replica, self.inner.id))
             }
             Err(error) => self.fence(&error.to_string()),
-            Ok(()) => self.fence("its core ended"),
+            Ok(()) => self.fence("its Raft task exited"),
         }
     }
 

@@ -171,12 +171,12 @@ impl RaftGroups {
     pub async fn recover(&self, found: RecoveredGroup) {
         let id = found.group;
         if let Some(reason) = found.fenced {
-            tracing::error!(group = %id, %reason, "the replica is fenced: its data failed a check");
+            tracing::error!(group = %id, %reason, "the replica is fenced: its data failed an integrity check");
             return self.0.fenced.insert(id, reason);
         }
         let started = match self.0.storage.log(id) {
             Some(log) => self.start(id, log, found.checkpoint).await.map(drop),
-            None => Err(io::Error::other("its log is not there")),
+            None => Err(io::Error::other("its log is missing")),
         };
         if let Err(error) = started {
             tracing::error!(group = %id, %error, "the replica is fenced: it cannot be started from its data");
@@ -191,7 +191,9 @@ impl RaftGroups {
     pub async fn create(&self, id: RaftGroup, replica: u64) -> io::Result<RaftReplica> {
         let log = match self.0.storage.log(id) {
             Some(log) if log.replica() == replica => log,
-            Some(log) => return Err(io::Error::other(format!("{id} is here as r{}, not r{replica}", log.replica()))),
+            Some(log) => {
+                return Err(io::Error::other(format!("{id} is on this node as r{}, not r{replica}", log.replica())));
+            }
             None => self.0.storage.create_group(id, replica).await?,
         };
         self.start(id, log, None).await
@@ -211,7 +213,7 @@ impl RaftGroups {
     /// Takes a replica out of use whose data failed a check while it ran; its data stays, for a person to look at,
     /// until another replica takes its place.
     pub async fn fence(&self, id: RaftGroup, reason: String) {
-        tracing::error!(group = %id, reason, "the replica is fenced: its data failed a check");
+        tracing::error!(group = %id, reason, "the replica is fenced: its data failed an integrity check");
         self.take_out(id).await;
         self.0.storage.fence(id, &reason);
         self.0.fenced.insert(id, reason);
@@ -239,7 +241,7 @@ impl RaftGroups {
     pub async fn stop(&self) {
         let stopped = self.all().into_iter().map(|group| async move { group.stop().await });
         if timeout(STOP_TIMEOUT, futures::future::join_all(stopped)).await.is_err() {
-            tracing::warn!("replicas did not stop in time");
+            tracing::warn!("timed out waiting for replicas to stop");
         }
     }
 

@@ -1,5 +1,7 @@
-//! Raft: many groups on one node. openraft is named in this crate only; the rest of the house sees groups, proposals,
-//! positions and leaderships. What the groups are for is told by whoever implements `Machines`.
+//! Runs many Raft groups on one node.
+//!
+//! This is the only crate that depends on openraft. Other crates see groups, proposals, log positions and leadership, and supply the
+//! state machines by implementing `Machines`.
 
 use std::io;
 
@@ -103,7 +105,7 @@ pub enum ProposeError {
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
     /// Proposed, but leadership was lost before it was known to be committed: it may or may not be.
-    #[error("leadership was lost before the commit was known")]
+    #[error("leadership was lost before the commit was confirmed")]
     Unknown,
     /// The group is stopped or fenced here.
     #[error("the group is stopped: {0}")]

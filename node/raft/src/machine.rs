@@ -96,7 +96,7 @@ impl Machine {
     async fn write(&self, write: Write) {
         let alone = self.0.writing.clone().lock_owned().await;
         let shared = self.0.clone();
-        self.0.tasks.spawn("write what is applied", async move {
+        self.0.tasks.spawn("cannot write applied entries", async move {
             written(&shared, write).await;
             drop(alone);
         });
@@ -146,7 +146,7 @@ async fn written(shared: &Shared, mut write: Write) {
             Err(error) if weft_storage::is_full(&error) => {
                 pause.get_or_insert_with(|| Pause::begin(shared, &error));
             }
-            Err(error) => shared.host.abort(&format!("write what is applied: {error}")),
+            Err(error) => shared.host.abort(&format!("cannot write applied entries: {error}")),
         }
         tokio::select! {
             biased;
@@ -164,7 +164,7 @@ struct Pause<'a>(&'a Shared);
 impl<'a> Pause<'a> {
     fn begin(shared: &'a Shared, error: &io::Error) -> Pause<'a> {
         let lack = weft_storage::lack(error);
-        tracing::error!(%error, lack, "a replica waits before it applies more");
+        tracing::error!(%error, lack, "a replica has paused applying entries");
         shared.paused.send_replace(true);
         shared.metrics.paused_groups.inc();
         Pause(shared)

@@ -59,27 +59,55 @@ impl Metrics {
     /// Registers all metrics.
     pub fn register(&self, registry: &mut Registry) {
         let counters = [
-            ("weft_raft_accept_timeouts", "1 if not all peers accepted this start in time.", &self.accept_timeouts),
-            ("weft_raft_elections", "Terms in which a replica stood for election.", &self.elections),
-            ("weft_raft_leader_changes", "New leaders that replicas learned of.", &self.leader_changes),
-            ("weft_raft_proposals", "Commands proposed.", &self.proposals),
-            ("weft_raft_snapshots_sent", "Snapshots that peers took from this node.", &self.snapshots_sent),
-            ("weft_raft_snapshots_installed", "Snapshots that replaced a state.", &self.snapshots_installed),
+            (
+                "weft_raft_accept_timeouts",
+                "1 if raft.accept_timeout expired before all peers accepted this node's start, otherwise 0",
+                &self.accept_timeouts,
+            ),
+            (
+                "weft_raft_elections",
+                "Number of Raft terms in which a replica on this node stood for election",
+                &self.elections,
+            ),
+            (
+                "weft_raft_leader_changes",
+                "Number of leader changes seen by replicas on this node",
+                &self.leader_changes,
+            ),
+            ("weft_raft_proposals", "Number of Raft commands proposed on this node", &self.proposals),
+            ("weft_raft_snapshots_sent", "Number of Raft snapshots sent to peers", &self.snapshots_sent),
+            (
+                "weft_raft_snapshots_installed",
+                "Number of Raft snapshots installed on this node",
+                &self.snapshots_installed,
+            ),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
         }
         let seconds = self.propose_seconds.clone();
-        registry.register("weft_raft_propose_seconds", "Seconds from a proposal to its end.", seconds);
+        registry.register("weft_raft_propose_seconds", "Seconds from a Raft proposal to its result", seconds);
         let fenced = self.fenced_groups.clone();
-        registry.register("weft_raft_fenced_groups", "Groups whose replica here may not be used.", fenced);
+        registry.register(
+            "weft_raft_fenced_groups",
+            "Number of Raft groups whose replica on this node is fenced after a failure",
+            fenced,
+        );
         let paused = self.paused_groups.clone();
-        registry.register("weft_raft_paused_groups", "Groups whose replica here waits for room on the disk.", paused);
-        registry.register("weft_raft_groups_led", "Groups that this node leads.", self.groups_led.clone());
+        registry.register(
+            "weft_raft_paused_groups",
+            "Number of Raft groups whose replica on this node is waiting for disk space",
+            paused,
+        );
+        registry.register(
+            "weft_raft_groups_led",
+            "Number of Raft groups that this node leads",
+            self.groups_led.clone(),
+        );
         let quiescent = self.quiescent_groups.clone();
         registry.register(
             "weft_raft_quiescent_groups",
-            "Groups whose replica here sleeps: nothing happens in them.",
+            "Number of Raft groups whose replica on this node is quiescent (idle)",
             quiescent,
         );
     }

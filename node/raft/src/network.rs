@@ -67,7 +67,7 @@ impl RaftLane {
     /// Sends an encoded `RaftRequest`. A refusal is an error, too.
     pub(super) async fn request(&self, to: NodeId, body: Parts, timeout: Duration) -> Result<Response, Failure> {
         if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
-            return Err(RPCError::Unreachable(Unreachable::from_string("this node does not take part yet")));
+            return Err(RPCError::Unreachable(Unreachable::from_string("this node is not participating in Raft yet")));
         }
         let answer = self.links.request(to, Lane::Raft, body, timeout).await.map_err(|error| match error {
             LinkError::NotSent(_) | LinkError::Refused(..) => RPCError::Unreachable(Unreachable::new(&error)),
@@ -147,7 +147,7 @@ impl Client {
         let parts = convert::append_to_parts(&envelope, &request);
         let response = match self.network.lane.request(self.node, parts, timeout).await? {
             Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
-            _ => return Err(unexpected("the answer is not one to an append")),
+            _ => return Err(unexpected("unexpected response to an append request")),
         };
         let sent = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
         let matched = match &response {
@@ -170,7 +170,7 @@ impl Client {
         match self.ask(Request::Transfer(convert::transfer_to_wire(request)), timeout).await? {
             Response::Transfer(response) if response.accepted => Ok(()),
             Response::Transfer(response) => Err(unexpected(&response.reason)),
-            _ => Err(unexpected("the answer is not one to a transfer")),
+            _ => Err(unexpected("unexpected response to a transfer request")),
         }
     }
 
@@ -178,7 +178,7 @@ impl Client {
     pub(super) async fn fsynced(&self, entry: &LogId, timeout: Duration) -> Result<Vec<NodeId>, Failure> {
         match self.ask(Request::Fsynced(convert::log_id_to_wire(entry)), timeout).await? {
             Response::Fsynced(answer) => Ok(answer.nodes.into_iter().map(NodeId).collect()),
-            _ => Err(unexpected("the answer is not one to who has an entry")),
+            _ => Err(unexpected("unexpected response to a log probe")),
         }
     }
 
@@ -193,7 +193,7 @@ impl Client {
 
 fn decode(answer: Bytes) -> Result<Response, Failure> {
     let response = wire::RaftResponse::decode(answer).map_err(|error| unexpected(&error.to_string()))?;
-    response.response.ok_or_else(|| unexpected("an empty answer"))
+    response.response.ok_or_else(|| unexpected("empty response"))
 }
 
 fn invalid(error: std::io::Error) -> Failure {
@@ -236,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
         match self.ask(Request::Vote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
             Response::Vote(response) => convert::voted_from_wire(response).map_err(invalid),
-            _ => Err(unexpected("the answer is not one to a vote")),
+            _ => Err(unexpected("unexpected response to a vote request")),
         }
     }
 
@@ -247,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
         match self.ask(Request::PreVote(convert::vote_request_to_wire(&request)), option.soft_ttl()).await? {
             Response::Vote(response) => convert::voted_from_wire(response).map_err(invalid),
-            _ => Err(unexpected("the answer is not one to a pre-vote")),
+            _ => Err(unexpected("unexpected response to a pre-vote request")),
         }
     }
 
@@ -259,7 +259,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if snapshot.snapshot.is_marker() {
-            let full = std::io::Error::other("this node's disk is full: the snapshot waits for room");
+            let full = std::io::Error::other("this node's disk is full; the snapshot is waiting for free space");
             return Err(StreamingError::Unreachable(Unreachable::new(&full)));
         }
         let request = wire::SnapshotRequest {
@@ -278,7 +278,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 self.network.metrics.snapshots_sent.inc();
                 Ok(SnapshotResponse::new(convert::vote_from_wire(response.vote).map_err(invalid)?))
             }
-            _ => Err(unexpected("the answer is not one to a snapshot").into()),
+            _ => Err(unexpected("unexpected response to a snapshot request").into()),
         }
     }
 }

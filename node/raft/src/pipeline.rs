@@ -26,8 +26,8 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
             drop(held);
             match response {
                 // It may have overtaken the one before, on a new link. openraft would take that for a follower that has lost entries.
-                AppendEntriesResponse::Conflict if follows => Err(unexpected("an append came before its turn")),
-                AppendEntriesResponse::PartialSuccess(_) => Err(unexpected("a part of an append was taken")),
+                AppendEntriesResponse::Conflict if follows => Err(unexpected("an append arrived out of order")),
+                AppendEntriesResponse::PartialSuccess(_) => Err(unexpected("an append was only partly accepted")),
                 response => Ok(response.into_stream_result(prev, last.or(prev))),
             }
         }

@@ -19,7 +19,7 @@ use weft_storage::LogState;
 
 /// Serves one request. `Err` is a frame that no node of ours sends.
 pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<Parts, String> {
-    let request = wire::RaftRequest::decode(body).map_err(|error| format!("a bad raft frame: {error}"))?;
+    let request = wire::RaftRequest::decode(body).map_err(|error| format!("invalid raft frame: {error}"))?;
     groups.0.lane.opened().await;
     let response = match serve(groups, from, request).await {
         Ok(response) => response,
@@ -33,15 +33,15 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         return Ok(Response::Quiesced(quiescence::serve(groups, from, quiet)));
     }
     let id = RaftGroup(request.group);
-    let group = groups.get(id).ok_or_else(|| format!("{id} is not here"))?;
+    let group = groups.get(id).ok_or_else(|| format!("{id} has no replica on this node"))?;
     if group.replica().0 != request.to {
-        return Err(format!("{id} is here as {}, not as r{}", group.replica(), request.to));
+        return Err(format!("{id} is on this node as {}, not as r{}", group.replica(), request.to));
     }
     if let Some(reason) = groups.forgetful(id) {
-        return Err(format!("{id} lacks entries here: {reason}"));
+        return Err(format!("{id} is missing entries on this node: {reason}"));
     }
     // Held until the answer: a replica stops once what it serves is done, and serves nothing new from then on.
-    let _served = group.serves().ok_or_else(|| format!("{id} stops here"))?;
+    let _served = group.serves().ok_or_else(|| format!("{id} is stopping on this node"))?;
     let raft = &group.inner.raft;
     let text = |error: &dyn std::fmt::Display| error.to_string();
     match request.request.ok_or("an empty raft request")? {
@@ -49,7 +49,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             let append = convert::append_from_wire(append).map_err(|e| text(&e))?;
             if group.paused() && !append.entries.is_empty() && groups.0.storage.cramped() {
                 // What cannot be applied cannot be purged either, and would take the journal from all other groups.
-                return Err(format!("{id} takes no more here: the disk is full"));
+                return Err(format!("{id} cannot accept entries on this node: the disk is full"));
             }
             let term = append.vote.leader_id.term;
             if let Some(acked) = request.acked {
@@ -126,9 +126,9 @@ fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked:
     }
     let ends = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
     let reason =
-        format!("its log {ends}, but it has acknowledged entries up to {acked}: a part of its data folder is lost");
+        format!("its log {ends}, but it has acknowledged entries up to {acked}: part of its data directory is lost");
     groups.note_forgetful(id, reason.clone());
-    Err(format!("{id} lacks entries here: {reason}"))
+    Err(format!("{id} is missing entries on this node: {reason}"))
 }
 
 /// A leader that contradicts what is committed here leads by the votes of replicas that have forgotten what they
@@ -156,9 +156,9 @@ fn agrees<'a>(
             let id = group.id();
             tracing::error!(
                 group = %id, epoch, %at, %committed,
-                "the leader contradicts what is committed here: nothing is taken from it"
+                "the leader contradicts entries committed on this node; rejecting its entries"
             );
-            return Err(format!("{id}: entry {at} contradicts what is committed here up to {committed}"));
+            return Err(format!("{id}: entry {at} contradicts the log committed on this node up to {committed}"));
         }
     }
     Ok(())

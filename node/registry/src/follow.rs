@@ -1,5 +1,5 @@
-//! The registry's watch: nodes without a replica follow its log from one that has it, in order. Edge nodes follow any other node, also
-//! one that follows itself, and are told of the members and of owners, too.
+//! The registry watch. Nodes without a replica follow the log, in order, from a node that has one. Edge nodes can follow any node, even
+//! another follower, and also receive members and shard leaders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long this node's replica may know no leader before the node follows a member: elections are over sooner.
 const UNLED_MAX: Duration = Duration::from_secs(2);
 
-/// Serves one follower until the stream or the node ends, or this node has nothing new to tell. `first`: its `WatchRequest`.
+/// Serves one follower until the stream ends, the node shuts down, or this node's copy stops advancing. `first` is the `WatchRequest`.
 pub async fn serve_watch(registry: &RegistryHandle, from: NodeId, first: Bytes, stream: LinkStream) {
     let Ok(request) = WatchRequest::decode(first) else { return };
     if registry.inner.links.me().edge {
@@ -95,8 +95,8 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
     }
 }
 
-/// Follows a member while this node has no replica of its own, or one that knows no leader: nobody else tells a replica that
-/// it was taken out of its group while its node was away. `owners` hear what an edge node is told of them.
+/// Follows a member while this node has no replica, or one without a leader. This is the only way for a replica to learn that it was
+/// removed while its node was down. On an edge node, it also updates `owners`.
 pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
     let is_edge = registry.inner.links.me().edge;
     let (mut failed, mut turn) = (false, 0);
@@ -220,7 +220,7 @@ async fn follow_stream(
                 // An older one is from a member that is behind: another will do better.
                 Ok(_) => return Ok(()),
                 Err(error) => {
-                    tracing::error!(%error, "a member sent a registry that cannot be");
+                    tracing::error!(%error, "a member sent an invalid registry state");
                     return Ok(());
                 }
             },

@@ -1,5 +1,7 @@
-//! The registry on this node: proposes its commands, follows its log, and publishes the one view that
-//! all others read.
+//! The registry: the cluster's metadata store.
+//!
+//! [`RegistryHandle`] proposes commands and reads the state from any node. A node either holds a replica of the registry or follows the
+//! log of one. This crate combines that state with membership and shard leadership into the `ClusterView` that all other crates read.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,15 +36,15 @@ pub use view::compose;
 
 use responses::Answers;
 
-/// Why a node cannot be part of a cluster that runs at a level which it does not know.
+/// Returns the error message for a cluster whose feature level this node does not support.
 pub fn outgrown(level: u32, known: u32) -> String {
     format!(
-        "the cluster runs at feature level {level}, and this version of weft knows levels up to {known}: start a newer version; \
-         after `weft cluster upgrade finalize` there is no way back to an older one"
+        "the cluster runs at feature level {level}, but this version of weft supports levels up to {known}; start a newer version (a \
+         downgrade is not possible after `weft cluster upgrade finalize`)"
     )
 }
 
-/// The registry, from any node. Cheap to clone.
+/// Access to the registry from any node. Cheap to clone.
 #[derive(Clone)]
 pub struct RegistryHandle {
     inner: Arc<Inner>,
@@ -78,8 +80,8 @@ struct Inner {
 }
 
 impl RegistryHandle {
-    /// `placed`: this node is part of no cluster yet, and so in no wrong one. `enforces_access`: `access.mode`. `audit_topic`:
-    /// `access.audit_topic`.
+    /// Creates the handle. `placed` is true if this node has no cluster yet, and so cannot be in the wrong one. `enforces_access` and
+    /// `audit_topic` come from `access.mode` and `access.audit_topic`.
     pub fn new(
         links: Links,
         me: NodeId,
@@ -112,11 +114,12 @@ impl RegistryHandle {
         }
     }
 
-    /// Runs a command of `caller` at the leader, through failover, until it has an outcome or `timeout` is over.
+    /// Runs a command at the leader, retrying through failovers until it has a result or `timeout` expires.
     ///
     /// # Errors
-    /// The command's own refusal; `NO_OWNER` if no leader took it in time; `OUTCOME_UNKNOWN` if one took it, and was lost
-    /// until `timeout` was over.
+    ///
+    /// The command's own error, `NO_OWNER` if no leader accepted it, or `OUTCOME_UNKNOWN` if a leader accepted it and was lost until
+    /// the timeout.
     pub async fn propose(
         &self,
         caller: &Caller,
@@ -135,15 +138,16 @@ impl RegistryHandle {
         self.inner.links.me().level_max
     }
 
-    /// This node as the one that asks.
+    /// Returns this node's identity as a caller.
     pub fn own(&self) -> Caller {
         Caller::node(&self.inner.links.me().name)
     }
 
-    /// A linearizable read: the state here, at least as new as all that was committed before the call.
+    /// Performs a linearizable read: the state includes all commits before the call.
     ///
     /// # Errors
-    /// `NO_OWNER` if no leader with a majority answered in time.
+    ///
+    /// `NO_OWNER` if no leader with a quorum responded before the timeout.
     pub async fn read(&self, timeout: Duration) -> Result<Arc<State>, v1::Error> {
         let deadline = Instant::now() + timeout;
         let index = propose::read_index(self, deadline).await?;
@@ -160,7 +164,7 @@ impl RegistryHandle {
         self.inner.view.subscribe()
     }
 
-    /// Waits until this node has a record of its present start in the registry, and has the registry: it may serve.
+    /// Waits until this node has the registry and its current start is recorded there. It may then serve clients.
     pub async fn ready(&self) {
         let (me, generation) = (self.inner.me, self.inner.generation);
         let known =
@@ -170,16 +174,17 @@ impl RegistryHandle {
         let _ = view.wait_for(|view| known(&view.registry)).await;
     }
 
-    /// Has everybody look again at who may do what once this time has come: a caller's proof ends then.
+    /// Schedules a recheck of permissions at `time`, when a caller's credential expires.
     pub fn look_again_at(&self, time: Millis) {
         self.inner.ends.send_if_modified(|ends| ends.insert(time));
     }
 
-    /// Whether this node has come to know its cluster since its start. Until then it answers no questions about it:
-    /// what it has on its disk may be old, and whom it has met may not be all.
+    /// Checks that this node has caught up with its cluster since it started. Until then it serves no cluster queries, because its data
+    /// may be stale and its member list incomplete.
     ///
     /// # Errors
-    /// `NOT_READY`, with what it waits for.
+    ///
+    /// `NOT_READY`, with what the node is waiting for.
     pub fn settled(&self) -> Result<(), v1::Error> {
         match &*self.inner.awaited.borrow() {
             None => Ok(()),
@@ -187,17 +192,17 @@ impl RegistryHandle {
         }
     }
 
-    /// Whether it is known that this node's data folder is of the cluster that its seeds lead to.
+    /// Returns whether the data directory is known to belong to the cluster that the seeds lead to.
     pub fn is_placed(&self) -> bool {
         *self.inner.placed.borrow()
     }
 
-    /// Notes that it is, or that nobody can tell.
+    /// Records that the data directory belongs to that cluster, or that this cannot be determined.
     pub fn place(&self) {
         self.inner.placed.send_replace(true);
     }
 
-    /// Notes what this node waits for, if it still does.
+    /// Records what this node is waiting for, if it has not caught up yet.
     pub fn waits_for(&self, what: impl Into<String>) {
         self.inner.awaited.send_if_modified(|awaited| {
             awaited.as_mut().is_some_and(|awaited| {
@@ -212,7 +217,7 @@ impl RegistryHandle {
         self.inner.state.borrow().clone()
     }
 
-    /// The same, published on change.
+    /// Returns the newest state, published on change.
     pub fn states(&self) -> watch::Receiver<Arc<State>> {
         self.inner.state.subscribe()
     }
@@ -232,19 +237,19 @@ impl RegistryHandle {
         self.inner.group.borrow().as_ref().is_some_and(|group| group.leadership().borrow().acting)
     }
 
-    /// Who leads, if known.
+    /// Returns the registry leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         let group = self.inner.group.borrow().clone();
         let led = group.and_then(|group| group.leadership().borrow().leader);
         led.or(*self.inner.leader.borrow())
     }
 
-    /// Notes who is said to lead.
+    /// Records a hint about the current leader.
     pub fn hint(&self, leader: Option<NodeId>) {
         self.inner.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
     }
 
-    /// Whom this node follows, published on change.
+    /// Returns the node that this node follows, published on change.
     pub fn source(&self) -> watch::Receiver<(Option<NodeId>, Instant)> {
         self.inner.source.subscribe()
     }
@@ -254,7 +259,7 @@ impl RegistryHandle {
         self.inner.followers.lock().iter().copied().collect()
     }
 
-    /// Publishes a state if it is newer than what is known. `entries`: those since the last, if none is left out.
+    /// Publishes a state if it is newer than the current one. `entries` are the entries since the last state, if complete.
     pub fn publish(&self, state: &State, entries: Vec<WatchEntry>) {
         self.inner.state.send_if_modified(|known| {
             if state.applied() <= known.applied() {

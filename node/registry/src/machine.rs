@@ -1,4 +1,4 @@
-//! The registry's state machine: `weft_cluster::registry::State`, kept in checkpoints and published on every run.
+//! The registry's state machine: `weft_cluster::registry::State`, saved in checkpoints and published after each run of entries.
 
 use parking_lot::Mutex;
 use std::io;
@@ -21,7 +21,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("registry: {error}"))
 }
 
-/// What checkpoints need of the replica.
+/// The parts of the replica that checkpoints need.
 pub struct CheckpointContext {
     inner: Mutex<Inner>,
     group: OnceLock<RaftReplica>,
@@ -89,7 +89,7 @@ impl RegistryReplica {
             inner.membership = checkpoint.membership.unwrap_or_default().encode_to_vec().into();
             inner.frozen = Some(at);
             if inner.state.applied() != Some(at) {
-                return Err(invalid("the checkpoint is not of the position it is filed under"));
+                return Err(invalid("the checkpoint does not match its recorded position"));
             }
             registry.publish(&inner.state, Vec::new());
         }
@@ -146,7 +146,7 @@ impl StateMachine for RegistryReplica {
     fn snapshot(&self) -> BoxFuture<'static, io::Result<PinnedSnapshot>> {
         let state = self.kept.with(|inner| inner.state.clone());
         Box::pin(async move {
-            let at = state.applied().ok_or_else(|| invalid("nothing to take a snapshot of"))?;
+            let at = state.applied().ok_or_else(|| invalid("there is no state to snapshot"))?;
             let manifest = Manifest { bytes: state.to_proto().encode_to_vec().into() };
             Ok((at, manifest, Box::new(()) as Box<dyn Send + Sync>))
         })
@@ -163,7 +163,7 @@ impl StateMachine for RegistryReplica {
             let state = RegistryState::decode(manifest.bytes).map_err(invalid)?;
             let state = State::from_proto(state).map_err(invalid)?;
             if state.applied() != Some(at) {
-                return Err(invalid("the snapshot is not of the position that its sender names"));
+                return Err(invalid("the snapshot does not match the position that its sender specified"));
             }
             Ok(ReceivedSnapshot { state, membership })
         })

@@ -23,7 +23,7 @@ impl ShardOwners {
         self.map.subscribe()
     }
 
-    /// Takes in what owners say; an older epoch than the one known is ignored.
+    /// Records leader announcements, ignoring any with an older epoch than the known one.
     pub fn learn(&self, owned: impl IntoIterator<Item = (ShardId, Owner)>) {
         self.map.send_if_modified(|map| {
             let newer: OwnerMap = owned
@@ -38,7 +38,7 @@ impl ShardOwners {
         });
     }
 
-    /// Takes in a peer's notice.
+    /// Records a peer's announcement.
     pub fn notice(&self, from: NodeId, notice: &OwnedNotice) {
         // A node speaks for itself only.
         let said = notice.owned.iter().filter(|owned| owned.owner == from.0);

@@ -1,4 +1,4 @@
-//! Commands and read points: at the leader, wherever it is, through failover.
+//! Routes commands and linearizable reads to the registry leader, through failovers.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub(super) async fn propose(
         }
         let over = Instant::now() + RETRY_AFTER >= deadline;
         if unknown && (over || !repeatable && command.id == 0) {
-            return Err(error(ErrorCode::OutcomeUnknown, "the registry's leader was lost before it answered"));
+            return Err(error(ErrorCode::OutcomeUnknown, "the registry leader was lost before it responded"));
         }
         if over {
             return Err(error(ErrorCode::NoOwner, "the registry has no leader that this node can reach"));
@@ -105,10 +105,11 @@ pub(super) async fn propose(
     }
 }
 
-/// Proposes at this node, on behalf of a peer. The outcome may be a refusal.
+/// Proposes a command on behalf of a peer. The outcome may be a rejection.
 ///
 /// # Errors
-/// `NOT_OWNER`, `OUTCOME_UNKNOWN`.
+///
+/// `NOT_OWNER` or `OUTCOME_UNKNOWN`.
 pub async fn serve(
     registry: &RegistryHandle,
     caller: &Caller,
@@ -122,10 +123,11 @@ pub async fn serve(
     }
 }
 
-/// The read point of this node, on behalf of a peer.
+/// Returns this node's read point for a peer.
 ///
 /// # Errors
-/// `NOT_OWNER`: it does not lead, or has no majority.
+///
+/// `NOT_OWNER` if this node does not lead the registry or has no quorum.
 pub async fn serve_read_index(registry: &RegistryHandle) -> Result<u64, v1::Error> {
     read_index_here(registry).await.ok_or_else(|| led_elsewhere(registry))
 }

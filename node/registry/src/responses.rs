@@ -1,4 +1,4 @@
-//! What followers of the registry are sent: encoded once, however many follow.
+//! Responses to registry followers, encoded once for all of them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Composes the one view that all others read: registry, members, link verdicts, owners, and which tokens have ended by now.
+//! Builds the `ClusterView` from the registry, members, peer statuses, shard leaders and token expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

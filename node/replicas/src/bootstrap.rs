@@ -1,4 +1,4 @@
-//! How a node becomes part of a cluster: founds it with all the expected empty nodes, or joins.
+//! Bootstraps a cluster with the expected number of empty nodes, or joins an existing one.
 //!
 //! The founder writes group 0's first membership to its journal before it takes a cluster id, and takes the id
 //! before it tells anybody. So after a crash at any point it either forgets a cluster that nobody knows of,
@@ -49,13 +49,13 @@ pub(super) async fn run(context: Arc<Context>) {
         reason = left_behind(&context) => reason,
         reason = astray(&context) => reason,
         reason = context.links.doubled() => format!(
-            "another node has the name or the folder of `{}`, and answers ({reason}): stop one of the two, or give this one its own \
-             (node.name, with a certificate for it and an empty folder)",
+            "another running node has the name or the data directory of `{}` ({reason}); stop one of the two, or give this one its own \
+             node.name, a certificate for that name and an empty data directory",
             context.record.name
         ),
         reason = context.links.outdated() => format!(
-            "NODE_REFUSED: the data folder of `{}` is an old copy ({reason}): it lacks what the node has acknowledged since. Start \
-             `{}` with an empty folder; its replicas come back under new ids, filled by the others",
+            "NODE_REFUSED: the data directory of `{}` is an old copy ({reason}) and lacks writes that the node has acknowledged. Start \
+             `{}` with an empty data directory; its replicas are rebuilt from other nodes under new IDs",
             context.record.name, context.record.name
         ),
     };
@@ -86,7 +86,7 @@ async fn take_part(context: &Context) -> Infallible {
         biased;
         _ = all_accept => {}
         () = time_is_over => {
-            tracing::info!("not all peers have answered within raft.accept_timeout; the replicas go on without them");
+            tracing::info!("not all peers responded within raft.accept_timeout; starting the replicas without them");
             context.groups.metrics().accept_timeouts.inc();
         }
     }
@@ -105,8 +105,8 @@ async fn astray(context: &Arc<Context>) -> String {
         if let Some(other) = context.links.foreign().filter(|_| !met) {
             let name = &context.record.name;
             return format!(
-                "NODE_REFUSED: the data folder of `{name}` is of cluster {cluster:016x}, and no node of that one answers, but one of \
-                 another ({other}). Start `{name}` with its own folder, or with an empty one, and it joins the others; or correct \
+                "NODE_REFUSED: the data directory of `{name}` belongs to cluster {cluster:016x}, but only a node of another cluster \
+                 responds ({other}). Start `{name}` with its own data directory, or with an empty one to join that cluster, or correct \
                  node.seeds"
             );
         }
@@ -134,8 +134,12 @@ async fn left_behind(context: &Context) -> String {
 async fn become_member(context: &Arc<Context>) -> v1::Error {
     let mut since = None;
     while let Err(problem) = begin(context).await {
-        grumble(*since.get_or_insert_with(Instant::now), "cannot become part of a cluster yet", &problem.to_string());
-        context.registry.waits_for(format!("this node cannot become part of a cluster yet: {problem}"));
+        grumble(
+            *since.get_or_insert_with(Instant::now),
+            "cannot join or bootstrap a cluster yet",
+            &problem.to_string(),
+        );
+        context.registry.waits_for(format!("this node cannot join or bootstrap a cluster yet: {problem}"));
         sleep(ROUND_AFTER * 4).await;
     }
     if let Err(refused) = register(context).await {
@@ -156,11 +160,11 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
         () = edges::stay_known(context), if is_edge => false,
     };
     if is_removed && is_edge && context.registry.state().node_by_name(name).is_some() {
-        let message = format!("another node has come under the name of `{name}`: this one stops");
+        let message = format!("another node has joined with the name `{name}`; this node is shutting down");
         return error(ErrorCode::NodeRefused, message);
     }
     if is_removed {
-        tracing::info!(name, "was removed from the cluster: it stops");
+        tracing::info!(name, "this node was removed from the cluster; shutting down");
         context.tasks.retire();
     }
     std::future::pending().await
@@ -185,7 +189,7 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
     if let Some(group) = context.groups.get(RaftGroup::REGISTRY).filter(|group| !group.replicas().is_empty()) {
         // Its founding was cut short before anybody was told.
         let voters = group.replicas();
-        tracing::info!(voters = voters.len(), "goes on with a founding that was cut short");
+        tracing::info!(voters = voters.len(), "resuming an interrupted bootstrap");
         return finish_founding(context, context.host.random_id()).await;
     }
     let mut last = 0;
@@ -210,18 +214,18 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
         let expected = if context.record.edge { 0 } else { context.config.bootstrap_expect as usize };
         if empty.len() != last {
             last = empty.len();
-            tracing::info!(met = last, expected, "empty nodes that have met");
+            tracing::info!(met = last, expected, "discovered empty nodes");
         }
         let awaited = unfounded(last, expected) + &problem.map(|problem| format!("; {problem}")).unwrap_or_default();
         if since.take_if(|since| since.elapsed() > NORMAL_FOR).is_some() {
-            tracing::warn!("still waits: {awaited}");
+            tracing::warn!("still waiting: {awaited}");
         }
         context.registry.waits_for(awaited);
         if expected > 0 && empty.len() > expected {
             tracing::error!(
                 met = last,
                 expected,
-                "more empty nodes than raft.bootstrap_expect: none founds the cluster"
+                "found more empty nodes than raft.bootstrap_expect; none will bootstrap the cluster"
             );
         }
         if empty.len() == expected && empty.keys().next() == Some(&context.me) {
@@ -234,11 +238,11 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
 /// What an empty node waits for, having met so many of those that are to found a cluster, itself included.
 fn unfounded(met: usize, expected: usize) -> String {
     match (met, expected) {
-        (_, 0) => "this node is part of no cluster, and none of node.seeds that answers is part of one".into(),
+        (_, 0) => "this node is not in a cluster, and neither is any reachable node in node.seeds".into(),
         _ if met > expected => {
-            format!("the cluster is not founded: {met} empty nodes have met, raft.bootstrap_expect is {expected}")
+            format!("the cluster is not bootstrapped: found {met} empty nodes, but raft.bootstrap_expect is {expected}")
         }
-        _ => format!("the cluster is not founded: {met} of {expected} nodes have met"),
+        _ => format!("the cluster is not bootstrapped: found {met} of {expected} nodes"),
     }
 }
 
@@ -317,7 +321,9 @@ fn choose_voters(nodes: &mut [NodeRecord]) {
 
 async fn start_founding(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> io::Result<()> {
     if context.storage.lost() {
-        return Err(io::Error::other("a part of this folder's journal is lost: start with an empty folder"));
+        return Err(io::Error::other(
+            "part of the journal in this data directory is lost; start with an empty data directory",
+        ));
     }
     choose_voters(&mut nodes);
     // The founder must vote, because its journal holds what was begun: it takes a seat if it has none.
@@ -333,11 +339,11 @@ async fn start_founding(context: &Arc<Context>, mut nodes: Vec<NodeRecord>) -> i
         .map(|node| (node.registry_replica_id, NodeId(node.id)))
         .collect();
     let mine = voters.iter().find(|(_, node)| **node == context.me).map(|(replica, _)| *replica);
-    let mine = mine.ok_or_else(|| io::Error::other("the founder holds no seat"))?;
+    let mine = mine.ok_or_else(|| io::Error::other("the bootstrapping node is not a voter"))?;
     let group = context.groups.create(RaftGroup::REGISTRY, mine).await?;
     group.initialize(&voters).await?;
     let cluster = context.host.random_id();
-    tracing::info!(nodes = nodes.len(), voters = voters.len(), "founds the cluster");
+    tracing::info!(nodes = nodes.len(), voters = voters.len(), "bootstrapping the cluster");
     finish_founding(context, cluster).await
 }
 
@@ -371,7 +377,7 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
             let (to, name, request) = (NodeId(node.id), node.name.clone(), Request::Found(found.clone()));
             async move {
                 if let Err(refused) = context.ask(to, request, ANSWER_TIMEOUT).await {
-                    grumble(since, &format!("{name} has not taken part in the founding yet"), &refused.message);
+                    grumble(since, &format!("{name} has not joined the bootstrap yet"), &refused.message);
                 }
             }
         });
@@ -383,7 +389,7 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
                 Bootstrap { cluster_id: cluster, shards: found.shards, replication: found.replication, nodes, level };
             let command = registry::command(Command::Bootstrap(bootstrap));
             if let Err(refused) = context.registry.propose(&context.registry.own(), command, REGISTER_TIMEOUT).await {
-                grumble(since, "the registry did not take its first entry", &refused.message);
+                grumble(since, "the registry did not commit its first entry", &refused.message);
             }
         }
         sleep(ROUND_AFTER / 5).await;
@@ -416,16 +422,16 @@ pub(super) async fn found(context: &Arc<Context>, from: NodeId, found: &Found) -
     let refuse = |why: String| error(ErrorCode::FailedPrecondition, why);
     let failed = |failure: io::Error| error(ErrorCode::Internal, failure.to_string());
     let mine = found.nodes.iter().find(|node| node.id == context.me.0);
-    let mine = mine.ok_or_else(|| refuse(format!("{from} does not count this node in")))?;
+    let mine = mine.ok_or_else(|| refuse(format!("{from} did not include this node in the bootstrap")))?;
     match context.storage.identity().cluster {
         Some(cluster) if cluster != found.cluster_id => {
-            return Err(refuse(format!("this node's folder belongs to cluster {cluster:016x}")));
+            return Err(refuse(format!("this node's data directory belongs to cluster {cluster:016x}")));
         }
         Some(_) => {}
         None => {
             context.storage.join_cluster(found.cluster_id).await.map_err(failed)?;
             context.links.join(found.cluster_id);
-            tracing::info!(founder = %from, "takes part in the founding of the cluster");
+            tracing::info!(founder = %from, "taking part in the cluster bootstrap");
         }
     }
     if mine.registry_replica_id != 0
@@ -440,7 +446,7 @@ pub(super) async fn found(context: &Arc<Context>, from: NodeId, found: &Found) -
 }
 
 async fn join(context: &Arc<Context>, through: NodeId, cluster: u64) -> io::Result<()> {
-    tracing::info!(%through, cluster = format!("{cluster:016x}"), "joins the cluster");
+    tracing::info!(%through, cluster = format!("{cluster:016x}"), "joining the cluster");
     context.registry.hint(Some(through));
     if let Err(refused) = register_once(context).await {
         if is_final(&refused) {
@@ -511,8 +517,8 @@ fn unregistered(context: &Context, why: &str) -> String {
     let view = context.registry.view().borrow().clone();
     let silent = view.registry.nodes().filter(|node| !view.usable(NodeId(node.id))).map(|node| node.name.as_str());
     let silent: Vec<&str> = silent.collect();
-    let met = if silent.is_empty() { String::new() } else { format!("; not met since: {}", silent.join(", ")) };
-    format!("this node has not caught up with its cluster since its start: {why}{met}")
+    let met = if silent.is_empty() { String::new() } else { format!("; not reached yet: {}", silent.join(", ")) };
+    format!("this node has not caught up with its cluster since it started: {why}{met}")
 }
 
 #[cfg(test)]
@@ -525,9 +531,9 @@ mod tests {
 
     #[test]
     fn an_empty_node_says_what_it_waits_for() {
-        assert_eq!(unfounded(1, 3), "the cluster is not founded: 1 of 3 nodes have met");
-        assert!(unfounded(4, 3).ends_with("4 empty nodes have met, raft.bootstrap_expect is 3"));
-        assert!(unfounded(1, 0).contains("none of node.seeds that answers is part of one"));
+        assert_eq!(unfounded(1, 3), "the cluster is not bootstrapped: found 1 of 3 nodes");
+        assert!(unfounded(4, 3).ends_with("found 4 empty nodes, but raft.bootstrap_expect is 3"));
+        assert!(unfounded(1, 0).contains("neither is any reachable node in node.seeds"));
     }
 
     #[test]

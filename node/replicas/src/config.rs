@@ -1,4 +1,4 @@
-//! Times and limits of the Raft groups: `[raft]` in weft.toml.
+//! The `[raft]` section of weft.toml.
 
 use std::time::Duration;
 
@@ -7,46 +7,46 @@ use weft_cluster::ids::RaftGroup;
 use weft_cluster::registry::limits::{REPLICATION_MAX, SHARDS_MAX};
 use weft_raft::RaftGroupConfig;
 
-/// Times and limits of the Raft groups.
+/// Timeouts and limits of the Raft groups.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftConfig {
-    /// A cluster is founded only when this many empty nodes have met; 0: never, only join.
+    /// Number of empty nodes that must meet to bootstrap a cluster. With 0, the node only joins an existing cluster.
     pub bootstrap_expect: u32,
-    /// Shards of a cluster founded by this node: a power of two, fixed for its life.
+    /// Number of shards in a cluster that this node bootstraps: a power of two, fixed for the cluster's lifetime.
     pub shards: u32,
-    /// Replicas of each shard, at most the number of nodes at the founding.
+    /// Replicas per shard, limited to the number of nodes at bootstrap.
     pub replication: u32,
     /// Time between heartbeats of the registry's leader.
     #[serde(with = "humantime_serde")]
     pub registry_heartbeat: Duration,
-    /// The registry elects a new leader by itself after one to two times this silence.
+    /// Election timeout of the registry. An election starts after one to two times this much silence.
     #[serde(with = "humantime_serde")]
     pub registry_election: Duration,
-    /// Time between heartbeats of a shard's owner.
+    /// Time between heartbeats of a shard leader.
     #[serde(with = "humantime_serde")]
     pub shard_heartbeat: Duration,
-    /// A shard elects a new owner by itself after one to two times this silence; the detector is faster.
+    /// Election timeout of a shard. An election starts after one to two times this much silence; the failure detector is faster.
     #[serde(with = "humantime_serde")]
     pub shard_election: Duration,
-    /// The replicas of a node that has started take part once all their peers have accepted that start, or this long after its first link.
+    /// After a start, replicas participate once all their peers have accepted the start, or this long after the first peer connection.
     /// At least 100 ms.
     #[serde(with = "humantime_serde")]
     pub accept_timeout: Duration,
     /// A node that is down for longer than this is replaced in the shard table.
     #[serde(with = "humantime_serde")]
     pub forget_after: Duration,
-    /// Voters of the registry at most: 3, 5 or 7. There are 3 up to 4 nodes, 5 from 5 nodes up, 7 from 7 up.
+    /// Maximum number of registry voters: 3, 5 or 7. There are 3 with up to 4 nodes, 5 from 5 nodes, and 7 from 7.
     pub registry_voters_max: u32,
     /// Log entries kept behind a checkpoint for replicas that lag.
     pub entries_kept: u64,
-    /// Fewer are kept if those of one group have more bytes than this.
+    /// Maximum bytes of log entries kept behind a checkpoint, per Raft group.
     pub bytes_kept: bytesize::ByteSize,
-    /// Largest append message, in bytes. An owner that is ahead of its own disk by more waits for it before it proposes again.
+    /// Maximum bytes of an append message. A leader that is further ahead of its own disk waits before it proposes again.
     pub append_bytes: bytesize::ByteSize,
-    /// Proposals of a shard that are under way at a time, 1 to 8.
+    /// Maximum in-flight proposals per shard, 1 to 8.
     pub in_flight_max: usize,
-    /// Whether shards in which nothing happens go without heartbeats and timers of their own.
+    /// Whether idle shards become quiescent, without heartbeats or timers of their own.
     pub quiesce: bool,
 }
 
@@ -73,10 +73,11 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// Refuses what cannot work, in one sentence that names the key.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The sentence.
+    ///
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         if !self.shards.is_power_of_two() || self.shards > SHARDS_MAX {
             return Err(format!("raft.shards must be a power of two, at most {SHARDS_MAX}"));
@@ -95,12 +96,12 @@ impl RaftConfig {
         }
         if self.accept_timeout < ACCEPT_TIMEOUT_MIN {
             return Err(format!(
-                "raft.accept_timeout must be at least {ACCEPT_TIMEOUT_MIN:?}, for peers to refuse an old copy of a data folder"
+                "raft.accept_timeout must be at least {ACCEPT_TIMEOUT_MIN:?}, so that peers can reject an old copy of a data directory"
             ));
         }
         for (group, key) in [(RaftGroup::REGISTRY, "registry"), (RaftGroup(1), "shard")] {
             let fits = self.of_group(group).check();
-            fits.map_err(|error| format!("raft.{key}_heartbeat and raft.{key}_election do not fit: {error}"))?;
+            fits.map_err(|error| format!("raft.{key}_heartbeat and raft.{key}_election are incompatible: {error}"))?;
         }
         Ok(())
     }

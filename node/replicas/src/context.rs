@@ -1,4 +1,4 @@
-//! What founding, failover and reconciling share.
+//! State shared by bootstrap, failover and reconciliation.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -126,7 +126,7 @@ impl Context {
         match answer.map_err(|lost| error(ErrorCode::NotReady, lost.to_string()))? {
             Some(Response::Error(refusal)) => Err(refusal),
             Some(response) => Ok(response),
-            None => Err(error(ErrorCode::Internal, "the peer's answer cannot be read")),
+            None => Err(error(ErrorCode::Internal, "cannot decode the peer's response")),
         }
     }
 }

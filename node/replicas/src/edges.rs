@@ -1,5 +1,5 @@
-//! Edge nodes in the registry: each says there whom it follows, and that one says when it is gone. `cluster::edge` decides.
-//! `links.me().edge` is not set where an edge node still holds replicas from another time: it does all that the others do.
+//! Edge nodes in the registry. Each records which node it follows, and that node reports its loss. `cluster::edge` decides.
+//! `links.me().edge` is not set while an edge node still holds replicas from an earlier role; it then behaves like any other node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,10 +55,10 @@ pub(super) async fn watch_over(context: Arc<Context>) {
         let (now, followers) = (view.borrow_and_update().clone(), context.registry.followers());
         for lost in missed.gone(Instant::now().into_std(), &now, &followers, context.registry.acting()) {
             let names: Vec<String> = lost.nodes.iter().map(|node| now.name_of(NodeId(*node))).collect();
-            tracing::info!(names = names.join(", "), "edge nodes are gone");
+            tracing::info!(names = names.join(", "), "edge nodes are down");
             let lost = command(Command::EdgesLost(lost));
             if let Err(refused) = context.registry.propose(&context.registry.own(), lost, PROPOSE_TIMEOUT).await {
-                tracing::info!(reason = refused.message, "the registry does not know yet that edge nodes are gone");
+                tracing::info!(reason = refused.message, "cannot record in the registry yet that edge nodes are down");
             }
         }
     }
@@ -74,7 +74,10 @@ pub(super) async fn stay_known(context: &Arc<Context>) {
         match (told, follows(context)) {
             (Some(told), Some(follows)) if told != follows => {
                 if let Err(refused) = bootstrap::register_once(context).await {
-                    tracing::info!(reason = refused.message, "the registry does not know yet whom this node follows");
+                    tracing::info!(
+                        reason = refused.message,
+                        "cannot record in the registry yet which node this node follows"
+                    );
                 }
             }
             (_, None) if since.elapsed() >= ALONE_MAX => drop(bootstrap::probe(context).await),

@@ -1,7 +1,6 @@
-//! Fast failover: groups without a leader elect the survivor with the longest log at once, instead of waiting for
-//! Raft's own timeout. A group is without one when the detector says that its leader is dead, when that one says that it
-//! leads no more, or when no replica has heard of a leader since its process began, as after a power loss of all.
-//! `cluster::failover` and `cluster::election` decide.
+//! Fast failover: a leaderless group immediately elects the survivor with the longest log, without waiting for Raft's timeout. A group
+//! is leaderless if its leader is declared dead or steps down, or if no replica has seen a leader since it started, as after a
+//! cluster-wide power loss. `cluster::failover` and `cluster::election` decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,10 +63,10 @@ fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
 
 fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
     let groups = led_by(context, node);
-    tracing::info!(%node, groups = groups.len(), "a node is dead; its groups elect anew");
+    tracing::info!(%node, groups = groups.len(), "a node is dead; starting elections in the Raft groups that it led");
     groups.iter().for_each(RaftReplica::waive);
     let name = context.name_of(node);
-    context.decisions.of_node(node, format!("has the {} groups elect anew that {name} led", groups.len()));
+    context.decisions.of_node(node, format!("starts elections in the Raft groups that {name} led ({})", groups.len()));
     for peer in context.links.peers() {
         if peer.id != node && !peer.edge {
             let (context, request) =
@@ -141,7 +140,9 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
         let mut stands = Vec::new();
         elections.handle(Instant::now().into_std(), asked, &mut stands);
         if !stands.is_empty() && group.is_leaderless() {
-            let text = format!("stands for election: it is next in line of the {answered} replicas left, of {voters}");
+            let text = format!(
+                "stands for election: it is next in line among the remaining replicas ({answered} of {voters})"
+            );
             context.decisions.of_group(group.id(), text);
             group.elect().await;
         }

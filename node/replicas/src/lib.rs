@@ -1,5 +1,7 @@
-//! What this node's Raft groups are for: the registry and the shards. Founds and joins clusters, elects anew when a node dies,
-//! makes the replicas what the shard table says, and answers what peers ask about all that.
+//! Manages this node's replicas of the registry and the shards.
+//!
+//! [`ReplicaManager`] bootstraps or joins a cluster, starts elections when a node dies, reconciles replicas with the shard table, and
+//! serves the related peer requests. Gossip tracks membership, and offline recovery handles quorum loss.
 
 mod bootstrap;
 mod config;
@@ -56,9 +58,9 @@ const LINK_MISSING_AFTER: Duration = Duration::from_secs(5);
 
 /// What the replicas are built from.
 pub struct ReplicaParts {
-    /// The world.
+    /// The I/O abstraction.
     pub host: Arc<dyn Host>,
-    /// Where its tasks run.
+    /// The spawner for background tasks.
     pub tasks: Tasks,
     /// The storage, open.
     pub storage: Storage,
@@ -70,19 +72,19 @@ pub struct ReplicaParts {
     pub members: watch::Receiver<Arc<BTreeMap<NodeId, Member>>>,
     /// This node, as the registry should know it; `registry_replica_id` is ignored.
     pub me: NodeRecord,
-    /// Peer addresses to ask at the start, `host:port`.
+    /// Peer addresses to contact at startup, as `host:port`.
     pub seeds: Vec<String>,
-    /// Times and limits.
+    /// Raft timeouts and limits.
     pub config: RaftConfig,
-    /// Callers may do only what their roles allow.
+    /// Whether access control is enforced.
     pub enforces_access: bool,
-    /// Where nodes alone publish; empty: nowhere.
+    /// The audit topic, to which only nodes may publish. Empty if there is none.
     pub audit_topic: Arc<str>,
-    /// Where is noted what is decided here.
+    /// The log that records this node's decisions.
     pub decisions: DecisionLog,
 }
 
-/// All replicas of this node, the registry's included, and the answers to what peers ask about them. Cheap to clone.
+/// Manages all replicas of this node, including the registry's, and serves peer requests about them. Cheap to clone.
 #[derive(Clone)]
 pub struct ReplicaManager {
     context: Arc<Context>,
@@ -90,12 +92,12 @@ pub struct ReplicaManager {
 }
 
 impl ReplicaManager {
-    /// Why no link can come up, if this node's certificate has expired.
+    /// Returns an explanation if this node's certificate has expired, which prevents new peer connections.
     pub fn certificate_expired(&self) -> Option<String> {
         self.context.links.certificate_expired()
     }
 
-    /// Who leads a shard as this node's replica of it knows.
+    /// Returns a shard's leader according to this node's replica.
     pub fn leader_of(&self, shard: ShardId) -> Leader {
         match self.group(RaftGroup::of(shard)).map(|group| group.leadership().borrow().leader) {
             None => Leader::NotHere,
@@ -114,7 +116,7 @@ impl ReplicaManager {
         u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)
     }
 
-    /// The same of all nodes that hold data, as far as they answer.
+    /// Returns the free disk bytes of all data nodes that respond.
     pub async fn free_bytes_of_all(&self) -> BTreeMap<NodeId, u64> {
         let view = self.context.registry.view().borrow().clone();
         let me = view.me;
@@ -132,28 +134,29 @@ impl ReplicaManager {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// What this node has decided that matters to a question.
+    /// Returns this node's recorded decisions that match a query.
     pub fn decisions(&self, asked: &AskDecisions) -> Vec<DecisionRecord> {
         self.context.decisions.here(asked, self.context.me)
     }
 
-    /// Why something is as it is, from what all nodes have decided.
+    /// Builds an explanation from the recorded decisions of all nodes.
     ///
     /// # Errors
-    /// As of `decisions::explain`.
+    ///
+    /// The errors of `decisions::explain`.
     pub async fn explain(&self, request: &v1::ListDecisionsRequest) -> Result<v1::ListDecisionsResponse, v1::Error> {
         let Context { decisions, links, registry, .. } = &*self.context;
         let view = registry.view().borrow().clone();
         decisions::explain(decisions, links, &view, request).await
     }
 
-    /// Why this node does not know yet that it is in the cluster that it is meant for, or knows nothing new of it.
+    /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.
     pub fn displaced(&self) -> Option<String> {
         let Context { registry, links, .. } = &*self.context;
         let (follows, since) = *registry.source().borrow();
         let is_alone = links.me().edge && follows.is_none() && since.elapsed() >= LINK_MISSING_AFTER;
         let unknown = !registry.is_placed() || is_alone;
-        unknown.then(|| "this node looks for another one of its cluster at node.seeds".into())
+        unknown.then(|| "this node is looking for another member of its cluster at node.seeds".into())
     }
 
     /// Makes the handles and starts this node's replica of the registry if it has one. Does not wait for peers. If
@@ -215,13 +218,13 @@ impl ReplicaManager {
         self.context.groups.fenced_count()
     }
 
-    /// What the groups of this node count.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &Metrics {
         self.context.groups.metrics()
     }
 
-    /// A planned stop, first step: says so, that nobody hands it more, and hands every leadership to a peer that is
-    /// up (at most `timeout`).
+    /// First step of a graceful shutdown: notifies peers so that they transfer nothing to this node, and transfers each leadership to a
+    /// live peer. Takes at most `timeout`.
     pub async fn drain(&self, timeout: Duration) {
         let context = &self.context;
         context.draining.send_replace(true);
@@ -232,12 +235,12 @@ impl ReplicaManager {
             let _ = context.ask(peer.id, Request::Leaving(Leaving {}), Duration::from_millis(200)).await;
         });
         futures::future::join_all(left).await;
-        let hand = |group| transfer::hand_over(context, group, deadline, "this node stops");
+        let hand = |group| transfer::hand_over(context, group, deadline, "this node is shutting down");
         let handed = context.groups.all().into_iter().map(hand);
         futures::future::join_all(handed).await;
     }
 
-    /// Whether this node was removed from its cluster, and all that it held had moved to others by then: nobody needs its data.
+    /// Returns whether this node was removed from its cluster after all its replicas had moved, so that its data is no longer needed.
     pub fn are_elsewhere(&self) -> bool {
         let (state, me) = (self.context.registry.state(), self.context.me);
         let here = |row: &ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == me.0);
@@ -249,36 +252,43 @@ impl ReplicaManager {
         self.context.groups.stop().await;
     }
 
-    /// Hands this group's leadership to a node for `caller`, wherever the leader is.
+    /// Transfers a group's leadership to a node, wherever the current leader is.
     ///
     /// # Errors
-    /// `NO_OWNER`: nobody is known to lead. `FAILED_PRECONDITION`: `to` has no voter or did not take over.
+    ///
+    /// `NO_OWNER` if no leader is known, or `FAILED_PRECONDITION` if `to` has no voter or did not take over.
     pub async fn transfer(&self, caller: &Caller, group: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
         let owner = match group.shard() {
             None => self.context.registry.leader(),
             Some(shard) => self.context.owners.subscribe().borrow().get(&shard).map(|owner| owner.node),
         };
-        let owner = owner.ok_or_else(|| error(ErrorCode::NoOwner, format!("nobody is known to lead {group}")))?;
+        let owner = owner.ok_or_else(|| error(ErrorCode::NoOwner, format!("{group} has no known leader")))?;
         if owner == self.context.me {
             return self.transfer_here(caller, group, to).await;
         }
         let request = Request::Transfer(Transfer { group: group.0, to: to.0, caller: caller.to_wire() });
         match self.context.ask(owner, request, CONTROL_TIMEOUT * 2).await? {
             Response::Transfer(answer) => Ok(Epoch(answer.epoch)),
-            _ => Err(error(ErrorCode::Internal, "the peer's answer cannot be read")),
+            _ => Err(error(ErrorCode::Internal, "cannot decode the peer's response")),
         }
     }
 
-    /// The same for a group that this node leads.
+    /// Transfers the leadership of a group that this node leads.
     ///
     /// # Errors
-    /// Besides those of [`ReplicaManager::transfer`], `NOT_OWNER`: another node leads it.
+    ///
+    /// The errors of [`ReplicaManager::transfer`], or `NOT_OWNER` if another node leads the group.
     pub async fn transfer_here(&self, caller: &Caller, id: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
-        tracing::info!(%caller, group = %id, %to, "a leadership is handed over as asked");
-        let group =
-            self.context.groups.get(id).ok_or_else(|| error(ErrorCode::NotFound, format!("{id} is not here")))?;
+        tracing::info!(%caller, group = %id, %to, "transferring leadership on request");
+        let group = self
+            .context
+            .groups
+            .get(id)
+            .ok_or_else(|| error(ErrorCode::NotFound, format!("{id} has no replica on this node")))?;
         let name = self.context.name_of(to);
-        self.context.decisions.of_group(id, format!("hands it to {name}: {} has asked for that", caller.principal));
+        self.context
+            .decisions
+            .of_group(id, format!("transfers leadership to {name}: requested by {}", caller.principal));
         let before = group.leadership().borrow().epoch;
         let handed = group.transfer(to).await;
         // This replica knows its successor only once the new term is on its disk, and a slow disk may be why it hands over.
@@ -292,10 +302,10 @@ impl ReplicaManager {
                 not_owner(leader, format!("this node does not lead {id}"))
             }
             ProposeError::NotLeader(_) => {
-                error(ErrorCode::FailedPrecondition, format!("{name} holds no replica of {id} that votes"))
+                error(ErrorCode::FailedPrecondition, format!("{name} has no voting replica of {id}"))
             }
             ProposeError::Unknown => {
-                error(ErrorCode::FailedPrecondition, format!("{name} did not take over {id} in time"))
+                error(ErrorCode::FailedPrecondition, format!("{name} did not take over {id} before the timeout"))
             }
             ProposeError::Stopped(reason) => error(ErrorCode::NotReady, reason),
         })

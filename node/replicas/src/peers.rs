@@ -1,4 +1,4 @@
-//! What other nodes ask of this node's replicas, one method for each kind of request.
+//! Handlers for peer requests to this node's replicas.
 
 use bytes::Bytes;
 use weft_cluster::caller::Caller;
@@ -13,15 +13,16 @@ use weft_shard::fetch;
 use super::{ReplicaManager, bootstrap, failover};
 
 impl ReplicaManager {
-    /// Lane::Raft: one encoded `RaftRequest`, answered by an encoded `RaftResponse`.
+    /// Handles an encoded `RaftRequest` on `Lane::Raft` and returns an encoded `RaftResponse`.
     ///
     /// # Errors
-    /// The frame is none of ours.
+    ///
+    /// Fails if the frame is invalid.
     pub async fn request(&self, from: NodeId, body: Bytes) -> Result<Frame, String> {
         self.context.groups.request(from, body).await
     }
 
-    /// Who this node is, and whether it is part of a cluster.
+    /// Returns this node's identity and whether it belongs to a cluster.
     pub fn probe(&self) -> ProbeAnswer {
         let context = &self.context;
         let cluster = context.storage.identity().cluster;
@@ -35,18 +36,20 @@ impl ReplicaManager {
         }
     }
 
-    /// `from` founds a cluster with this node in it.
+    /// Takes part in the cluster that `from` bootstraps.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: this node is part of another one, or is not counted in.
+    ///
+    /// `FAILED_PRECONDITION` if this node belongs to another cluster or is not listed.
     pub async fn found(&self, from: NodeId, found: &Found) -> Result<(), v1::Error> {
         bootstrap::found(&self.context, from, found).await
     }
 
-    /// Runs a command of the registry, which this node leads; its outcome may be a refusal.
+    /// Runs a registry command as the leader. The outcome may be a rejection.
     ///
     /// # Errors
-    /// `NOT_OWNER`: another node leads it. `OUTCOME_UNKNOWN`: this one did, and lost it.
+    ///
+    /// `NOT_OWNER` if another node leads, or `OUTCOME_UNKNOWN` if this node lost leadership meanwhile.
     pub async fn propose(&self, caller: &Caller, command: RegistryCommand) -> Result<RegistryOutcome, v1::Error> {
         weft_registry::serve_propose(&self.context.registry, caller, command).await
     }
@@ -59,7 +62,7 @@ impl ReplicaManager {
         weft_registry::serve_read_index(&self.context.registry).await
     }
 
-    /// Where these groups' logs end here, and which of them have a leader: for `from`, which looks for a new one.
+    /// Reports to `from`, which is looking for a new leader, where these groups' logs end and which of them have a leader.
     pub fn log_ends(&self, from: NodeId, request: &LogEnds) -> LogEndsAnswer {
         failover::log_ends(&self.context, from, request)
     }
@@ -69,9 +72,9 @@ impl ReplicaManager {
         self.context.owners.notice(from, notice);
     }
 
-    /// `from` stops: it is given no leadership any more.
+    /// Records that `from` is shutting down, so that no leadership is transferred to it.
     pub fn leaving(&self, from: NodeId) {
-        tracing::info!(node = %from, "a peer is stopping");
+        tracing::info!(node = %from, "a peer is shutting down");
         self.context.leaves(from);
     }
 
@@ -83,7 +86,7 @@ impl ReplicaManager {
     /// A segment file for a peer: a stream of Lane::Bulk whose first frame (a `FetchRequest`) is `first`.
     pub async fn fetch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
         if let Err(error) = fetch::serve(&self.context.storage, first, stream).await {
-            tracing::warn!(%from, %error, "a peer could not be given a segment file");
+            tracing::warn!(%from, %error, "cannot send a segment file to a peer");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Makes this node's replicas what the shard table says, moves replicas where this node leads, and has the table planned where it
-//! leads the registry. `cluster::reconcile` decides.
+//! Reconciles this node's replicas with the shard table, moves replicas of the groups that it leads, and plans the table if it leads
+//! the registry. `cluster::reconcile` decides.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ pub(super) async fn run(context: Arc<Context>) {
         leaderships.borrow_and_update();
         seen = state.clone();
         if let Err(error) = round(&context, &state, &mut memory).await {
-            tracing::warn!(%error, "this node's replicas are not yet what the table says");
+            tracing::warn!(%error, "this node's replicas do not match the shard table yet");
         }
     }
 }
@@ -106,7 +106,7 @@ async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory
         let Some(given) = replica_on(state, id, context.me) else { continue };
         let is_settled = state.is_settled(id);
         let may_go = is_settled && spares(context.me, &group.members(), |node| view.usable(node));
-        let leave = || hand_over(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is damaged");
+        let leave = || hand_over(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is corrupt");
         match memory.repairs.next(now.into_std(), id, given, Some(group.replica().0), may_go) {
             Repair::Ask(failed) => ask_for_successor(context, id, failed),
             Repair::Renew(_) => {
@@ -146,8 +146,8 @@ async fn heal(context: &Arc<Context>, state: &State, view: &ClusterView, memory:
             Repair::Wait => {}
             Repair::Ask(failed) => ask_for_successor(context, id, failed),
             Repair::Renew(replica) => {
-                tracing::info!(group = %id, replica, "a new replica takes the place of the one that failed");
-                context.decisions.of_group(id, "fills its replica anew: the last one failed a check");
+                tracing::info!(group = %id, replica, "replacing a failed replica");
+                context.decisions.of_group(id, "rebuilds its replica: the previous one failed an integrity check");
                 context.groups.delete(id).await?;
                 memory.repairs.renewed(id);
             }
@@ -203,7 +203,7 @@ async fn initialize(context: &Arc<Context>, state: &State, memory: &mut Memory) 
         let voters: BTreeMap<u64, NodeId> =
             row.replicas.iter().map(|replica| (replica.replica_id, NodeId(replica.node))).collect();
         if let Err(error) = group.initialize(&voters).await {
-            tracing::warn!(group = %id, %error, "the group's first membership was not taken");
+            tracing::warn!(group = %id, %error, "cannot initialize the Raft group's membership");
         }
     }
 }
@@ -227,7 +227,7 @@ fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
         let (context, busy) = (context.clone(), memory.busy.clone());
         context.tasks.clone().spawn("replica move", async move {
             if let Err(error) = step(&context, &group, &wanted, told).await {
-                tracing::warn!(group = %id, %error, "a step of a replica move failed; it is tried again");
+                tracing::warn!(group = %id, %error, "a step of a replica move failed; retrying");
             }
             busy.lock().remove(&id);
         });
@@ -252,18 +252,19 @@ async fn step(
     match next_move(&now, wanted, |replica| answers(replica) && group.caught_up(replica)) {
         None => Ok(()),
         Some(Move::HandOver) => {
-            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "the replica here is to go").await;
+            hand_over(context, group.clone(), Instant::now() + LEAVE_TIMEOUT, "this node's replica is being removed")
+                .await;
             Ok(())
         }
         Some(Move::AddLearner(replica, node)) => {
-            tracing::info!(group = %group.id(), replica, %node, "adds a replica");
-            context.decisions.of_group(group.id(), format!("fills a new replica on {}", view.name_of(node)));
+            tracing::info!(group = %group.id(), replica, %node, "adding a replica");
+            context.decisions.of_group(group.id(), format!("builds a new replica on {}", view.name_of(node)));
             group.add_learner(replica, node).await
         }
         Some(Move::ChangeVoters(voters)) => {
-            tracing::info!(group = %group.id(), from = ?now.voters, to = ?voters, "changes the voters");
+            tracing::info!(group = %group.id(), from = ?now.voters, to = ?voters, "changing the voters");
             let names: Vec<String> = voters.iter().filter_map(|id| node(*id)).map(|node| view.name_of(node)).collect();
-            context.decisions.of_group(group.id(), format!("has the replicas on {} vote", names.join(", ")));
+            context.decisions.of_group(group.id(), format!("makes the replicas on {} the voters", names.join(", ")));
             group.change_voters(voters).await
         }
         Some(Move::DropLearners(idle)) => group.drop_learners(idle).await,
@@ -282,7 +283,7 @@ async fn step(
 async fn propose(context: &Context, command: Command) {
     let caller = context.registry.own();
     if let Err(refused) = context.registry.propose(&caller, registry::command(command), PROPOSE_TIMEOUT).await {
-        tracing::info!(reason = refused.message, "the registry did not take a change of the shard table");
+        tracing::info!(reason = refused.message, "the registry did not commit a change to the shard table");
     }
 }
 
@@ -309,9 +310,9 @@ fn plan_alone(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'st
         return;
     }
     match &plan {
-        Command::PlanSeats(plan) => tracing::info!(from = ?plan.present, to = ?plan.nodes, "plans {of}"),
+        Command::PlanSeats(plan) => tracing::info!(from = ?plan.present, to = ?plan.nodes, "planning {of}"),
         Command::PlanShards(plan) => {
-            tracing::info!(rows = plan.shards.len(), "plans {of}");
+            tracing::info!(rows = plan.shards.len(), "planning {of}");
             plan.shards.iter().for_each(|planned| note_plan(context, planned));
         }
         _ => {}
@@ -334,9 +335,9 @@ fn note_plan(context: &Context, planned: &PlannedShard) {
         let why = if view.registry.drains(left) {
             "is drained"
         } else if view.usable(left) {
-            "has its share"
+            "has its share of replicas"
         } else {
-            "is gone"
+            "is down"
         };
         text.push_str(&format!("; {} {why}", view.name_of(left)));
     }
@@ -357,8 +358,8 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
         if counted {
             continue;
         }
-        tracing::info!(group = %group.id(), replica = %group.replica(), "removes a replica that has moved away");
-        context.decisions.of_group(group.id(), "removes its replica: others have taken its place");
+        tracing::info!(group = %group.id(), replica = %group.replica(), "removing a replica that has moved to another node");
+        context.decisions.of_group(group.id(), "removes its replica: other nodes have replaced it");
         context.groups.delete(group.id()).await?;
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Groups that have lost their majority for good, on the disks of nodes that are stopped: what each node still has, what becomes of
-//! it, and how it is written. `cluster::recovery` decides.
+//! Offline recovery from permanent quorum loss: surveys the data directories of stopped nodes, plans the new cluster and writes the
+//! result. `cluster::recovery` decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,31 +23,31 @@ fn invalid(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-/// What a node's data folder still has of its cluster.
+/// The cluster data that remains in a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    /// The cluster that it is part of.
+    /// The ID of the node's cluster.
     pub cluster: u64,
     /// Its store id.
     pub node: NodeId,
-    /// How often it was opened.
+    /// The number of times that the data directory was opened.
     pub generation: Generation,
     /// Its replicas, without those that failed a check.
     pub survivors: Vec<Survivor>,
-    /// Replicas that failed a check, for a person.
+    /// Human-readable descriptions of the replicas that failed an integrity check.
     pub damaged: Vec<String>,
-    /// The nodes' names, as far as its copy of the registry goes.
+    /// Node names from this node's copy of the registry.
     pub names: BTreeMap<NodeId, String>,
 }
 
-/// Looks through a folder. Returns also the registry, if there is a copy, with all that its log has.
+/// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied.
 ///
 /// # Errors
-/// The folder is of no cluster, or cannot be read.
+///
+/// Fails if the directory belongs to no cluster or cannot be read.
 pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Result<(Survey, Option<State>)> {
     let identity = storage.identity();
-    let cluster =
-        identity.cluster.ok_or_else(|| invalid("this folder is of no cluster yet: there is nothing in it"))?;
+    let cluster = identity.cluster.ok_or_else(|| invalid("this data directory is empty and belongs to no cluster"))?;
     let mut registry = None;
     let (mut survivors, mut damaged) = (Vec::new(), Vec::new());
     for found in recovered {
@@ -105,39 +105,40 @@ fn name_of(group: RaftGroup) -> String {
     group.shard().map_or_else(|| "registry".to_owned(), |shard| format!("shard {}", shard.0))
 }
 
-/// How a cluster goes on.
+/// A recovery plan for a cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Its new id, so that nodes that were given up stay apart.
+    /// The new cluster ID, which keeps abandoned nodes from rejoining.
     pub cluster: u64,
-    /// The nodes that go on.
+    /// The surviving nodes.
     pub nodes: BTreeSet<NodeId>,
-    /// What becomes of the groups of which something is left.
+    /// The outcome for each Raft group that has surviving data.
     pub fates: BTreeMap<RaftGroup, Fate>,
-    /// Whose copy of the registry goes on, and up to where it reaches.
+    /// The node whose copy of the registry is kept, and that copy's last position.
     pub registry: (NodeId, LogPosition),
-    /// Nothing has lost its majority, as far as these nodes can tell.
+    /// Whether no group has lost quorum, as far as these nodes can determine.
     pub needless: bool,
 }
 
-/// Plans from what all nodes that go on still have. The same surveys give the same plan on each of them.
+/// Computes a plan from the surveys of all surviving nodes. The same surveys give the same plan on every node.
 ///
 /// # Errors
-/// They are of several clusters, two are of one node, or none has the registry; in a sentence.
+///
+/// Fails if the surveys are from different clusters, two are from one node, or none has the registry.
 pub fn plan(surveys: &[Survey]) -> Result<Plan, String> {
     let nodes: BTreeSet<NodeId> = surveys.iter().map(|survey| survey.node).collect();
     let clusters: BTreeSet<u64> = surveys.iter().map(|survey| survey.cluster).collect();
     if let [one, other, ..] = clusters.iter().collect::<Vec<_>>()[..] {
-        return Err(format!("these nodes are of several clusters: {one:016x} and {other:016x}"));
+        return Err(format!("these nodes belong to different clusters: {one:016x} and {other:016x}"));
     }
     if nodes.len() < surveys.len() {
-        return Err("two of the surveys are of one node: give each once, the newest".into());
+        return Err("two surveys are from the same node; pass only the newest survey of each node".into());
     }
     let survivors: Vec<Survivor> = surveys.iter().flat_map(|survey| survey.survivors.clone()).collect();
     let fates = fates(&survivors);
     let Some(Fate::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
-        return Err("none of these nodes has a copy of the registry, without which nobody knows what the shards hold: add a \
-                    node that voted in it (`weft cluster members` has shown who does); `weft shard dump` shows what is here"
+        return Err("none of these nodes has a copy of the registry, which records what the shards contain; add a node that was a registry \
+             voter (see earlier output of `weft cluster members`), or inspect the data with `weft shard dump`"
             .into());
     };
     let of_registry = survivors.iter().filter(|survivor| survivor.group == RaftGroup::REGISTRY);
@@ -172,10 +173,11 @@ impl Plan {
         RegistryEntry { log_time_ms: 0, command: Some(registry::command(Command::Recover(self.command()))) }
     }
 
-    /// The registry as it will be.
+    /// Returns the registry's state after the recovery.
     ///
     /// # Errors
-    /// It does not take the recovery; why, in a sentence.
+    ///
+    /// Returns the reason if the registry rejects the recovery.
     pub fn preview(&self, state: &State) -> Result<State, String> {
         let mut state = state.clone();
         let at = state.applied().unwrap_or_default();
@@ -186,16 +188,17 @@ impl Plan {
         }
     }
 
-    /// Shards of which nothing is left.
+    /// Returns the shards that have no surviving data.
     pub fn empty(&self, state: &State) -> Vec<ShardId> {
         let shards = (0..state.shards_total()).map(ShardId);
         shards.filter(|shard| !self.fates.contains_key(&RaftGroup::of(*shard))).collect()
     }
 
-    /// Makes a folder what the plan says. To be done on a copy: after a failure it is neither one nor the other.
+    /// Applies the plan to a data directory. Run it on a copy, because a failure leaves the directory inconsistent.
     ///
     /// # Errors
-    /// The disk's.
+    ///
+    /// Fails on a disk error.
     pub async fn carry_out(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
         for survivor in &here.survivors {

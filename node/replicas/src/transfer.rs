@@ -1,4 +1,4 @@
-//! Hands leaderships to the nodes that should have them, and gives all away before a planned stop.
+//! Transfers leadership to preferred leaders, and away from this node before a graceful shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
     let why = match (full, drains) {
         (true, _) => "this node's disk is full",
         (_, true) => "this node is drained",
-        _ => "that one should lead it",
+        _ => "that node is the preferred leader",
     };
     for group in context.groups.all().into_iter().filter(|group| group.leadership().borrow().acting) {
         let id = group.id();
@@ -48,10 +48,10 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
         }
         let Some(successor) = successor(preferred, gives_up, &others(context, view, &group)) else { continue };
         successions.handed(now, id);
-        context.decisions.of_group(id, format!("hands it to {}: {why}", view.name_of(successor)));
+        context.decisions.of_group(id, format!("transfers leadership to {}: {why}", view.name_of(successor)));
         context.tasks.spawn("hand-over", async move {
             if let Err(error) = group.transfer(successor).await {
-                tracing::info!(group = %id, to = %successor, %error, "the group was not handed over");
+                tracing::info!(group = %id, to = %successor, %error, "leadership transfer failed");
             }
         });
     }
@@ -67,14 +67,16 @@ pub(super) async fn hand_over(context: &Arc<Context>, group: RaftReplica, deadli
         let preferred = row.map(|row| NodeId(row.preferred));
         let Some(successor) = next_to_ask(preferred, &others(context, &view, &group), &asked) else { return };
         *asked.entry(successor).or_default() += 1;
-        context.decisions.of_group(group.id(), format!("hands it to {}: {why}", view.name_of(successor)));
+        context.decisions.of_group(group.id(), format!("transfers leadership to {}: {why}", view.name_of(successor)));
         let transfer = async {
             let _turn = context.transfers.acquire().await;
             group.transfer(successor).await
         };
         match timeout_at(deadline, transfer).await {
             Ok(Ok(_)) => return,
-            Ok(Err(error)) => tracing::info!(group = %group.id(), to = %successor, %error, "not handed over yet"),
+            Ok(Err(error)) => {
+                tracing::info!(group = %group.id(), to = %successor, %error, "leadership is not transferred yet")
+            }
             Err(_) => return,
         }
         sleep(ASK_AGAIN_PAUSE).await;

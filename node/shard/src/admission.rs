@@ -1,4 +1,4 @@
-//! Admission: a batch is checked once, in the task that brought it, and takes its place in the queue.
+//! Admission: validates a batch once, on the submitting task, and queues it.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) fn append(
         if accepted {
             return Ok(receipt);
         }
-        outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the owner is stopping")))
+        outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the shard leader is shutting down")))
     };
     let Some(mut place) = place else { return Ok(Box::pin(stored)) };
     let replica = replica.clone();
@@ -79,8 +79,10 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     let id = TopicId(append.topic);
     let Some(topic) = view.registry.topic_by_id(id) else { return Err(unknown_topic(view, id)) };
     if append.partition >= topic.partitions {
-        let message =
-            format!("topic {} has {} partitions, there is no {}", topic.name, topic.partitions, append.partition);
+        let message = format!(
+            "topic {} has a partition count of {}, so partition {} does not exist",
+            topic.name, topic.partitions, append.partition
+        );
         return Err(error(ErrorCode::UnknownPartition, message));
     }
     if append.ack() == Ack::Handled {
@@ -89,7 +91,7 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     }
     let partition = PartitionId { topic: id, index: append.partition };
     if view.shard_of(partition) != Some(replica.shard) {
-        return Err(invalid(format!("partition {partition} is not of shard {}", replica.shard)));
+        return Err(invalid(format!("partition {partition} does not belong to shard {}", replica.shard)));
     }
     let batch = Batch::parse(append.packed.clone()).map_err(bad_batch)?;
     batch.check_body().map_err(bad_batch)?;
@@ -98,7 +100,7 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
         batch.record_bytes_max() > topic.event_bytes_max && view.registry.has_release_1_node();
     if too_large_for_release_1 || !batch.fits(topic.event_bytes_max) {
         let (bytes, max) = (batch.record_bytes_max(), topic.event_bytes_max);
-        let message = format!("an event of {bytes} bytes, topic {} allows {max} (event_bytes_max)", topic.name);
+        let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
         return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
     }
     let header = batch.header();
@@ -136,7 +138,7 @@ fn check_later(topic: &TopicRecord, append: &ForwardAppend, batch: &Batch) -> Re
     if topic.dedup_window_ms > 0 && first_named(batch)?.is_some() {
         let name = &topic.name;
         return Err(invalid(format!(
-            "an event with an id cannot have deliver_at_ms in topic {name}, which has a window for ids: leave one of them out"
+            "topic {name} deduplicates events, so an event cannot have both an ID and deliver_at_ms; omit one of them"
         )));
     }
     Ok(())
@@ -151,8 +153,8 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     match first_named(batch)? {
         None => Ok(()),
         Some(index) => Err(invalid(format!(
-            "event {index} of {} in the batch has an id, and topic {} has a window for ids: pack each such event alone, \
-             without compression",
+            "event {index} of {} in the batch has an ID, and topic {} deduplicates events; send each such event in its own \
+             uncompressed batch",
             batch.count(),
             topic.name
         ))),
@@ -181,7 +183,7 @@ fn known_group(view: &ClusterView, id: GroupId) -> Result<(), Error> {
         return Ok(());
     }
     if view.registry.group_gone(id) {
-        return Err(error(ErrorCode::UnknownGroup, "a group that is to be waited for was deleted"));
+        return Err(error(ErrorCode::UnknownGroup, "a group that the publish waits for was deleted"));
     }
     Err(error(ErrorCode::NotReady, format!("this node does not know group {id} yet")))
 }

@@ -1,4 +1,4 @@
-//! What the groups of this node's shards have before them, looked at when metrics are asked for.
+//! Consumer group backlogs on this node's shards, computed when metrics are scraped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Measured {
 }
 
 impl ShardManager {
-    /// Looks at all groups on the partitions that this node owns.
+    /// Refreshes the backlog of all groups on the partitions that this node leads.
     pub async fn look_at_groups(&self) {
         let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
         let known = std::mem::take(&mut *self.inner.stamps.lock());

@@ -1,5 +1,4 @@
-//! The tail cache: newly committed batches of partitions that somebody reads live, so that a batch goes from
-//! the proposal to the subscriber without touching the disk.
+//! The tail cache: recently committed batches of partitions with live readers, which reach subscribers without a disk read.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};

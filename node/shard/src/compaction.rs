@@ -1,4 +1,4 @@
-//! Rewrites the segments of compacted topics as far as the shard's state says: one task per replica, whoever owns the shard.
+//! Log compaction: one task on every replica rewrites segments up to the offset that the shard's state specifies.
 //!
 //! `weft_cluster::retention::compaction` says what stays, the storage writes it. How far that has come is kept with the state, so that a
 //! node goes on where it was.

@@ -1,4 +1,4 @@
-//! The keys of `[shards]` in weft.toml.
+//! The `[shards]` section of weft.toml.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ const RETENTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// With less, compaction would never be done.
 const COMPACTION_BYTES_MIN: ByteSize = ByteSize::mib(1);
 
-/// Limits of the owner's side of partitions.
+/// Limits of shard leaders.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ShardConfig {
-    /// Bytes of batches that wait or are being committed, over all shards of this node.
+    /// Maximum bytes of batches queued or being committed, across all shards of this node.
     pub queue_bytes_max: ByteSize,
-    /// The same for one shard. At least the largest batch (9 MiB).
+    /// Maximum bytes of batches queued or being committed for one shard. At least the largest batch (9 MiB).
     pub shard_queue_bytes_max: ByteSize,
-    /// How long a batch may wait for room in the queue before it is refused as overloaded.
+    /// How long a batch waits for queue capacity before it is rejected as overloaded.
     #[serde(with = "humantime_serde")]
     pub queue_timeout: Duration,
-    /// Bytes of one proposal: what is waiting is gathered up to this.
+    /// Maximum bytes of queued work combined into one proposal.
     pub proposal_bytes_max: ByteSize,
     /// Bytes of newly committed batches kept in memory for live subscribers, over all partitions.
     pub tail_bytes_max: ByteSize,
-    /// How often is looked which events may go, of topics that do not keep them all.
+    /// How often retention checks for events to delete.
     #[serde(with = "humantime_serde")]
     pub retention_interval: Duration,
-    /// Bytes that compaction reads per second, of topics that keep each key's newest event.
+    /// Maximum bytes per second that log compaction reads.
     pub compaction_bytes_per_second: ByteSize,
 }
 
@@ -48,10 +48,11 @@ impl Default for ShardConfig {
 }
 
 impl ShardConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    ///
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         let proposal = self.proposal_bytes_max;
         if proposal == ByteSize(0) || proposal > ByteSize::mib(8) {

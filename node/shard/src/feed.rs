@@ -1,4 +1,4 @@
-//! Observer feeds: stored batches of some partitions, verbatim, from the offsets asked for.
+//! Observer feeds: stream stored batches unchanged, from the requested offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -205,7 +205,10 @@ fn begin(partition: PartitionId, next: u64, start: u64, shared: bool) -> Result<
     if next >= start || next == 0 || shared {
         return Ok(next.max(start));
     }
-    let message = format!("offset {next} of partition {} is trimmed; the first held is {start}", partition.index);
+    let message = format!(
+        "offset {next} of partition {} was deleted by retention; the earliest offset is {start}",
+        partition.index
+    );
     Err(error(ErrorCode::OffsetTrimmed, message))
 }
 
@@ -216,7 +219,7 @@ fn cursors(
     member: &GroupMember,
 ) -> Result<Vec<Cursor>, Error> {
     if open.offsets.len() != open.partitions.len() {
-        return Err(rejections::invalid("an observer feed names an offset for each partition"));
+        return Err(rejections::invalid("an observer feed must specify an offset for each partition"));
     }
     let cursor = |(index, asked): (&u32, &u64)| {
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
@@ -234,6 +237,6 @@ fn add_credit(credit: &mut i64, request: &DeliverRequest) {
 }
 
 fn unreadable(partition: PartitionId, error: &std::io::Error) -> Error {
-    tracing::error!(%partition, %error, "read a segment");
-    rejections::corrupt(format!("partition {partition} cannot be read here: {error}"))
+    tracing::error!(%partition, %error, "cannot read a segment");
+    rejections::corrupt(format!("cannot read partition {partition} on this node: {error}"))
 }

@@ -1,5 +1,5 @@
-//! Segment files of a snapshot, over a bulk stream: asked for with one `FetchRequest`, answered by the file's
-//! bytes in order, in frames of at most `FETCH_FRAME_BYTES`, and the stream's end.
+//! Transfers a snapshot's segment files over a bulk stream. The response to a `FetchRequest` is the file's bytes in order, in frames of
+//! at most `FETCH_FRAME_BYTES`, followed by the end of the stream.
 
 use std::io;
 
@@ -39,14 +39,20 @@ pub(super) async fn fetch_file(
     let mut at = 0;
     while let Some(part) = stream.receive.next().await.map_err(io::Error::other)? {
         if at + part.len() as u64 > file.bytes {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer's file is longer than its manifest says"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the peer's file is longer than its manifest specifies",
+            ));
         }
         let length = part.len() as u64;
         staging.write(file, at, part).await?;
         at += length;
     }
     if at < file.bytes {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer's file is shorter than its manifest says"));
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the peer's file is shorter than its manifest specifies",
+        ));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What groups have come to with events whose publishers wait for them, as the owner tells it.
+//! Reports consumer groups' results to publishers that wait for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +24,12 @@ const ANSWER_BYTES: usize = 1 << 20;
 const TOLD_MAX: usize = 4_096;
 
 impl ShardManager {
-    /// What groups have come to with the first of some events, and with those behind it that they are through with. Waits a
-    /// moment if that is none.
+    /// Returns the groups' results for the first requested event and for the following ones that are complete. Waits briefly if there
+    /// are none.
     ///
     /// # Errors
-    /// `NOT_OWNER`; `NOT_FOUND` if nobody waits for the first, or no longer.
+    ///
+    /// `NOT_OWNER`, or `NOT_FOUND` if no publisher waits for the first event.
     pub async fn handled(&self, caller: &Caller, asked: AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
         let id = PartitionId { topic: TopicId(asked.topic), index: asked.partition };
         tracing::trace!(%caller, partition = %id, first = asked.first, "a publisher waits for groups");
@@ -59,7 +60,7 @@ fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> R
         let outcomes = match state.shard.awaited().outcomes(id, asked.first.saturating_add(u64::from(event))) {
             Outcomes::Done(outcomes) => outcomes,
             Outcomes::Unknown if event == 0 => {
-                return Err(error(ErrorCode::NotFound, "nobody waits for this event, or no longer"));
+                return Err(error(ErrorCode::NotFound, "no publisher is waiting for this event"));
             }
             Outcomes::Pending | Outcomes::Unknown => break,
         };

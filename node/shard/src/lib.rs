@@ -1,5 +1,8 @@
-//! Shards: the owner's side of partitions. Gathers what is waiting into one proposal per shard, applies what
-//! is committed to the segments and the shard's state, and hands events to observers and groups.
+//! Shard replicas and shard leaders (owners).
+//!
+//! [`ShardManager`] runs this node's replicas. A leader combines queued work into one proposal per shard, and every replica applies
+//! committed entries to its segments and the shard's state. The leader also feeds observers, dispatches events to consumer groups, and
+//! runs timers and retention.
 
 mod config;
 mod metrics;
@@ -119,10 +122,9 @@ struct Inner {
 }
 
 impl ShardManager {
-    /// The shards of this node, none yet: weft-raft brings them with `machine` and `started`.
+    /// Starts the manager with no shards. weft-raft adds them through `machine` and `started`.
     ///
-    /// `view`: what this node knows of the cluster; topics and groups enter the shards as it shows them. `telemetry`:
-    /// how they are seen from outside.
+    /// Topics and groups enter the shards as they appear in `view`. `telemetry` configures how the shards are monitored.
     pub fn start(
         host: Arc<dyn Host>,
         storage: Storage,
@@ -145,12 +147,12 @@ impl ShardManager {
         }
     }
 
-    /// What they count.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &ShardMetrics {
         &self.inner.shared.metrics
     }
 
-    /// Where spans of what is done for events go.
+    /// Returns the tracer for event spans.
     pub fn tracer(&self) -> &Tracer {
         &self.inner.shared.tracer
     }
@@ -198,11 +200,10 @@ impl ShardManager {
         }
     }
 
-    /// Appends a packed batch as the owner. `NOT_OWNER` with the owner's id if another node acts.
+    /// Appends a packed batch as the shard leader. Fails with `NOT_OWNER` and the leader's ID if another node leads.
     ///
-    /// The batch takes its place in the shard's queue before this returns: call it in the order in which
-    /// the batches of a producer came. The future resolves when the batch is committed (or, with ACCEPTED,
-    /// when it is queued).
+    /// The batch is queued before this function returns, so call it in the order of a producer's batches. The future resolves when the
+    /// batch is committed or, with ACCEPTED, queued.
     pub fn append(&self, caller: &Caller, append: ForwardAppend) -> BoxFuture<'static, Result<v1::Receipt, v1::Error>> {
         let shard = append.shard;
         let replica = self.replica(ShardId(shard));
@@ -249,21 +250,22 @@ impl ShardManager {
         }
     }
 
-    /// Settles events of a group, of one partition, as its owner; returns how many that has changed.
+    /// Settles a group's events in one partition as its leader, and returns how many changed.
     ///
     /// # Errors
-    /// `NOT_OWNER`; `UNKNOWN_GROUP`; `OVERLOADED` if too many are to be given out once more; `OUTCOME_UNKNOWN`.
+    ///
+    /// `NOT_OWNER`, `UNKNOWN_GROUP`, `OUTCOME_UNKNOWN`, or `OVERLOADED` if too many events wait for redelivery.
     pub async fn settle(&self, caller: &Caller, settle: Settle) -> Result<u64, v1::Error> {
         let id = PartitionId { topic: TopicId(settle.topic), index: settle.partition };
         let shard = self.inner.shared.view().shard_of(id);
         let replica =
             shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
         let (group, settlement) = (settle.group, settle.settlement());
-        tracing::info!(%caller, partition = %id, group, ?settlement, "events of a group are settled");
+        tracing::info!(%caller, partition = %id, group, ?settlement, "settling events of a consumer group");
         dispatch::settle(&replica, id, settle).await
     }
 
-    /// Resolves when a node is held for dead. Its link may not know it yet: nothing closes a connection into a black hole.
+    /// Resolves when a node is declared dead. Its link may still be open, because nothing closes a connection into a black hole.
     pub async fn lost(&self, node: NodeId) {
         let mut view = self.inner.shared.view.clone();
         if view.wait_for(|view| view.down(node)).await.is_err() {
@@ -272,11 +274,10 @@ impl ShardManager {
         }
     }
 
-    /// Offsets, sizes and cursors of partitions that this node owns, for `caller`; others are left out.
+    /// Returns offsets, sizes and cursors of the partitions that this node leads, and omits others.
     ///
-    /// They show all that was committed before the call: a majority of each shard confirms that this node still
-    /// owns it (at most 500 ms), and those that none confirms are left out.
-    /// With `since`, they also say where the events begin that were stored then or later.
+    /// The result reflects all commits before the call: a quorum of each shard must confirm the leadership within 500 ms, or the shard
+    /// is omitted. With `since`, also returns the first offset stored at or after that time.
     pub async fn stats(
         &self,
         caller: &Caller,
@@ -307,8 +308,8 @@ impl ShardManager {
         futures::future::join_all(confirmed).await.into_iter().flatten().flatten().collect()
     }
 
-    /// How many bytes partitions hold that this node owns, and nothing else of them; others are left out. It is for many at a time, so
-    /// nobody confirms that this node still owns them.
+    /// Returns the sizes in bytes of the partitions that this node leads, and omits others. Meant for bulk use, so leadership is not
+    /// confirmed.
     pub fn sizes(&self, partitions: &[PartitionId]) -> Vec<PartitionStat> {
         let view = self.inner.shared.view();
         let size = |id: &PartitionId| {

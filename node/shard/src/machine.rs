@@ -26,13 +26,13 @@ pub(super) fn recover(shard: ShardId, checkpoint: Option<(LogPosition, Bytes)>) 
     };
     let state = decode(shard, bytes)?;
     if state.applied() != Some(at) {
-        return Err(invalid(format!("the checkpoint of shard {shard} is not of position {at}")));
+        return Err(invalid(format!("the checkpoint of shard {shard} does not match position {at}")));
     }
     Ok(ReplicaState { shard: state, frozen: Some(at), installing: false })
 }
 
 fn decode(shard: ShardId, bytes: Bytes) -> io::Result<State> {
-    let unreadable = |reason: String| invalid(format!("the state of shard {shard} is not readable: {reason}"));
+    let unreadable = |reason: String| invalid(format!("cannot decode the state of shard {shard}: {reason}"));
     let state = ShardState::decode(bytes).map_err(|error| unreadable(error.to_string()))?;
     State::from_proto(state).map_err(|error| unreadable(error.to_string()))
 }
@@ -105,10 +105,10 @@ impl Received {
     ) -> io::Result<Received> {
         let (shard, group) = (replica.shard, RaftGroup::of(replica.shard));
         let manifest = SnapshotManifest::decode(manifest.bytes)
-            .map_err(|error| invalid(format!("the manifest of shard {shard} from {from} is not readable: {error}")))?;
+            .map_err(|error| invalid(format!("cannot decode the manifest of shard {shard} from {from}: {error}")))?;
         let state = decode(shard, manifest.state.clone())?;
         if state.applied() != Some(at) {
-            return Err(invalid(format!("the snapshot of shard {shard} from {from} is not of position {at}")));
+            return Err(invalid(format!("the snapshot of shard {shard} from {from} does not match position {at}")));
         }
         let wanted: Vec<SegmentInfo> = manifest.segments.iter().map(info).collect();
         let mut staging = replica.segments.stage(wanted).await?;
@@ -134,7 +134,7 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<Outcome> {
-        let unreadable = |reason: String| invalid(format!("entry {at} of a shard cannot be applied: {reason}"));
+        let unreadable = |reason: String| invalid(format!("cannot apply shard entry {at}: {reason}"));
         let entry = ShardEntry::decode(command).map_err(|error| unreadable(error.to_string()))?;
         let parks = entry.acks.iter().any(|ack| !ack.parked.is_empty());
         let timed = entry.timed.is_some();
@@ -218,7 +218,7 @@ impl StateMachine for Machine {
 
     fn install(&mut self, at: LogPosition, staged: Received) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            tracing::info!(shard = %self.replica.shard, %at, "installs a snapshot");
+            tracing::info!(shard = %self.replica.shard, %at, "installing a snapshot");
             let Received { staging, state: received, bytes } = staged;
             // A checkpoint now would pair the old state with the new files.
             self.replica.state().installing = true;

@@ -1,4 +1,4 @@
-//! What the shards of this node count.
+//! Shard metrics.
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Histogram};
 use prometheus_client::registry::Registry;
@@ -8,16 +8,16 @@ use weft_cluster::shard::Trimmed;
 use super::state_gauges::Gauges;
 use super::topic_metrics::TopicMetrics;
 
-/// Metrics of the owner's side. Cheap to clone.
+/// Metrics of shard leaders. Cheap to clone.
 #[derive(Clone)]
 pub struct ShardMetrics {
     /// Batches committed by this node as an owner.
     pub batches: Counter,
-    /// Events in them.
+    /// Events committed.
     pub events: Counter,
-    /// Bytes in them.
+    /// Bytes committed.
     pub bytes: Counter,
-    /// What these have without compression.
+    /// Uncompressed bytes committed.
     pub plain_bytes: Counter,
     /// Proposals made.
     pub proposals: Counter,
@@ -29,7 +29,7 @@ pub struct ShardMetrics {
     pub disk_full: Counter,
     /// Batches whose outcome is unknown because leadership was lost.
     pub unknown: Counter,
-    /// Questions for the end of a partition that no majority confirmed this node for.
+    /// Reads for which no quorum confirmed this node's leadership.
     pub unconfirmed: Counter,
     /// Bytes that wait or are being committed.
     pub queued_bytes: Gauge,
@@ -41,25 +41,25 @@ pub struct ShardMetrics {
     pub tail_misses: Counter,
     /// Deliver streams that are open.
     pub deliver_streams: Gauge,
-    /// Events given out to consumers of groups.
+    /// Events delivered to consumers in groups.
     pub deliveries: Counter,
     /// Ack commands committed.
     pub acks: Counter,
-    /// Events given up by groups.
+    /// Events dead-lettered by groups.
     pub parked: Counter,
-    /// Results that publishers were not told, for their length.
+    /// Results too large to return to waiting publishers.
     pub results_left_out: Counter,
-    /// Partitions on which a group has as many events aside as it may, once for each group.
+    /// Partitions on which a group has reached `aside_events_max`, counted per group.
     pub stalled: Gauge,
     /// What the shards that this node owns hold of what has a limit.
     pub(super) held: Gauges,
-    /// Delayed events whose time came.
+    /// Delayed events published when due.
     pub delayed_delivered: Counter,
     /// Ticks of schedules published.
     pub schedule_ticks: Counter,
-    /// Events that groups have skipped because their time to live was over.
+    /// Events that groups skipped because their TTL had expired.
     pub expired: Counter,
-    /// Events that filters of groups have passed over.
+    /// Events skipped by group filters.
     pub skipped: Counter,
     /// Events that retention has let go.
     trimmed: Counter,
@@ -127,47 +127,79 @@ impl ShardMetrics {
         self.missed.inc_by(trimmed.missed);
     }
 
-    /// Makes them visible under `weft_shard_*`.
+    /// Registers the metrics as `weft_shard_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut add = |name: &str, help: &str, counter: &Counter| {
             registry.register(name, help, counter.clone());
         };
-        add("weft_shard_committed_batches", "Batches committed by this node as an owner", &self.batches);
-        add("weft_shard_committed_events", "Events committed by this node as an owner", &self.events);
-        add("weft_shard_committed_bytes", "Bytes committed by this node as an owner", &self.bytes);
-        add("weft_shard_committed_plain_bytes", "What these have without compression", &self.plain_bytes);
-        add("weft_shard_proposals", "Proposals made", &self.proposals);
-        add("weft_shard_overloaded", "Batches refused at a queue limit", &self.overloaded);
-        add("weft_shard_disk_full", "Batches refused at the disk's watermark", &self.disk_full);
-        add("weft_shard_outcome_unknown", "Batches in flight when leadership was lost", &self.unknown);
-        add("weft_shard_unconfirmed_reads", "Questions that no majority confirmed this owner for", &self.unconfirmed);
-        add("weft_shard_tail_hits", "Reads answered from memory", &self.tail_hits);
-        add("weft_shard_tail_misses", "Reads that went to the segments", &self.tail_misses);
-        add("weft_shard_deliveries", "Events given out to consumers of groups", &self.deliveries);
-        add("weft_shard_acks", "Ack commands committed", &self.acks);
-        add("weft_shard_parked", "Events given up by groups, for their dead-letter topics", &self.parked);
-        add("weft_shard_results_left_out", "Results too long for publishers that wait", &self.results_left_out);
-        add("weft_shard_delayed_delivered", "Delayed events whose time came", &self.delayed_delivered);
-        add("weft_shard_schedule_ticks", "Ticks of schedules published", &self.schedule_ticks);
-        add("weft_shard_expired", "Events that groups skipped: their time to live was over", &self.expired);
-        add("weft_shard_skipped", "Events that filters of groups have passed over", &self.skipped);
-        add("weft_shard_trimmed_events", "Events that the retention of topics has let go", &self.trimmed);
-        add("weft_shard_missed_events", "Events let go before a group had handled them, for each group", &self.missed);
+        add("weft_shard_committed_batches", "Number of batches committed by this node as shard leader", &self.batches);
+        add("weft_shard_committed_events", "Number of events committed by this node as shard leader", &self.events);
+        add("weft_shard_committed_bytes", "Bytes committed by this node as shard leader", &self.bytes);
+        add(
+            "weft_shard_committed_plain_bytes",
+            "Uncompressed bytes committed by this node as shard leader",
+            &self.plain_bytes,
+        );
+        add("weft_shard_proposals", "Number of Raft proposals by this node's shard leaders", &self.proposals);
+        add("weft_shard_overloaded", "Number of batches rejected because a shard queue was full", &self.overloaded);
+        add("weft_shard_disk_full", "Number of batches rejected because the disk was nearly full", &self.disk_full);
+        add("weft_shard_outcome_unknown", "Number of batches in flight when shard leadership was lost", &self.unknown);
+        add(
+            "weft_shard_unconfirmed_reads",
+            "Number of reads for which no quorum confirmed this node's shard leadership",
+            &self.unconfirmed,
+        );
+        add("weft_shard_tail_hits", "Number of reads served from the in-memory tail cache", &self.tail_hits);
+        add(
+            "weft_shard_tail_misses",
+            "Number of reads that missed the tail cache and used segments",
+            &self.tail_misses,
+        );
+        add("weft_shard_deliveries", "Number of events delivered to consumers in groups", &self.deliveries);
+        add("weft_shard_acks", "Number of ack commands committed", &self.acks);
+        add("weft_shard_parked", "Number of events dead-lettered by consumer groups", &self.parked);
+        add(
+            "weft_shard_results_left_out",
+            "Number of consumer results too large to return to waiting publishers",
+            &self.results_left_out,
+        );
+        add("weft_shard_delayed_delivered", "Number of delayed events published when due", &self.delayed_delivered);
+        add("weft_shard_schedule_ticks", "Number of schedule ticks published", &self.schedule_ticks);
+        add("weft_shard_expired", "Number of events that groups skipped because their TTL had expired", &self.expired);
+        add("weft_shard_skipped", "Number of events skipped by consumer group filters", &self.skipped);
+        add("weft_shard_trimmed_events", "Number of events deleted by retention", &self.trimmed);
+        add(
+            "weft_shard_missed_events",
+            "Number of events deleted by retention before a group processed them, counted per group",
+            &self.missed,
+        );
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| {
             registry.register(name, help, gauge.clone());
         };
-        gauge("weft_shard_queued_bytes", "Bytes that wait or are being committed", &self.queued_bytes);
+        gauge("weft_shard_queued_bytes", "Bytes of batches queued or being committed", &self.queued_bytes);
         gauge("weft_shard_tail_bytes", "Bytes in the tail cache", &self.tail_bytes);
-        gauge("weft_shard_deliver_streams", "Deliver streams that are open", &self.deliver_streams);
-        gauge("weft_shard_observers", "Partitions observed, once for each observer", &self.observers);
-        gauge("weft_shard_stalled_partitions", "Partitions on which a group is at aside_events_max", &self.stalled);
+        gauge(
+            "weft_shard_deliver_streams",
+            "Number of open delivery streams at this node's shard leaders",
+            &self.deliver_streams,
+        );
+        gauge("weft_shard_observers", "Number of observed partitions, counted per observer", &self.observers);
+        gauge(
+            "weft_shard_stalled_partitions",
+            "Number of partitions on which a group has reached aside_events_max, counted per group",
+            &self.stalled,
+        );
         self.held.register(registry);
         self.named.register(registry);
         let mut histogram = |name: &str, help: &str, histogram: &Histogram| {
             registry.register(name, help, histogram.clone());
         };
-        histogram("weft_shard_proposal_bytes", "Bytes of each proposal", &self.proposal_bytes);
-        histogram("weft_shard_response_seconds", "From when an event was stored until its ack", &self.response_seconds);
-        histogram("weft_shard_work_seconds", "While a consumer worked on an event", &self.work_seconds);
+        histogram("weft_shard_proposal_bytes", "Size of each shard proposal in bytes", &self.proposal_bytes);
+        histogram(
+            "weft_shard_response_seconds",
+            "Seconds from storing an event to its ack; sampled for busy groups",
+            &self.response_seconds,
+        );
+        histogram("weft_shard_work_seconds", "Seconds that a consumer spent processing an event", &self.work_seconds);
     }
 }

@@ -1,4 +1,4 @@
-//! The outboxes of the shards that this node owns, for who publishes what is in them.
+//! Access to the outboxes of the shards that this node leads, for the task that publishes them.
 
 use std::io;
 use std::sync::Arc;
@@ -29,16 +29,17 @@ impl ShardManager {
         self.replicas().values().filter(waits).map(|replica| replica.shard).collect()
     }
 
-    /// The oldest records of a shard's outbox, at most `count`; none if this node does not own it.
+    /// Returns up to `count` of the oldest records in a shard's outbox, or none if this node does not lead it.
     pub fn outbox(&self, shard: ShardId, count: usize) -> Vec<OutboxRecord> {
         let replica = self.replica(shard).filter(|replica| replica.acting().is_ok());
         replica.map_or_else(Vec::new, |replica| replica.state().shard.outbox().records().take(count).cloned().collect())
     }
 
-    /// Commits what an outbox has come to.
+    /// Commits an outbox's progress.
     ///
     /// # Errors
-    /// `NOT_OWNER`; `OUTCOME_UNKNOWN`.
+    ///
+    /// `NOT_OWNER` or `OUTCOME_UNKNOWN`.
     pub async fn commit_outbox(&self, shard: ShardId, routes: Vec<OutboxRoute>, sent: Vec<u64>) -> Result<(), Error> {
         let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
         replica.acting()?;
@@ -46,13 +47,15 @@ impl ShardManager {
         let work = OutboxProgress { routes, sent: OutboxSent { ids: sent }, reply, permit: None };
         // Held while it waits for room: dropped, it would give its place up.
         let _place = replica.queue.enter(Work::Outbox(work));
-        outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the owner is stopping")))
+        outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
     }
 
-    /// An event of a partition that this node owns, encoded, and the epoch that stored it. `None`: its topic has let it go.
+    /// Returns an encoded event of a partition that this node leads, and the epoch that stored it. Returns `None` if retention deleted
+    /// it.
     ///
     /// # Errors
-    /// `NotFound` if the partition is not here, or ends before it; those of the disk.
+    ///
+    /// `NotFound` if the partition is not on this node or ends before the offset, or a disk error.
     pub async fn event(&self, shard: ShardId, partition: PartitionId, offset: u64) -> io::Result<Option<(u64, Bytes)>> {
         let not_there =
             || io::Error::new(io::ErrorKind::NotFound, format!("no event at offset {offset} of {partition}"));

@@ -1,5 +1,4 @@
-//! The owner: one task per shard. While its node acts, it gathers what is waiting into proposals, of which up to
-//! `raft.in_flight_max` are under way.
+//! The shard leader's task. It combines queued work into proposals, with up to `raft.in_flight_max` in flight.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -290,7 +289,7 @@ impl Round {
             Err(ProposeError::Stopped(_)) => rejections::elsewhere(None),
             Ok(_) | Err(ProposeError::Unknown) => {
                 replica.shared.metrics.unknown.inc_by(self.works.len() as u64);
-                rejections::outcome_unknown("the owner lost its leadership before the commit was known")
+                rejections::outcome_unknown("the shard leader lost leadership before the commit was confirmed")
             }
         };
         for work in self.works {
@@ -301,7 +300,7 @@ impl Round {
     fn committed(self, replica: &ShardReplica, view: &ClusterView, committed: Committed<Outcome>) {
         let Some(outcome) = committed.applied else {
             // It was applied as part of a snapshot: stored, but where is not known here.
-            let error = rejections::outcome_unknown("it was applied with a snapshot");
+            let error = rejections::outcome_unknown("the entry was applied as part of a snapshot");
             return self.works.into_iter().for_each(|work| work.refuse(&error));
         };
         let witnesses = Witnesses::new(view, &committed.fsynced);

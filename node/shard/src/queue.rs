@@ -1,4 +1,4 @@
-//! What waits for a shard's next proposal, in the order in which it came, within byte limits.
+//! The FIFO queue of work for a shard's next proposal, with byte limits.
 //!
 //! Work takes its place when it comes, whether there is room for it or not: what comes later goes behind it. As room is
 //! given back, the line moves up.

@@ -1,6 +1,5 @@
-//! Read points: a majority has confirmed that this node still leads the shard, and all that was committed before it
-//! was asked is applied here. Without one, an owner that was deposed behind a partition would tell an end that lies
-//! before events whose receipts are out.
+//! Read points. A quorum confirms that this node still leads the shard, and all entries committed before the request are applied.
+//! Without this, a deposed leader in a network partition could report an end offset that precedes acknowledged events.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A replica: everything of one shard's replica on this node that its machine, its owner task and its readers share.
+//! The state that a replica's state machine, leader task and readers share.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Lets events go that their topics do not keep: one task per shard looks now and then, while this node acts for it. How far partitions
-//! are compacted is said here, too, and done by every replica: see `compaction`.
+//! Retention: one task per shard periodically deletes expired events while this node leads it. The task also sets how far partitions
+//! are compacted; see `compaction`.
 //!
 //! It only says what is there: `weft_cluster::retention` decides, and the owner has that committed, so that all replicas do the same.
 
@@ -56,7 +56,7 @@ async fn look(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition
         let mut segments = replica.segments.held(id);
         if let Err(error) = date(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
             // Its shard is fenced, or read again from another replica.
-            tracing::warn!(partition = %id, %error, "how old events are cannot be read: they stay");
+            tracing::warn!(partition = %id, %error, "cannot read event timestamps; retention skips this partition");
             continue;
         }
         let compacted = replica.state().shard.partition(id).map(|partition| partition.compaction().below);
@@ -114,5 +114,5 @@ async fn commit(replica: &ShardReplica, trims: Vec<TrimPartition>) -> Result<(),
     let (reply, outcome) = oneshot::channel();
     // Held while it waits for room: dropped, it would give its place up.
     let _place = replica.queue.enter(Work::Trim(Trim { trims, reply, permit: None }));
-    outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the owner is stopping")))
+    outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

@@ -1,4 +1,4 @@
-//! Topics and groups enter a shard by its own commands: what the registry shows and the shard lacks.
+//! Copies topic and group settings from the registry into a shard, through the shard's own commands.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How much the shards that this node owns hold of what has a limit in their state: gauges of all of them together.
+//! Gauges of the size-limited parts of shard state, summed over the shards that this node leads.
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -16,10 +16,18 @@ pub(super) struct Gauges {
 impl Gauges {
     pub(super) fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
-        gauge("weft_shard_delayed_events", "Delayed events that wait for their time", &self.delayed);
-        gauge("weft_shard_awaited_events", "Events whose publishers wait for groups, once for each", &self.awaited);
-        gauge("weft_shard_event_ids", "Ids known of events, in topics with a window for them", &self.ids);
-        gauge("weft_shard_outbox_events", "Parked events on their way to dead-letter topics", &self.outbox);
+        gauge("weft_shard_delayed_events", "Number of delayed events that are not yet due", &self.delayed);
+        gauge(
+            "weft_shard_awaited_events",
+            "Number of events whose publishers wait for consumer groups, counted per group",
+            &self.awaited,
+        );
+        gauge("weft_shard_event_ids", "Number of event IDs held for deduplication", &self.ids);
+        gauge(
+            "weft_shard_outbox_events",
+            "Number of events waiting to be published to dead-letter topics",
+            &self.outbox,
+        );
     }
 
     fn all(&self) -> [&Gauge; 4] {

@@ -1,4 +1,4 @@
-//! The tickets of delayed events, for who asks.
+//! Looks up and cancels delayed events by ticket.
 
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
@@ -11,11 +11,11 @@ use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 use super::{ShardManager, timer};
 
 impl ShardManager {
-    /// What has become of a delayed event, as the owner of its partition. If that is asked for, it is cancelled unless it has been
-    /// delivered.
+    /// Returns the status of a delayed event as its shard leader. If requested, cancels it unless it is already published.
     ///
     /// # Errors
-    /// `NOT_FOUND`; `NOT_OWNER`; `OUTCOME_UNKNOWN`, and asking again tells.
+    ///
+    /// `NOT_FOUND`, `NOT_OWNER`, or `OUTCOME_UNKNOWN`, which is safe to retry.
     pub async fn ticket(&self, caller: &Caller, ask: AskTicket) -> Result<v1::Ticket, Error> {
         let id = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
         let shard = self.inner.shared.view().shard_of(id);
@@ -31,7 +31,7 @@ impl ShardManager {
         if !ask.cancel || matches!(found, Ticket::Ended(_)) {
             return Ok(told(found));
         }
-        tracing::info!(%caller, partition = %id, ticket = ask.ticket, "a delayed event is cancelled");
+        tracing::info!(%caller, partition = %id, ticket = ask.ticket, "cancelling a delayed event");
         timer::commit(&replica, TimedCommands { cancel_tickets: vec![ask.ticket], ..TimedCommands::default() }).await?;
         look().map(told)
     }

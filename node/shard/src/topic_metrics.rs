@@ -1,4 +1,4 @@
-//! What is counted by topic and group. The names are looked up once by whoever counts, never for an event.
+//! Metrics by topic and group. Callers resolve the names once, never per event.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,20 +20,20 @@ use weft_telemetry::{LabelLimiter, OTHER};
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub(crate) struct TopicLabels {
-    /// Its namespace.
+    /// The topic's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The topic's name.
     pub topic: String,
 }
 
 /// A group of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub(crate) struct GroupLabels {
-    /// Its topic's namespace.
+    /// The topic's namespace.
     pub namespace: String,
-    /// Its topic.
+    /// The topic's name.
     pub topic: String,
-    /// Its name.
+    /// The group's name.
     pub group: String,
 }
 
@@ -160,12 +160,24 @@ impl TopicMetrics {
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("weft_shard_topic_events", "Events committed, by topic", self.events.clone());
+        registry.register("weft_shard_topic_events", "Number of events committed, by topic", self.events.clone());
         registry.register("weft_shard_topic_bytes", "Bytes committed, by topic", self.bytes.clone());
-        registry.register("weft_shard_group_parked", "Events given up, by group", self.parked.clone());
+        registry.register(
+            "weft_shard_group_parked",
+            "Number of events dead-lettered, by consumer group",
+            self.parked.clone(),
+        );
         let (topics, groups) = (self.topics.left_out(), self.groups.left_out());
-        registry.register("weft_shard_topics_left_out", "Topics counted as `other`: telemetry.label_sets_max", topics);
-        registry.register("weft_shard_groups_left_out", "Groups counted as `other`: telemetry.label_sets_max", groups);
+        registry.register(
+            "weft_shard_topics_left_out",
+            "Number of topics labelled `other` because of telemetry.label_sets_max",
+            topics,
+        );
+        registry.register(
+            "weft_shard_groups_left_out",
+            "Number of groups labelled `other` because of telemetry.label_sets_max",
+            groups,
+        );
         registry.register_collector(Box::new(self.clone()));
     }
 }
@@ -189,14 +201,26 @@ impl Collector for TopicMetrics {
             }
             Ok(())
         };
-        gauge("weft_shard_group_lag", "Events that a group has not handled", |it| it.lag as f64)?;
-        gauge("weft_shard_group_in_flight", "Events that are with a group's consumers", |it| it.in_flight as f64)?;
-        gauge("weft_shard_group_utilisation", "The share of their time that consumers work", |it| it.utilisation)?;
-        gauge("weft_shard_group_response_seconds", "Mean time until an event's ack", |it| it.response_seconds)?;
-        gauge("weft_shard_group_predicted_seconds", "The same of an M/M/c queue", |it| it.predicted_seconds)?;
+        gauge("weft_shard_group_lag", "Number of events that a consumer group has not yet processed", |it| {
+            it.lag as f64
+        })?;
+        gauge("weft_shard_group_in_flight", "Number of events in flight at a group's consumers", |it| {
+            it.in_flight as f64
+        })?;
+        gauge("weft_shard_group_utilisation", "Fraction of time that a group's consumers are busy, 0 to 1", |it| {
+            it.utilisation
+        })?;
+        gauge("weft_shard_group_response_seconds", "Mean seconds from storing an event to its ack", |it| {
+            it.response_seconds
+        })?;
+        gauge(
+            "weft_shard_group_predicted_seconds",
+            "Mean seconds to an ack, predicted by an M/M/c queue model",
+            |it| it.predicted_seconds,
+        )?;
         gauge(
             "weft_shard_group_oldest_seconds",
-            "Since the oldest event that a group has not handled was stored",
+            "Age in seconds of the oldest event that a consumer group has not processed",
             |it| it.oldest_seconds,
         )
     }

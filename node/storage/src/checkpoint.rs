@@ -69,7 +69,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut asked: tokio::sync::mpsc::Receive
         if let Some(reply) = reply {
             drop(reply.send(result));
         } else if let Some(reason) = reason.as_ref().filter(|reason| failing.as_ref() != Some(*reason)) {
-            tracing::error!(reason, "no checkpoint can be taken; it is tried again");
+            tracing::error!(reason, "cannot take a checkpoint; retrying");
         }
         failing = reason;
     }

@@ -94,7 +94,10 @@ pub struct DumpPartition {
 /// No data folder of ours, or one that cannot be read at all; other damage is in the report.
 pub fn dump(disk: &dyn Disk, dir: &Path) -> io::Result<DumpReport> {
     let identity = identity::read(disk, dir)?.ok_or_else(|| {
-        io::Error::new(io::ErrorKind::NotFound, format!("{} is no data folder: it has no FORMAT", dir.display()))
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("{} is not a data directory: it has no FORMAT file", dir.display()),
+        )
     })?;
     let loaded = recovery::load(disk, dir)?;
     let groups: Vec<_> = loaded.groups.iter().map(|(id, group)| dump_group(disk, dir, *id, group)).collect();
@@ -158,7 +161,7 @@ fn dump_partitions(disk: &dyn Disk, dir: &Path, id: u64, group: &LoadedGroup) ->
             for (header, at) in batches {
                 let batch = open.read_exact_at(header.len as usize, at)?;
                 if crc32c::crc32c(&batch[weft_batch::HEADER_BYTES..]) != header.body_crc {
-                    let message = format!("{} is damaged at byte {at}: the batch's CRC does not match", path.display());
+                    let message = format!("{} is corrupt at byte {at}: the batch's CRC does not match", path.display());
                     return Err(super::envelope::invalid(message));
                 }
             }

@@ -36,17 +36,17 @@ pub(super) fn seal(magic: &Magic, version: u32, content: &impl Serialize) -> io:
 pub(super) fn unseal<T: DeserializeOwned>(path: &Path, magic: &Magic, version: u32, bytes: &[u8]) -> io::Result<T> {
     let name = path.display();
     if bytes.len() < HEADER_BYTES || bytes[..8] != magic[..] {
-        return Err(invalid(format!("{name} is damaged: it does not start as it should")));
+        return Err(invalid(format!("{name} is corrupt: its header is invalid")));
     }
     let found = u32_at(bytes, 8);
     if found != version {
         return Err(invalid(format!(
-            "{name} has format version {found}, this binary knows version {version} only: start the version that wrote it"
+            "{name} has format version {found}, but this binary supports only version {version}; start the version that wrote it"
         )));
     }
     let content = &bytes[HEADER_BYTES..];
     if u64_at(bytes, 16) != content.len() as u64 || u32_at(bytes, 12) != crc32c::crc32c(content) {
-        return Err(invalid(format!("{name} is damaged: its CRC does not match")));
+        return Err(invalid(format!("{name} is corrupt: its CRC does not match")));
     }
     postcard::from_bytes(content).map_err(|error| invalid(format!("{name} cannot be read: {error}")))
 }
@@ -56,7 +56,7 @@ pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, Open::Read)?;
     let bytes = file.len()?;
     if bytes > FILE_BYTES_MAX {
-        return Err(invalid(format!("{} is damaged: {bytes} bytes", path.display())));
+        return Err(invalid(format!("{} is corrupt: {bytes} bytes", path.display())));
     }
     file.read_exact_at(bytes as usize, 0)
 }

@@ -82,7 +82,7 @@ impl Files {
         if let Err(error) = self.disk.remove(path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "a segment that nobody needs cannot be removed");
+            tracing::warn!(%error, "cannot remove an unused segment");
         }
     }
 

@@ -399,7 +399,7 @@ impl StoredReplica {
         let mut damage = self.damage.lock();
         if damage.is_none() {
             inner.metrics.segments_damaged.inc();
-            tracing::error!(group = %self.id, %error, "a segment is damaged");
+            tracing::error!(group = %self.id, %error, "a segment is corrupt");
             *damage = Some(error.to_string());
         }
     }
@@ -412,7 +412,7 @@ impl StoredReplica {
     /// Marks the group as damaged: nothing of it is read or written any more.
     pub(super) fn fence(&self, log: &mut Log, inner: &Inner, reason: String) {
         if log.fenced.is_none() {
-            tracing::error!(group = %self.id, reason, "a group is fenced: its data failed a check");
+            tracing::error!(group = %self.id, reason, "a Raft group is fenced: its data failed an integrity check");
             inner.metrics.groups_fenced.inc();
             log.fenced = Some(reason);
         }

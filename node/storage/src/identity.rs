@@ -67,14 +67,14 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
     {
         let (path, nodes) = (dir.display(), (first.node, second.node));
         return Err(envelope::invalid(format!(
-            "{path}/{FILE} is of data folder {}, {path}/{COPY} of {}: files of two nodes are mixed here; put back the right \
-             one, or start with an empty folder as a new node",
+            "{path}/{FILE} belongs to data directory {}, but {path}/{COPY} to {}: files of two nodes are mixed; restore the correct \
+             file, or start as a new node with an empty data directory",
             nodes.0, nodes.1
         )));
     }
     if let Some(newest) = found.into_iter().max_by_key(|identity| (identity.generation, identity.cluster.is_some())) {
         if let Some(error) = failed {
-            tracing::error!(%error, "its copy is used, and it is written anew");
+            tracing::error!(%error, "cannot read an identity file; rewriting it from its copy");
         }
         return Ok(Some(newest));
     }
@@ -84,7 +84,8 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
     for other in ["journal", "CURRENT"] {
         if disk.exists(&dir.join(other)) {
             return Err(envelope::invalid(format!(
-                "{} is missing beside {other}: the folder is damaged; restore it, or start with an empty folder as a new node",
+                "{} is missing beside {other}: the data directory is corrupt; restore the file, or start as a new node with an empty \
+                 data directory",
                 dir.join(FILE).display()
             )));
         }
@@ -97,7 +98,7 @@ pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<I
     if disk.exists(&dir.join(RECOVERING)) {
         let dir = dir.display();
         let message =
-            format!("{dir} is neither old nor new: `weft recover --dir {dir}` was cut short; run it again first");
+            format!("{dir} is partly recovered: `weft recover --dir {dir}` was interrupted; run it again first");
         return Err(envelope::invalid(message));
     }
     let mut identity = match read(disk, dir)? {

@@ -77,7 +77,7 @@ impl Inner {
         };
         let (lock, opened) = host.run_blocking(work).await?;
         let Opened { identity, slots, groups, recovered, files, .. } = opened;
-        opened.problems.iter().for_each(|problem| tracing::error!(problem, "the data folder is damaged"));
+        opened.problems.iter().for_each(|problem| tracing::error!(problem, "the data directory is corrupt"));
         let journal = Journal::new(slots, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
         let metrics = Metrics { files_open: files.open_count.clone(), ..Metrics::default() };
         metrics.groups_fenced.set(recovered.iter().filter(|group| group.fenced.is_some()).count() as i64);
@@ -178,7 +178,7 @@ impl Inner {
             starts::write(&*inner.disk, &inner.dir, &all)
         });
         if let Err(error) = kept.await {
-            tracing::warn!(%error, "the starts of other nodes are not on the disk");
+            tracing::warn!(%error, "cannot save the start records of other nodes");
         }
     }
 
@@ -191,7 +191,7 @@ impl Inner {
                     return Ok(Arc::clone(there));
                 }
                 let fenced = fenced.map_or_else(String::new, |reason| format!(", fenced: {reason}"));
-                let message = format!("group {id} is here as replica {}{fenced}", there.replica);
+                let message = format!("group {id} is on this node as replica {}{fenced}", there.replica);
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
             }
             let files = ShardFiles::new(Arc::clone(&self.files), group_dir(&self.dir, id, replica));
@@ -236,12 +236,14 @@ impl Inner {
 
     pub(super) async fn close(&self) {
         if self.stopping.is_cancelled() {
-            tracing::warn!("the storage is closed after its tasks: the next start has more to replay");
+            tracing::warn!(
+                "storage was closed after its tasks stopped; the next start will replay more of the journal"
+            );
             return;
         }
         let last = async {
             if let Err(error) = self.checkpoint().await {
-                tracing::warn!(%error, "no last checkpoint: the next start has more to replay");
+                tracing::warn!(%error, "the final checkpoint failed; the next start will replay more of the journal");
             }
             let seal = Record::bare(Kind::Seal, 0, 0, 0, 0);
             drop(self.journal.write(None, vec![seal]).await);
@@ -252,7 +254,7 @@ impl Inner {
             biased;
             () = last => {}
             () = self.stopping.cancelled() => {}
-            () = tokio::time::sleep(CLOSE_TIMEOUT) => tracing::warn!("the storage could not be closed in time"),
+            () = tokio::time::sleep(CLOSE_TIMEOUT) => tracing::warn!("timed out closing the storage"),
         }
     }
 

@@ -254,14 +254,14 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
         match result {
             Ok(written) => {
                 if waits {
-                    tracing::info!("the journal goes on");
+                    tracing::info!("journal writes have resumed");
                 }
                 return (back, same, written);
             }
             Err(error) if space::is_full(&error) => {
                 if !waits {
                     let lack = space::lack(&error);
-                    tracing::error!(%error, lack, "the journal waits, and this node with it");
+                    tracing::error!(%error, lack, "journal writes are blocked, which stalls this node");
                 }
                 waits = true;
                 if inner.wait_for_room().await.is_err() {
@@ -285,7 +285,7 @@ async fn unless_it_hangs<T>(inner: &Inner, work: impl Future<Output = T>) -> T {
             return done;
         }
     }
-    inner.host.abort(&format!("a journal write takes longer than {hang_after:?}: the disk hangs"))
+    inner.host.abort(&format!("a journal write has taken longer than {hang_after:?}: the disk is not responding"))
 }
 
 /// Tells the logs where their entries are.

@@ -1,6 +1,7 @@
-//! Storage: the journal that all Raft groups of a node share, the segments that hold the events, and the
-//! checkpoints that let the journal be recycled. It knows bytes and positions, not Raft and not protobuf
-//! of others' making.
+//! A node's storage: the journal (write-ahead log) that all Raft groups share, the segments that hold events, and the checkpoints that
+//! allow journal files to be reused.
+//!
+//! This crate handles bytes and log positions. It does not interpret Raft messages or other crates' protobuf.
 
 mod checkpoint;
 mod config;
@@ -365,7 +366,7 @@ pub struct SegmentInfo {
 
 impl Segments {
     fn files(&self) -> io::Result<&Arc<ShardFiles>> {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist here");
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist on this node");
         self.group.as_ref().map(|group| &group.files).ok_or_else(missing)
     }
 
@@ -479,12 +480,12 @@ impl Segments {
     pub async fn stage(&self, wanted: Vec<SegmentInfo>) -> io::Result<Staging> {
         // What waits may be what is missing.
         self.flush().await?;
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist here");
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist on this node");
         let group = self.group.as_ref().ok_or_else(missing)?;
         let staging = Staging::start(&self.inner, group, &wanted);
         let bytes = staging.missing.iter().map(|file| file.bytes).sum();
         if bytes > 0 && !self.inner.space.has_room_for(bytes) {
-            let message = format!("the disk has no room for a snapshot of {bytes} bytes");
+            let message = format!("the disk has no space for a snapshot of {bytes} bytes");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         Ok(staging)

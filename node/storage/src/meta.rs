@@ -140,7 +140,7 @@ pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> i
     let path = meta_path(group_dir, which.number);
     let bytes = envelope::read_file(disk, &path)?;
     if crc32c::crc32c(&bytes) != which.crc {
-        return Err(envelope::invalid(format!("{} is damaged: its CRC does not match", path.display())));
+        return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
     }
     envelope::unseal(&path, META_MAGIC, VERSION, &bytes)
 }

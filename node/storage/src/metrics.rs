@@ -69,49 +69,73 @@ impl Default for Metrics {
 impl Metrics {
     /// Registers all.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_storage_frames", "Journal frames written", self.frames.clone());
-        registry.register("weft_storage_frame_bytes", "Journal bytes written", self.frame_bytes.clone());
+        registry.register("weft_storage_frames", "Number of journal (WAL) frames written", self.frames.clone());
+        registry.register(
+            "weft_storage_frame_bytes",
+            "Bytes written to the journal, including stamps and padding",
+            self.frame_bytes.clone(),
+        );
         registry.register(
             "weft_storage_frame_seconds",
-            "Time to write and sync a journal frame",
+            "Seconds to write and sync a journal frame",
             self.frame_seconds.clone(),
         );
         registry.register(
             "weft_storage_queue_bytes",
-            "Bytes that wait for the next journal frame",
+            "Bytes queued for the next journal frame",
             self.queue_bytes.clone(),
         );
         registry.register(
             "weft_storage_checkpoint_seconds",
-            "Time to take a checkpoint",
+            "Seconds to take a checkpoint",
             self.checkpoint_seconds.clone(),
         );
-        registry.register("weft_storage_free_bytes", "Bytes free on the file system", self.free_bytes.clone());
-        registry.register("weft_storage_full", "1 while publishes are refused for want of space", self.full.clone());
-        registry.register("weft_storage_slots", "Journal files", self.slots.clone());
-        registry.register("weft_storage_slots_recycled", "Journal files made free again", self.slots_recycled.clone());
-        registry.register("weft_storage_files_open", "Segment files that are open", self.files_open.clone());
-        registry.register("weft_storage_groups_fenced", "Groups fenced because of damage", self.groups_fenced.clone());
+        registry.register(
+            "weft_storage_free_bytes",
+            "Bytes free on the data directory's file system",
+            self.free_bytes.clone(),
+        );
+        registry.register(
+            "weft_storage_full",
+            "1 while publishes are rejected for lack of disk space, otherwise 0",
+            self.full.clone(),
+        );
+        registry.register("weft_storage_slots", "Number of journal files", self.slots.clone());
+        registry.register(
+            "weft_storage_slots_recycled",
+            "Number of journal files freed for reuse",
+            self.slots_recycled.clone(),
+        );
+        registry.register("weft_storage_files_open", "Number of open segment files", self.files_open.clone());
+        registry.register(
+            "weft_storage_groups_fenced",
+            "Number of Raft groups fenced because of data corruption",
+            self.groups_fenced.clone(),
+        );
         let damaged = self.segments_damaged.clone();
-        registry.register("weft_storage_segments_damaged", "Replicas in whose segments damage was found", damaged);
+        registry.register(
+            "weft_storage_segments_damaged",
+            "Number of replicas in which a corrupt segment was found",
+            damaged,
+        );
         registry.register(
             "weft_storage_scrubbed_bytes",
-            "Segment bytes that the scrub has checked",
+            "Bytes of segments verified by the background scrub",
             self.scrubbed_bytes.clone(),
         );
         registry.register(
             "weft_storage_compacted_bytes",
-            "Bytes by which compaction has made segments smaller",
+            "Bytes of segments reclaimed by log compaction",
             self.compacted_bytes.clone(),
         );
         registry.register(
             "weft_storage_entries_moved",
-            "Log entries written again to free old journal files",
+            "Number of log entries rewritten to free old journal files",
             self.entries_moved.clone(),
         );
         registry.register(
             "weft_storage_entries_read",
-            "Log entries read back from the journal",
+            "Number of log entries read back from the journal",
             self.entries_read.clone(),
         );
     }

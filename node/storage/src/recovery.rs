@@ -156,7 +156,7 @@ impl Loaded {
         }
         if self.lost && !self.groups.contains_key(&record.group) {
             let group = self.groups.entry(record.group).or_default();
-            group.fence("its creation is in a part of the journal that is damaged");
+            group.fence("its creation record is in a corrupt part of the journal");
         }
         // In the range of frames before the manifest there may be groups that it no longer knows.
         let Some(group) = self.groups.get_mut(&record.group) else { return };
@@ -231,7 +231,7 @@ impl LoadedGroup {
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         let gap = (first..).zip(self.entries.keys()).find(|(due, found)| due != *found);
         if let Some((due, found)) = gap {
-            self.fence(&format!("log entry {due} is missing, {found} is there"));
+            self.fence(&format!("log entry {due} is missing, but entry {found} is present"));
         }
         if self.purged.map(|at| at.index) > self.checkpoint.as_ref().map(|meta| meta.index) {
             self.fence("the log is purged past the last state that can be read");
@@ -247,9 +247,11 @@ impl LoadedGroup {
             let path = super::segment::segment_path(&folder, file.partition(), Offset(file.base), file.version);
             match disk.open(&path, Open::Read).and_then(|open| open.len()) {
                 Ok(bytes) if bytes >= file.bytes => {}
-                Ok(bytes) => {
-                    self.fence(&format!("{} has {bytes} bytes, its checkpoint says {}", path.display(), file.bytes))
-                }
+                Ok(bytes) => self.fence(&format!(
+                    "{} has {bytes} bytes, but its checkpoint specifies {}",
+                    path.display(),
+                    file.bytes
+                )),
                 Err(error) => self.fence(&error.to_string()),
             }
         }

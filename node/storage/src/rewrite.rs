@@ -160,7 +160,7 @@ impl Draft {
     }
 
     fn keep(&self, batch: &Batch, runs: &[Range<u32>]) -> io::Result<()> {
-        let wrong = |error: BatchError| invalid(format!("a part of a batch: {error}"));
+        let wrong = |error: BatchError| invalid(format!("incomplete batch: {error}"));
         let parts = match runs {
             [] => return Ok(()),
             [run] if *run == (0..batch.count()) => vec![batch.bytes().clone()],

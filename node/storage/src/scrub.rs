@@ -42,7 +42,7 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
                     io::ErrorKind::InvalidData => group.note_damage(inner, &error),
                     // Its folder may have gone with its replica.
                     io::ErrorKind::NotFound => {}
-                    _ => tracing::warn!(group = %group.id, %error, "a segment cannot be checked"),
+                    _ => tracing::warn!(group = %group.id, %error, "cannot verify a segment"),
                 }
             }
         }

@@ -77,7 +77,7 @@ pub(super) fn segment_path(dir: &Path, partition: PartitionId, base: Offset, ver
 }
 
 fn damaged(path: &Path, at: u64, error: impl std::fmt::Display) -> io::Error {
-    invalid(format!("{} is damaged at byte {at}: {error}", path.display()))
+    invalid(format!("{} is corrupt at byte {at}: {error}", path.display()))
 }
 
 impl Segment {
@@ -278,7 +278,7 @@ impl Segment {
                 let header = Header::read(&piece[used..]).map_err(|error| damaged(&self.path, here, error))?;
                 let length = header.len as usize;
                 if here + length as u64 > end {
-                    return Err(damaged(&self.path, here, "a batch reaches beyond the end"));
+                    return Err(damaged(&self.path, here, "a batch extends past the end"));
                 }
                 let wanted = header.base_offset + u64::from(header.count) > from.0;
                 if wanted && length > *room && !out.is_empty() {
@@ -300,7 +300,7 @@ impl Segment {
                 }
             }
             if used == 0 && piece.len() as u64 == end - at {
-                return Err(damaged(&self.path, at, "it is cut short"));
+                return Err(damaged(&self.path, at, "it is truncated"));
             }
             if used == 0 {
                 want = want.max(HEADER_BYTES + 1);
@@ -332,7 +332,7 @@ impl Segment {
             let header = Header::read(&piece[used..]).map_err(|error| damaged(&self.path, here, error))?;
             let length = header.len as usize;
             if here + length as u64 > end {
-                return Err(damaged(&self.path, here, "a batch reaches beyond the end"));
+                return Err(damaged(&self.path, here, "a batch extends past the end"));
             }
             if used + length > piece.len() {
                 if used > 0 {
@@ -344,7 +344,7 @@ impl Segment {
             used += length;
         }
         match used {
-            0 => Err(damaged(&self.path, at, "it is cut short")),
+            0 => Err(damaged(&self.path, at, "it is truncated")),
             _ => Ok(Some(at + used as u64)),
         }
     }
@@ -364,7 +364,7 @@ impl Segment {
 /// Takes the batches from `from` on of those that wait. Returns false when full.
 fn take_waiting(waiting: &[(Bytes, Bytes)], from: Offset, room: &mut usize, out: &mut Vec<Bytes>) -> io::Result<bool> {
     for (header, body) in waiting {
-        let stamped = Header::read(header).map_err(|error| invalid(format!("a batch that waits: {error}")))?;
+        let stamped = Header::read(header).map_err(|error| invalid(format!("a buffered batch: {error}")))?;
         if stamped.end_offset() <= from.0 {
             continue;
         }
@@ -406,7 +406,7 @@ pub(super) fn scan(file: &dyn DiskFile, path: &Path, bytes: u64, mut each: impl 
         }
         let header = Header::read(&piece[(at - start) as usize..]).map_err(|error| damaged(path, at, error))?;
         if at + u64::from(header.len) > bytes {
-            return Err(damaged(path, at, "a batch reaches beyond the end"));
+            return Err(damaged(path, at, "a batch extends past the end"));
         }
         each(&header, at);
         at += u64::from(header.len);

@@ -198,7 +198,7 @@ impl Slots {
         let file = self.ring.lock().slots.get(&place.slot).map(|slot| Arc::clone(&slot.file));
         let damaged = || {
             invalid(format!(
-                "{} is damaged: the entry at byte {} of frame {} does not match its CRC",
+                "{} is corrupt: the entry at byte {} of frame {} does not match its CRC",
                 self.dir.join(file_name(place.slot)).display(),
                 place.at,
                 place.lsn

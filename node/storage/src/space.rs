@@ -36,11 +36,7 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// What there is none of, for a person: `error` is one of which [`is_full`] is true.
 pub fn lack(error: &io::Error) -> &'static str {
-    if is_out_of_descriptors(error) {
-        "no descriptor is left to open a file with (ulimit -n)"
-    } else {
-        "the disk is full"
-    }
+    if is_out_of_descriptors(error) { "no file descriptors are left (ulimit -n)" } else { "the disk is full" }
 }
 
 /// The error of a failed sync, of a full disk too: nobody knows what of the file or folder is there, so that it is never
@@ -113,7 +109,8 @@ impl Space {
 
     /// The error of whoever wants more than there is.
     pub(super) fn refusal(&self) -> io::Error {
-        let message = format!("{} bytes are free, and the last {} are kept for the journal", self.left(), self.reserve);
+        let message =
+            format!("{} bytes are free, and the last {} are reserved for the journal", self.left(), self.reserve);
         io::Error::new(io::ErrorKind::StorageFull, message)
     }
 
@@ -133,9 +130,9 @@ impl Space {
         }
         if full {
             let min = self.min;
-            tracing::error!(free, min, "the disk is nearly full (storage.free_bytes_min): publishes are refused here");
+            tracing::error!(free, min, "the disk is nearly full (storage.free_bytes_min); this node rejects publishes");
         } else {
-            tracing::info!(free, "there is room on the disk again");
+            tracing::info!(free, "the disk has free space again");
         }
         metrics.full.set(i64::from(full));
         self.full.send_replace(full);
@@ -162,7 +159,7 @@ pub(super) async fn look(inner: &Arc<Inner>) {
     let taken = inner.space.taken.load(Ordering::Relaxed);
     match inner.host.run_blocking(move || disk.free_bytes(&dir)).await {
         Ok(free) => inner.space.looked(free, taken, &inner.metrics),
-        Err(error) => tracing::warn!(%error, "the free space is not known"),
+        Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
     }
 }
 
@@ -198,7 +195,7 @@ pub(super) fn release_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfi
     if free >= config.ballast_bytes.0.min(config.free_bytes_min.0 / 2) {
         return Ok(false);
     }
-    tracing::error!(free, "the disk is full: the ballast is released; make room");
+    tracing::error!(free, "the disk is full, so the ballast file was released; free up disk space");
     disk.remove(&path)?;
     Ok(true)
 }
@@ -238,7 +235,7 @@ pub(super) async fn spares(inner: Arc<Inner>) {
             move || inner.journal.slots.add(0, !enough || inner.journal.slots.has_small_frames())
         };
         if let Err(error) = inner.host.run_blocking(work).await {
-            tracing::warn!(%error, "a journal file cannot be made ahead of need");
+            tracing::warn!(%error, "cannot preallocate a journal file");
             tokio::time::sleep(SPARE_AGAIN_AFTER).await;
         }
     }

@@ -67,7 +67,7 @@ impl Staging {
     /// `InvalidInput`: the file is not missing or the part reaches beyond its end; else the disk's.
     pub async fn write(&mut self, file: &SegmentInfo, at: u64, data: Bytes) -> io::Result<()> {
         if !self.missing.contains(file) || at.saturating_add(data.len() as u64) > file.bytes {
-            let message = format!("{} bytes at {at} are no part of a file that is missing", data.len());
+            let message = format!("{} bytes at {at} are not part of a missing file", data.len());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let key = (file.partition, file.base);
@@ -210,7 +210,7 @@ fn check(file: &dyn DiskFile, info: &SegmentInfo) -> io::Result<()> {
         at += piece.len() as u64;
     }
     if crc != info.crc {
-        return Err(invalid("what was received does not match the announced CRC".to_owned()));
+        return Err(invalid("the received data does not match the announced CRC".to_owned()));
     }
     Ok(())
 }

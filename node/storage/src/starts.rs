@@ -22,7 +22,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> BTreeMap<NodeId, Start> {
     }
     let read = envelope::read_file(disk, &path).and_then(|bytes| envelope::unseal(&path, MAGIC, VERSION, &bytes));
     read.unwrap_or_else(|error| {
-        tracing::warn!(%error, "what was known of the starts of other nodes is lost; they are met anew");
+        tracing::warn!(%error, "the start records of other nodes are lost; they are rebuilt as the nodes reconnect");
         BTreeMap::new()
     })
 }

@@ -200,7 +200,7 @@ fn unknown_versions_damage_and_a_second_process_are_refused() {
     assert!(error.contains("has format version 9"), "{error}");
     both(&|bytes| bytes[8] = 1);
     both(&|bytes| bytes[30] ^= 4);
-    assert!(open_error(&disk).to_string().contains("damaged"));
+    assert!(open_error(&disk).to_string().contains("corrupt"));
     may_block(|| disk.remove(&format).and(disk.remove(&copy))).unwrap();
     assert!(open_error(&disk).to_string().contains("FORMAT is missing"));
 }
@@ -602,7 +602,7 @@ fn a_broken_disk_a_hung_disk_and_a_full_disk() {
         let log = storage.log(GROUP).unwrap();
         disk.set_hang(true);
         log.append(vec![entry(1, log.state().last.map_or(0, |last| last.index + 1), b"x")], Box::new(|_| {}));
-        assert!(aborted(&host).await.contains("the disk hangs"));
+        assert!(aborted(&host).await.contains("the disk is not responding"));
     });
 }
 

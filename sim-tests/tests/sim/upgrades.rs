@@ -27,6 +27,7 @@ fn an_upgrade_is_ended_when_all_nodes_know_the_level_and_not_taken_back() {
     assert!(done > early);
     // What needs the level is refused before, and done after.
     assert!(when("n3 holds nothing any more") > done);
-    let refused = when("n1 ended: the cluster runs at feature level 2, and this version of weft knows levels up to 1");
+    let refused =
+        when("n1 ended: the cluster runs at feature level 2, but this version of weft supports levels up to 1");
     assert!(refused > done);
 }

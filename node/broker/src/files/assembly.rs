@@ -1,5 +1,4 @@
-//! Chunks become a file again. Some are in the log twice, or behind one that comes later: their publisher did not hear that they were
-//! stored, and sent them again.
+//! Reassembles a file from its chunks. Chunks can be duplicated or out of order in the log, because their publisher retried them.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! A file that is there: what it is, and its bytes.
+//! A stored file: its metadata and a reader for its bytes.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ pub struct StoredFile {
     pub(super) progress: Progress,
 }
 
-/// Bytes of a file on their way to a client, as it takes them.
+/// Streams a file's bytes at the rate that the client reads them.
 pub struct FileReader {
     log: Log,
     assembly: Assembly,
@@ -36,27 +36,27 @@ pub struct FileReader {
 }
 
 impl StoredFile {
-    /// By what it is found.
+    /// Returns the file's ID.
     pub fn id(&self) -> FileId {
         self.id
     }
 
-    /// Its name and type.
+    /// Returns the file's name and content type.
     pub fn about(&self) -> &FileMetadata {
         &self.progress.about
     }
 
-    /// Its size.
+    /// Returns the file's size in bytes.
     pub fn bytes(&self) -> u64 {
         self.progress.bytes()
     }
 
-    /// Its SHA-256, as hexadecimal digits.
+    /// Returns the file's SHA-256 in hexadecimal.
     pub fn sha256(&self) -> &str {
         self.progress.sha256.as_deref().unwrap_or_default()
     }
 
-    /// All that subscribers are told.
+    /// Returns the description of the file that subscribers receive.
     pub fn json(&self) -> Value {
         let FileMetadata { name, media_type, fields } = self.about();
         let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
@@ -112,7 +112,7 @@ impl StoredFile {
         caller: &Caller,
         range: Range<u64>,
     ) -> Result<FileReader, Error> {
-        let corrupt = || error(ErrorCode::Corrupt, "the file does not say where it begins");
+        let corrupt = || error(ErrorCode::Corrupt, "the file record has no start offset");
         let mark = self.progress.mark_before(range.start).ok_or_else(corrupt)?;
         // At least so many chunks lie between, each at an offset of its own.
         let offset = mark.offset + (range.start - mark.bytes) / CHUNK_BYTES as u64;
@@ -123,10 +123,11 @@ impl StoredFile {
 }
 
 impl FileReader {
-    /// The next bytes; `None` at the end.
+    /// Returns the next bytes, or `None` at the end.
     ///
     /// # Errors
-    /// They cannot be had.
+    ///
+    /// Fails if the chunks cannot be read.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         while self.assembly.bytes() < self.end {
             let missing = || error(ErrorCode::Corrupt, "a chunk of the file is missing");

@@ -1,4 +1,4 @@
-//! The SHA-256 of a file whose parts come to different nodes: one writes down how far it was, and another goes on.
+//! A resumable SHA-256, so that one node can save the hash state of an upload and another can continue it.
 
 use std::fmt::Write;
 

@@ -1,5 +1,4 @@
-//! What the log says of an upload, one event after another. Anybody may publish events of these types: what an event says counts only as
-//! far as the log can bear it out.
+//! Replays an upload's events. Any client can publish events of these types, so an event is trusted only as far as the log confirms it.
 
 use bytes::Bytes;
 use weft_api::error;
@@ -61,7 +60,8 @@ impl History {
     /// # Errors
     /// `FAILED_PRECONDITION`: there is none left.
     pub(super) fn next_epoch(&self) -> Result<u32, Error> {
-        let over = || error(ErrorCode::FailedPrecondition, "nobody can go on with this upload: begin it anew");
+        let over =
+            || error(ErrorCode::FailedPrecondition, "this upload cannot be resumed any more; start a new upload");
         self.epoch.checked_add(1).ok_or_else(over)
     }
 
@@ -75,7 +75,7 @@ impl History {
     /// # Errors
     /// `CORRUPT`: nobody can go on with it.
     pub(super) fn stored(&self) -> Result<Stored, Error> {
-        let corrupt = || error(ErrorCode::Corrupt, "an upload's progress does not say how to go on with it");
+        let corrupt = || error(ErrorCode::Corrupt, "the upload's progress event lacks the state needed to resume it");
         let Progress { marks, chunks, hash, .. } = &self.progress;
         let mark = *marks.last().ok_or_else(corrupt)?;
         let hash = if mark.bytes == 0 { Some(Hash::default()) } else { Hash::read(hash) };

@@ -1,18 +1,18 @@
-//! Ids of uploads and files: where in the log they are, `TOPIC-PARTITION-OFFSET`.
+//! IDs of uploads and files, which are positions in the log: `TOPIC-PARTITION-OFFSET`.
 
 use std::fmt;
 
-/// The place of an event that says how far an upload is: that of the first is the upload's id, that of the last the file's.
+/// The log position of a progress event. The first one identifies the upload, and the last one the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
-    /// The topic's own id: its name may be another topic's later.
+    /// The topic's ID, because its name can be reused.
     pub topic: u32,
     pub partition: u32,
     pub offset: u64,
 }
 
 impl FileId {
-    /// Reads an id. `None`: it is none.
+    /// Parses an ID. Returns `None` if it is invalid.
     pub fn read(text: &str) -> Option<FileId> {
         let [topic, partition, offset] = text.split('-').collect::<Vec<_>>()[..] else { return None };
         let id =

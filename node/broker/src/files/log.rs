@@ -1,4 +1,4 @@
-//! The events of an upload, as they are in the log.
+//! Reads an upload's events from the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl Log {
         match seen {
             Some(seen) => Ok(Some((seen.offset, event(seen.record)?))),
             None if self.observer.is_over() => Ok(None),
-            None => Err(error(ErrorCode::NotReady, "this node does not get on with reading: go on at another one")),
+            None => Err(error(ErrorCode::NotReady, "this node timed out reading the upload; retry at another node")),
         }
     }
 

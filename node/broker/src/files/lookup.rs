@@ -1,4 +1,4 @@
-//! Uploads and files, as they are found in the log. Looking changes nothing.
+//! Read-only lookup of uploads and files in the log.
 
 use weft_api::error;
 use weft_cluster::caller::Caller;
@@ -83,7 +83,7 @@ impl Found {
                 stored.add(at, byte, &data);
             }
         }
-        Err(error(ErrorCode::NotReady, "this node does not see yet how far the upload is: go on at another one"))
+        Err(error(ErrorCode::NotReady, "this node has not caught up with the upload's progress; retry at another node"))
     }
 
     /// The file that it has become.

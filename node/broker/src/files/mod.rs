@@ -1,4 +1,4 @@
-//! Files in topics, in no protocol. Whatever is known of an upload is in the log, so it goes on at any node:
+//! Protocol-independent file storage in topics. All state of an upload is in the log, so any node can resume it:
 //!
 //! | event | |
 //! |---|---|
@@ -49,16 +49,16 @@ use upload::check_size;
 use window::Stored;
 use writer::Writer;
 
-/// Bytes of a chunk, where the topic takes such events.
+/// Chunk size in bytes, if the topic allows events that large.
 pub const CHUNK_BYTES: usize = 512 << 10;
 
-/// Takes and gives files. Cheap to clone.
+/// Stores and reads files. Cheap to clone.
 #[derive(Clone)]
 pub struct FileStore {
     opener: SubscriptionOpener,
 }
 
-/// An upload that somebody asks for again.
+/// The result of resuming an upload.
 pub enum ResumedUpload {
     Upload(Box<FileUpload>),
     /// It has so many bytes: the request is to go on there.
@@ -67,7 +67,7 @@ pub enum ResumedUpload {
     File(Box<StoredFile>, Option<Receipt>),
 }
 
-/// How far an upload is.
+/// The progress of an upload.
 pub enum UploadStatus {
     /// `length`: the file's size, if it was announced.
     Upload {
@@ -78,15 +78,16 @@ pub enum UploadStatus {
 }
 
 impl FileStore {
-    /// `opener`: where uploads and downloads run.
+    /// Creates a store whose uploads and downloads run on `opener`.
     pub fn new(opener: SubscriptionOpener) -> FileStore {
         FileStore { opener }
     }
 
-    /// Begins an upload. `length`: the file's size, if it is known.
+    /// Starts an upload. `length` is the file's size in bytes, if known.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_GROUP`, `TOO_LARGE`; the topic's events are too small; those of a publish.
+    ///
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_GROUP`, `TOO_LARGE` or a publish error. Also fails if the topic's event size limit is too low.
     pub async fn begin(
         &self,
         caller: &Caller,
@@ -113,10 +114,11 @@ impl FileStore {
         Ok(FileUpload::new(id, progress, writer, chunk_bytes))
     }
 
-    /// Says how far an upload is, and changes nothing.
+    /// Returns an upload's progress without changing it.
     ///
     /// # Errors
-    /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
+    ///
+    /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if the upload's events cannot be read.
     pub async fn look(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
         let found = Found::read(&self.opener, caller, id).await?;
         if found.history.is_whole() {
@@ -126,11 +128,12 @@ impl FileStore {
         Ok(UploadStatus::Upload { bytes: stored.mark.bytes, length: found.history.progress.length })
     }
 
-    /// Goes on with an upload that has begun at any node, at the byte `offset`, in place of any other request that does.
+    /// Resumes an upload from any node at byte `offset`, fencing any other request that writes to it.
     ///
     /// # Errors
-    /// `NOT_FOUND`, `OFFSET_TRIMMED`, `UNKNOWN_GROUP`; its events cannot be read; its topic takes no files any more;
-    /// `PRODUCER_FENCED`: another request was faster.
+    ///
+    /// `NOT_FOUND`, `OFFSET_TRIMMED`, `UNKNOWN_GROUP`, or `PRODUCER_FENCED` if another request resumed it first. Also fails if its
+    /// events cannot be read or its topic no longer accepts files.
     pub async fn resume(
         &self,
         caller: &Caller,
@@ -185,10 +188,11 @@ impl FileStore {
         Ok((writer, progress))
     }
 
-    /// Stores the rest of an upload and says that the file is there. That goes on when nobody waits for it any more.
+    /// Stores the rest of an upload and announces the file. Continues even if the future is dropped.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: the file is not as long as announced; those of a publish.
+    ///
+    /// `INVALID_ARGUMENT` if the size differs from the declared length, or a publish error.
     pub async fn finish(&self, upload: FileUpload, handling: HandledWait) -> Result<(StoredFile, Receipt), Error> {
         let (done, finished) = oneshot::channel();
         self.opener.tasks.spawn("file", async move {
@@ -197,23 +201,25 @@ impl FileStore {
         finished.await.unwrap_or_else(|_| Err(self.opener.sessions.leaving()))
     }
 
-    /// A file, by its own id or by that of its upload.
+    /// Opens a file by its ID or its upload's ID.
     ///
     /// # Errors
-    /// `NOT_FOUND`; `FAILED_PRECONDITION`: not all of it is there; `OFFSET_TRIMMED`: it is not there any more.
+    ///
+    /// `NOT_FOUND`, `FAILED_PRECONDITION` if it is incomplete, or `OFFSET_TRIMMED` if retention deleted it.
     pub async fn open(&self, caller: &Caller, id: FileId) -> Result<StoredFile, Error> {
         let found = Found::read(&self.opener, caller, id).await?;
         if !found.history.is_whole() {
-            let message = format!("the upload {id} is not at its end: it can be resumed");
+            let message = format!("upload {id} is incomplete; resume it first");
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
         Ok(found.file())
     }
 
-    /// Begins to read the bytes of `range`, which is within the file.
+    /// Starts reading `range`, which must be within the file.
     ///
     /// # Errors
-    /// Those of a subscription.
+    ///
+    /// Fails if the subscription cannot be opened.
     pub async fn read(&self, caller: &Caller, file: &StoredFile, range: Range<u64>) -> Result<FileReader, Error> {
         file.read(&self.opener, caller, range).await
     }

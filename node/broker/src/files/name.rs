@@ -1,11 +1,11 @@
-//! Names of files: clients send what they like, and others store files under them.
+//! Sanitizes file names, which come from untrusted clients and are used by others to store files.
 
 /// Bytes of a name, as most file systems have it.
 const NAME_BYTES_MAX: usize = 255;
 /// That of a file without one.
 const UNNAMED: &str = "file";
 
-/// The last part of a path, without characters that control something, and short enough for a file system.
+/// Returns the last component of a path, without control characters and short enough for a file system.
 pub fn cleaned(name: &str) -> String {
     let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
     let kept: String = last.chars().filter(|c| !c.is_control() && !turns_text(*c)).collect();

@@ -1,5 +1,4 @@
-//! How far an upload is: an event of its own, written beside the chunks now and then. The first begins the upload, the last has the
-//! whole file.
+//! Progress events, written periodically between an upload's chunks. The first starts the upload and the last covers the whole file.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +16,13 @@ const MARKS_MAX: usize = 256;
 /// More than any upload comes to: a sum of two of them is a number still.
 const NUMBER_MAX: u64 = i64::MAX as u64;
 
-/// What is known of a file beside its bytes.
+/// A file's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileMetadata {
-    /// Its name: see [`super::name::cleaned`].
+    /// The sanitized file name.
     pub name: String,
     pub media_type: String,
-    /// The other fields of the form that it came in.
+    /// The other fields of the upload form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
 }
@@ -74,7 +73,7 @@ impl Progress {
     /// # Errors
     /// `CORRUPT`: somebody else has written it.
     pub(super) fn read(data: &[u8]) -> Result<Progress, Error> {
-        let wrong = |wrong| error(ErrorCode::Corrupt, format!("an upload's progress cannot be read: {wrong}"));
+        let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode the upload's progress event: {wrong}"));
         let progress: Progress = serde_json::from_slice(data).map_err(|error| wrong(error.to_string()))?;
         let marks = &progress.marks;
         let in_order = marks.is_sorted_by(|one, next| one.bytes <= next.bytes && one.offset <= next.offset);
@@ -82,7 +81,7 @@ impl Progress {
         if in_order && end <= NUMBER_MAX {
             Ok(progress)
         } else {
-            Err(wrong("its numbers are none of an upload".into()))
+            Err(wrong("its numbers are not valid for an upload".into()))
         }
     }
 

@@ -1,4 +1,4 @@
-//! How events of uploads get into the log once, though they may be published again.
+//! Stores an upload's events exactly once, even if they are retried.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use crate::sessions::{SessionManager, named};
 /// Before what was refused is published again.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Whom the event that says that a file is there waits for, as a publish does.
+/// The consumer groups that a file's announcement waits for, as in a publish.
 #[derive(Clone, Debug, Default)]
 pub struct HandledWait {
     pub ack: Ack,
-    /// With HANDLED; none: all groups.
+    /// Groups to wait for with HANDLED. Empty means all groups.
     pub groups: Vec<String>,
-    /// With HANDLED; 0: the default.
+    /// Timeout in milliseconds with HANDLED. 0 means the default.
     pub timeout_ms: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Which topics take files, and in how large chunks.
+//! Checks whether a topic can store files, and chooses the chunk size.
 
 use weft_api::error;
 use weft_proto::internal::v1::TopicRecord;
@@ -17,18 +17,18 @@ const EVENT_BYTES_MIN: u32 = 64 << 10;
 /// `FAILED_PRECONDITION`: it takes no files.
 pub(super) fn chunk_bytes(topic: &TopicRecord, has_schema: bool) -> Result<usize, Error> {
     let refused = |reason: String| {
-        let message = format!("{reason}: files need a topic of their own");
+        let message = format!("{reason}; use a separate topic for files");
         Err(error(ErrorCode::FailedPrecondition, message))
     };
     if has_schema {
-        return refused(format!("topic {} has a schema, which chunks of files do not fit", topic.name));
+        return refused(format!("topic {} has a schema, which file chunks would violate", topic.name));
     }
     if topic.retention.is_some_and(|retention| retention.compacted()) {
-        return refused(format!("topic {} is compacted, and would lose chunks of files", topic.name));
+        return refused(format!("topic {} is compacted and would lose file chunks", topic.name));
     }
     if topic.event_bytes_max < EVENT_BYTES_MIN {
         return refused(format!(
-            "events of topic {} have at most {} bytes, and those of files {EVENT_BYTES_MIN} (event_bytes_max)",
+            "topic {} limits events to {} bytes, but files need {EVENT_BYTES_MIN} (event_bytes_max)",
             topic.name, topic.event_bytes_max
         ));
     }
@@ -52,7 +52,7 @@ mod tests {
         {
             let refused = chunk_bytes(&topic, has_schema).expect_err("it takes none");
             assert_eq!(refused.code(), ErrorCode::FailedPrecondition);
-            assert!(refused.message.ends_with("files need a topic of their own"), "{}", refused.message);
+            assert!(refused.message.ends_with("use a separate topic for files"), "{}", refused.message);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A file on its way into a topic: cut into chunks, which are published while more of it comes.
+//! An upload in progress: splits the file into chunks and publishes them while more data arrives.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::sessions::SessionManager;
 /// After so many chunks it is written down how far the upload is: nobody has to read more of it to go on.
 const PROGRESS_CHUNKS: u64 = 32;
 
-/// An upload that this node takes. What it is dropped with that was not flushed is sent again by its client.
+/// An upload in progress on this node. If it is dropped, the client must resend the unflushed data.
 pub struct FileUpload {
     id: FileId,
     progress: Progress,
@@ -49,25 +49,26 @@ impl FileUpload {
         }
     }
 
-    /// By what it is resumed.
+    /// Returns the ID with which the upload is resumed.
     pub fn id(&self) -> FileId {
         self.id
     }
 
-    /// Bytes of the file that it has. After `flush` they are stored.
+    /// Returns the number of bytes received. They are stored after `flush`.
     pub fn bytes(&self) -> u64 {
         self.writer.bytes() + self.filling.len() as u64
     }
 
-    /// The file's size, if it was announced.
+    /// Returns the file's declared size in bytes, if any.
     pub fn length(&self) -> Option<u64> {
         self.progress.length
     }
 
-    /// Announces the file's size, if that was not done.
+    /// Declares the file's size, unless it is already declared.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`: it was, and is another; `TOO_LARGE`.
+    ///
+    /// `INVALID_ARGUMENT` if a different size was declared, or `TOO_LARGE`.
     pub fn announce(&mut self, length: u64) -> Result<(), Error> {
         check_size(&self.writer.sessions, length)?;
         match self.progress.length.replace(length) {
@@ -75,22 +76,23 @@ impl FileUpload {
                 self.progress.length = Some(before);
                 Err(error(
                     ErrorCode::InvalidArgument,
-                    format!("the file's length is {length}, and was {before} before"),
+                    format!("the file's length is {length}, but was declared earlier as {before}"),
                 ))
             }
             _ => Ok(()),
         }
     }
 
-    /// Adds what else its client has said, as the other fields of a form.
+    /// Adds metadata from the client, such as other form fields.
     pub fn describe(&mut self, fields: &BTreeMap<String, String>) {
         self.progress.about.fields.clone_from(fields);
     }
 
-    /// Takes more of the file until `body` ends: as fast as chunks are stored, and no more than a few are held.
+    /// Reads `body` to its end, as fast as chunks are stored, and buffers only a few chunks.
     ///
     /// # Errors
-    /// Those of `body`; `TOO_LARGE`; `NOT_READY` when the node leaves; why nothing can be stored.
+    ///
+    /// An error of `body`, `TOO_LARGE`, `NOT_READY` during shutdown, or a publish error.
     pub async fn receive<E: From<Error>>(
         &mut self,
         mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
@@ -113,10 +115,11 @@ impl FileUpload {
         }
     }
 
-    /// Stores all that has come, up to the last byte.
+    /// Stores all bytes received so far.
     ///
     /// # Errors
-    /// Why that cannot be done.
+    ///
+    /// Fails if they cannot be published.
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.seal().await?;
         self.writer.flush().await?;
@@ -133,7 +136,7 @@ impl FileUpload {
         self.flush().await?;
         let bytes = self.bytes();
         if let Some(length) = self.length().filter(|length| *length != bytes) {
-            let message = format!("the file has {bytes} bytes, but {length} were announced");
+            let message = format!("the file has {bytes} bytes, but its declared length is {length}");
             return Err(error(ErrorCode::InvalidArgument, message));
         }
         self.progress.reach(self.writer.stored());
@@ -151,7 +154,7 @@ impl FileUpload {
         let bytes = self.bytes() + data.len() as u64;
         check_size(&self.writer.sessions, bytes)?;
         if let Some(length) = self.length().filter(|length| *length < bytes) {
-            let message = format!("the file goes on behind the {length} bytes that were announced");
+            let message = format!("the file exceeds its declared length of {length} bytes");
             return Err(error(ErrorCode::InvalidArgument, message));
         }
         while !data.is_empty() {

@@ -1,5 +1,5 @@
-//! The events of an upload that are on their way to the log, by number. Their partition takes each number once, and none before the one that
-//! it follows: whatever becomes of answers, what is stored is a beginning of what was sent.
+//! The window of an upload's in-flight events. The partition accepts each sequence number once and in order, so even if responses are
+//! lost, the stored events are a prefix of those sent.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Who writes to an upload. The partition knows its writers as one producer, so it takes each of their events once and in order; whoever goes on
-//! with the upload opens the producer's next epoch, and from then on what the one before still sends is refused.
+//! Fencing of an upload's writers. They share one producer ID, so each event is stored once and in order. Resuming an upload opens the
+//! producer's next epoch, after which the previous writer is rejected.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) struct Writer {
 
 /// What a writer is told when another one has come.
 pub(super) fn superseded() -> Error {
-    let message = "another request goes on with this upload: HEAD says how far it is";
+    let message = "another request has resumed this upload; send HEAD to get its current offset";
     error(ErrorCode::ProducerFenced, message)
 }
 
@@ -230,7 +230,7 @@ impl Writer {
             ErrorCode::ProducerFenced => superseded(),
             // Thousands of others have written there since.
             ErrorCode::SequenceGap => {
-                let message = "the partition has forgotten this request: HEAD says how far the upload is, go on there";
+                let message = "the partition no longer tracks this request; send HEAD to get the upload's offset, and resume there";
                 error(ErrorCode::NotReady, message)
             }
             _ => named(failure, &self.topic.name),

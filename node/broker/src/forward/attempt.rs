@@ -1,4 +1,4 @@
-//! One attempt: a batch goes to one node, once.
+//! A single attempt to send a batch to one node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Forwarder {
             self.inner.metrics.local.inc();
             // Queued now, in the order of the calls.
             let outcome = tokio::time::timeout(timeout, self.inner.shards.append(&origin.caller, append));
-            let late = |_| Err(rejections::outcome_unknown("the owner did not answer in time"));
+            let late = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
             let answer = async move { outcome.await.unwrap_or_else(late) };
             return Attempt { node: Some(node), owner, answer: Box::pin(answer) };
         }
@@ -88,9 +88,8 @@ impl Forwarder {
         Attempt { node: Some(node), owner, answer: Box::pin(self.inner.frames.send(node, append, timeout)) }
     }
 
-    /// Offsets, sizes and cursors of partitions, from their owners, who show all that was committed before the call.
-    /// Those whose owner did not answer, or could not be sure that it still is the owner, are left out.
-    /// With `since`, they also say where the events begin that were stored then or later.
+    /// Returns offsets, sizes and cursors of partitions, reflecting all commits before the call. Omits partitions whose leader did not
+    /// respond or could not confirm its leadership. With `since`, also returns the first offset stored at or after that time.
     pub async fn stats(
         &self,
         caller: &Caller,
@@ -103,8 +102,7 @@ impl Forwarder {
         futures::future::join_all(ask).await.into_iter().flatten().collect()
     }
 
-    /// How many bytes partitions hold, from their owners, and nothing else of them: that costs little. Those whose owner did not answer
-    /// are left out.
+    /// Returns only the sizes of partitions in bytes, which is cheap. Omits partitions whose leader did not respond.
     pub async fn sizes(&self, caller: &Caller, partitions: &[PartitionId], timeout: Duration) -> Vec<PartitionStat> {
         let ask = self.by_owner(partitions).into_iter().map(|(node, partitions)| async move {
             if node == self.inner.links.me().id {

@@ -1,5 +1,5 @@
-//! Batches that owners have sent for observers, counted until nobody holds a part of them any more: one that many observers
-//! have is in memory once, and counted once.
+//! Memory accounting for observer batches. A batch counts until its last reference is dropped, and once however many observers share
+//! it.
 
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;

@@ -1,17 +1,17 @@
-//! The keys of `[forward]` in weft.toml.
+//! The `[forward]` section of weft.toml.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long forwarded work is tried.
+/// Timeouts for forwarded requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ForwardConfig {
-    /// How long a publish is tried, failovers included, when its client names no deadline.
+    /// How long a publish is retried, including failovers, if its client sets no deadline.
     #[serde(with = "humantime_serde")]
     pub publish_timeout: Duration,
-    /// How long one attempt at an owner may take.
+    /// Timeout for one attempt at a shard leader. At least 100 ms.
     #[serde(with = "humantime_serde")]
     pub attempt_timeout: Duration,
 }
@@ -23,10 +23,11 @@ impl Default for ForwardConfig {
 }
 
 impl ForwardConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    ///
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         if self.attempt_timeout < Duration::from_millis(100) {
             let timeout = humantime_serde::re::humantime::format_duration(self.attempt_timeout);

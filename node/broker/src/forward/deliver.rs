@@ -1,5 +1,4 @@
-//! Deliveries: one deliver stream to the owner of each shard that holds partitions of a topic, opened again
-//! wherever the owner goes.
+//! Delivery streams: one to the leader of each shard that holds partitions of a topic, reopened when the leader changes.
 
 mod follow;
 
@@ -36,35 +35,34 @@ const FRAME_RANGES_MAX: u32 = (ACK_RANGES_MAX + PARTITIONS_MAX as usize * REQUES
 /// Frames between an owner on this node and the relay.
 const LOCAL_FRAMES_MAX: usize = 16;
 
-/// What is to be delivered.
+/// Specifies what to deliver to a subscriber.
 #[derive(Clone, Debug)]
 pub struct DeliverySpec {
-    /// Who is to get it.
+    /// The subscriber's identity.
     pub caller: Caller,
     /// The topic.
     pub topic: TopicId,
-    /// Its partitions, each with the offset where an observer begins (not looked at for a group).
+    /// The partitions, each with an observer's start offset. Groups ignore the offsets.
     pub partitions: BTreeMap<u32, u64>,
-    /// `None`: an observer.
+    /// The consumer group, or `None` for an observer.
     pub group: Option<GroupId>,
-    /// Random; names the consumer.
+    /// A random consumer ID.
     pub consumer: u64,
-    /// Events (group) or bytes (observer) that each shard may send at first.
+    /// Initial credit per shard, in events for a group and in bytes for an observer.
     pub credit: u64,
-    /// Of a group: bytes, as [`room_of`] counts them, that each shard may send at first.
+    /// For a group, the initial byte allowance per shard, as counted by [`room_of`].
     pub room: u64,
-    /// Of an observer: the text of its filter, or nothing.
+    /// An observer's filter expression, or empty.
     pub filter: String,
-    /// Of an observer: the offset of each partition from which on it may go on with a feed that others share. `None`: it never
-    /// does.
+    /// For an observer, the offset in each partition from which it may switch to a shared feed. `None` disables sharing.
     pub live_from: Option<BTreeMap<u32, u64>>,
-    /// It is such a feed.
+    /// Whether this subscriber is itself a shared feed.
     pub shared: bool,
-    /// Of an observer that has one.
+    /// The observer's name, or empty.
     pub name: String,
 }
 
-/// The open deliver streams of one subscriber. Dropping it breaks them off.
+/// The open delivery streams of one subscriber. Dropping the value aborts them.
 pub struct DeliveryStreams {
     // Before the legs: one that is broken off must not see the end of its requests first, which is a leave.
     _stop: DropGuard,
@@ -102,10 +100,9 @@ struct Grants {
 }
 
 impl Forwarder {
-    /// Opens deliver streams to the owners of all of `spec`'s partitions. An owner that is not known yet, or
-    /// goes away, is waited for.
+    /// Opens delivery streams to the leaders of all partitions in `spec`, waiting for leaders that are unknown or lost.
     ///
-    /// Frames of one partition arrive in order. `gone` is passed on only where nobody holds any more what comes next.
+    /// Frames of one partition arrive in order. `gone` is passed on only if the next events no longer exist.
     pub fn deliver(&self, spec: &DeliverySpec) -> DeliveryStreams {
         let view = self.view();
         let mut shards = BTreeMap::<ShardId, BTreeMap<u32, u64>>::new();
@@ -147,18 +144,18 @@ impl Forwarder {
 }
 
 impl DeliveryStreams {
-    /// How many shards take part.
+    /// Returns the number of shards involved.
     pub fn shards(&self) -> usize {
         self.legs.len()
     }
 
-    /// Which of them holds a partition.
+    /// Returns the index of the shard that holds a partition.
     pub fn shard_of(&self, partition: u32) -> Option<usize> {
         self.shards.get(&partition).copied()
     }
 
-    /// Sends an ack, a nack or an extend of so many ranges to the owner of a shard. False if too much waits for owners, or
-    /// after `leave`.
+    /// Sends an ack, nack or extend with the given number of ranges to a shard leader. Returns false if too much is queued, or after
+    /// `leave`.
     pub fn request(&self, shard: usize, frame: deliver_request::Frame, ranges: usize) -> bool {
         let cost = u32::try_from(ranges + REQUEST_RANGES).unwrap_or(u32::MAX);
         let Some(requests) = &self.legs[shard].requests else { return false };
@@ -177,7 +174,7 @@ impl DeliveryStreams {
         async move { drop(ranges.acquire_many(FRAME_RANGES_MAX).await) }
     }
 
-    /// Lets a shard send more: events (group) or bytes (observer).
+    /// Grants a shard more credit, in events for a group and in bytes for an observer.
     pub fn grant(&self, shard: usize, credit: u64) {
         self.add(shard, |grants| grants.credit = grants.credit.saturating_add(credit));
     }
@@ -198,18 +195,17 @@ impl DeliveryStreams {
         }
     }
 
-    /// Leaves the group in order: what is in flight goes to other consumers. The requests made before are served and
-    /// answered; then the frames end.
+    /// Leaves the group gracefully, so that in-flight events go to other consumers. Earlier requests complete before the frames end.
     pub fn leave(&mut self) {
         self.legs.iter_mut().for_each(|leg| drop(leg.requests.take()));
     }
 
-    /// The next frame and the shard that it is from. `None` when the subscriber has left or the node stops. Cancel-safe.
+    /// Returns the next frame and its shard, or `None` after leaving or at shutdown. Cancel-safe.
     pub async fn next(&mut self) -> Option<(usize, deliver_response::Frame)> {
         self.frames.recv().await
     }
 
-    /// A frame that is there already.
+    /// Returns a buffered frame without waiting.
     pub fn ready(&mut self) -> Option<(usize, deliver_response::Frame)> {
         self.frames.try_recv().ok()
     }
@@ -484,8 +480,7 @@ impl Leg {
         for request_id in acks {
             let error = weft_cluster::errors::error(
                 weft_proto::v1::ErrorCode::OutcomeUnknown,
-                "the owner was lost, or the group's events were dispatched anew, before the ack was known to be \
-                 committed: its events may come again",
+                "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered",
             );
             if !self.refuse(request_id, error).await {
                 return false;
@@ -552,12 +547,12 @@ impl Leg {
     }
 }
 
-/// Where an observer goes on behind a frame. An empty one says that nothing matches before it.
+/// Returns the offset at which an observer continues after a frame. An empty frame means that no earlier event matches.
 pub fn end_of(frame: &PackedFrame) -> u64 {
     Header::read(&frame.packed).map_or(frame.from_offset, |header| header.end_offset())
 }
 
-/// What deliveries take of their consumer's room.
+/// Returns the bytes that deliveries count against their consumer's allowance.
 pub fn room_of(deliveries: &[Delivery]) -> u64 {
     let room_of = |delivery: &Delivery| weft_shard::room_of(u32::try_from(delivery.event.len()).unwrap_or(u32::MAX));
     deliveries.iter().map(|delivery| u64::from(room_of(delivery))).sum()

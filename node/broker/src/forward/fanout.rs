@@ -1,4 +1,4 @@
-//! Feeds that the observers of this node share: the owner of a shard sends each batch once, however many of them are here.
+//! Feeds shared by this node's observers, so that a shard leader sends each batch to the node only once.
 //!
 //! An observer reads from the owner itself until it has come to where the shared feed is, and again when it falls out of what
 //! the feed still holds: a slow one costs the others nothing.
@@ -97,7 +97,7 @@ impl Forwarder {
         Some(fan)
     }
 
-    /// Who observes partitions by way of this node's shared feeds.
+    /// Returns the observers that read a topic through this node's shared feeds.
     pub fn feed_members(&self, topic: TopicId) -> Vec<FeedMember> {
         let fans: Vec<Arc<Fan>> = self.inner.fans.running.lock().values().filter_map(Weak::upgrade).collect();
         let mut all = Vec::new();

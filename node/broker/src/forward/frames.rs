@@ -1,5 +1,4 @@
-//! Batches on their way to owners on other nodes. Small ones of all publishers that wait for one owner together go in one frame, into
-//! one proposal, and their receipts come back in one answer.
+//! Forwards batches to remote shard leaders. Small batches for one leader share a frame, a proposal and a response, across publishers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +72,7 @@ impl Frames {
         let (frame, outcome) = Frame::of(node, append, timeout);
         // An error means that the node stops, and the outcome says so.
         let _ = self.queue.send(frame);
-        async { outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("this node is stopping"))) }
+        async { outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("this node is shutting down"))) }
     }
 }
 
@@ -164,8 +163,8 @@ impl Sender {
 
 /// What an answer says of each batch of its frame, without end: of those that it leaves out nothing is known.
 fn outcomes(answer: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Iterator<Item = Outcome> {
-    let unknown = move |what: &str| rejections::outcome_unknown(&format!("the answer of {} is {what}", name()));
-    let read = |answer| ForwardAnswer::decode(answer).map_err(|error| unknown(&format!("not readable: {error}")));
+    let unknown = move |what: &str| rejections::outcome_unknown(&format!("the response from {} is {what}", name()));
+    let read = |answer| ForwardAnswer::decode(answer).map_err(|error| unknown(&format!("invalid: {error}")));
     let (ForwardAnswer { result, more }, failure) = match answer.and_then(read) {
         Ok(answer) => (answer, None),
         Err(failure) => (ForwardAnswer::default(), Some(failure)),
@@ -257,7 +256,7 @@ mod tests {
     fn a_links_failure_names_the_node() {
         let (node, name) = (NodeId(7), "n7");
         let lost = failed(LinkError::Lost(node), node, name, true);
-        assert_eq!(lost.message, "the batch may or may not be stored: the link to n7 was lost before the answer");
+        assert_eq!(lost.message, "the batch may or may not be stored: the link to n7 was lost before the response");
         let gone = failed(LinkError::NotSent(node), node, name, false);
         assert_eq!((gone.code(), gone.message.as_str()), (ErrorCode::NoOwner, "no link to n7"));
         let cut_off = failed(LinkError::NotSent(node), node, name, true);

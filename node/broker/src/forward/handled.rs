@@ -1,4 +1,4 @@
-//! What groups have come to with events that were published with HANDLED: their owner is asked, whoever that is by then.
+//! Queries the current shard leader for the consumer groups' results of events published with HANDLED.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Forwarder {
-    /// What groups have come to with the events of a receipt, once they are through with all. `None` if that is not known by
-    /// `until`, or no longer.
+    /// Waits for the groups' results for all events of a receipt. Returns `None` if they are not known by `until`, or are no longer
+    /// kept.
     pub async fn handled(
         &self,
         caller: &Caller,
@@ -61,7 +61,7 @@ impl Forwarder {
         if owner == self.inner.links.me().id {
             return self.inner.shards.handled(caller, asked).await;
         }
-        let lost = || rejections::outcome_unknown("the link to the owner was lost");
+        let lost = || rejections::outcome_unknown("the connection to the shard leader was lost");
         let _turn = self.inner.questions.acquire().await.map_err(|_| lost())?;
         let asked = AwaitHandled { caller: caller.to_wire(), ..asked };
         let body = DeliverReply { await_handled: Some(asked), ..DeliverReply::default() }.encode_to_vec();
@@ -69,7 +69,7 @@ impl Forwarder {
         match ControlResponse::decode(answer.map_err(|_| lost())?).map(|answer| answer.response) {
             Ok(Some(control_response::Response::AwaitHandled(answer))) => Ok(answer),
             Ok(Some(control_response::Response::Error(error))) => Err(error),
-            _ => Err(error(ErrorCode::Internal, "the owner's answer is no answer to what it was asked")),
+            _ => Err(error(ErrorCode::Internal, "the shard leader returned an unexpected response")),
         }
     }
 }

@@ -1,18 +1,18 @@
-//! What is forwarded.
+//! Forwarding metrics.
 
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use prometheus_client::registry::Registry;
 
-/// Metrics of forwarding. Cheap to clone.
+/// Forwarding metrics. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct ForwardMetrics {
     /// Batches given to an owner on this node.
     pub local: Counter,
     /// Batches sent to an owner on another node.
     pub remote: Counter,
-    /// Frames that those went in.
+    /// Frames that carried forwarded batches.
     pub frames: Counter,
-    /// Attempts that failed; most are made again.
+    /// Failed attempts, most of which are retried.
     pub retries: Counter,
     /// Deliver streams opened to owners, again after each failover.
     pub deliver_opens: Counter,
@@ -20,38 +20,58 @@ pub struct ForwardMetrics {
     pub deliver_waiting: Gauge,
     /// Feeds that observers of this node share.
     pub shared_feeds: Gauge,
-    /// Bytes that these hold for observers.
+    /// Bytes buffered in shared feeds.
     pub shared_feed_bytes: Gauge,
-    /// Bytes of all batches that are here for observers.
+    /// Bytes of all batches buffered for observers.
     pub observer_bytes: Gauge,
 }
 
 impl ForwardMetrics {
-    /// Makes them visible under `weft_forward_*`.
+    /// Registers the metrics as `weft_forward_*`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_forward_local_batches", "Batches given to an owner on this node", self.local.clone());
-        registry.register("weft_forward_remote_batches", "Batches sent to another node", self.remote.clone());
+        registry.register(
+            "weft_forward_local_batches",
+            "Number of batches passed to a shard leader on this node",
+            self.local.clone(),
+        );
+        registry.register(
+            "weft_forward_remote_batches",
+            "Number of batches forwarded to a shard leader on another node",
+            self.remote.clone(),
+        );
         registry.register(
             "weft_forward_remote_frames",
-            "Frames that batches went to another node in",
+            "Number of frames that carried forwarded batches to other nodes",
             self.frames.clone(),
         );
-        registry.register("weft_forward_failed_attempts", "Attempts that failed", self.retries.clone());
-        registry.register("weft_forward_deliver_opens", "Deliver streams opened", self.deliver_opens.clone());
+        registry.register(
+            "weft_forward_failed_attempts",
+            "Number of failed attempts to pass a batch to its shard leader",
+            self.retries.clone(),
+        );
+        registry.register(
+            "weft_forward_deliver_opens",
+            "Number of delivery streams opened to shard leaders",
+            self.deliver_opens.clone(),
+        );
         registry.register(
             "weft_forward_deliver_waiting",
-            "Deliver streams without an owner",
+            "Number of delivery streams waiting for a shard leader",
             self.deliver_waiting.clone(),
         );
-        registry.register("weft_forward_shared_feeds", "Feeds that observers share", self.shared_feeds.clone());
+        registry.register(
+            "weft_forward_shared_feeds",
+            "Number of feeds shared by observers on this node",
+            self.shared_feeds.clone(),
+        );
         registry.register(
             "weft_forward_shared_feed_bytes",
-            "Bytes that shared feeds hold",
+            "Bytes buffered in shared observer feeds",
             self.shared_feed_bytes.clone(),
         );
         registry.register(
             "weft_forward_observer_bytes",
-            "Bytes of batches that are here for observers, one that many have counted once",
+            "Bytes of batches buffered for observers; a shared batch counts once",
             self.observer_bytes.clone(),
         );
     }

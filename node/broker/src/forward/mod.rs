@@ -1,5 +1,4 @@
-//! Forward: brings packed batches to the owner of their partition, wherever it is, and deliveries back from it;
-//! follows the owner through failover.
+//! Forwards packed batches to their shard leader and deliveries back from it, following the leader through failovers.
 
 mod attempt;
 mod buffered;
@@ -31,7 +30,7 @@ pub use publish::BatchPublisher;
 use fanout::Fans;
 use frames::Frames;
 
-/// Routes to owners. Cheap to clone.
+/// Routes requests to shard leaders. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder {
     inner: Arc<Inner>,
@@ -52,7 +51,7 @@ struct Inner {
 }
 
 impl Forwarder {
-    /// `view` says who owns what.
+    /// Creates a forwarder that looks up shard leaders in `view`.
     pub fn new(
         shards: ShardManager,
         links: Links,
@@ -68,17 +67,17 @@ impl Forwarder {
         Forwarder { inner: Arc::new(inner) }
     }
 
-    /// What it counts.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &ForwardMetrics {
         &self.inner.metrics
     }
 
-    /// Where spans of what is done for events go.
+    /// Returns the tracer for event spans.
     pub fn tracer(&self) -> &Tracer {
         self.inner.shards.tracer()
     }
 
-    /// What this node knows of the cluster now.
+    /// Returns this node's current view of the cluster.
     pub fn view(&self) -> Arc<ClusterView> {
         self.inner.view.borrow().clone()
     }

@@ -1,4 +1,4 @@
-//! Who observes partitions, where the observers of a node share a feed.
+//! Lists the observers behind shared feeds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use weft_proto::internal::v1::{FeedMember, FeedMembers, PartitionStat};
 use super::Forwarder;
 
 impl Forwarder {
-    /// Puts the observers themselves in the place of the feeds that they share, as far as their nodes answer.
+    /// Replaces shared feeds with the observers behind them, for the nodes that respond.
     pub async fn name_observers(&self, topic: TopicId, stats: &mut [PartitionStat], timeout: Duration) {
         let shared = stats.iter().flat_map(|stat| &stat.observers).filter(|observer| observer.shared);
         let nodes: BTreeSet<u64> = shared.filter_map(|feed| Some(feed.member.as_ref()?.node)).collect();

@@ -1,4 +1,4 @@
-//! What is asked of one other node: the owner that settles events of a group, and the one where a reply is waited for.
+//! Requests to a single peer: to a shard leader to settle events, or to the node at which a requester waits for a reply.
 
 use std::time::Duration;
 
@@ -23,10 +23,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Forwarder {
-    /// Settles events of one partition; returns how many that has changed. Doing it twice is as good as once.
+    /// Settles events of one partition and returns how many changed. Idempotent.
     ///
     /// # Errors
-    /// The owner's refusal; `NO_OWNER` if none answers within `timeout`.
+    ///
+    /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
     pub async fn settle(
         &self,
         caller: &Caller,
@@ -38,10 +39,11 @@ impl Forwarder {
         self.ask_owner(partition, timeout, ask).await
     }
 
-    /// What has become of a delayed event; it is cancelled if that is asked for. Doing it twice is as good as once.
+    /// Returns the status of a delayed event, and cancels it if requested. Idempotent.
     ///
     /// # Errors
-    /// `NOT_FOUND`; `NO_OWNER` if none answers within `timeout`.
+    ///
+    /// `NOT_FOUND`, or `NO_OWNER` if no leader responds within `timeout`.
     pub async fn ticket(&self, caller: &Caller, ask: AskTicket, timeout: Duration) -> Result<Ticket, Error> {
         let partition = PartitionId { topic: TopicId(ask.topic), index: ask.partition };
         let ask = |owner, until| self.ticket_at(owner, caller, &ask, until).boxed();
@@ -72,18 +74,23 @@ impl Forwarder {
         }
     }
 
-    /// Brings a reply, an encoded event, to an inbox of another node.
+    /// Sends a reply, as an encoded event, to an inbox on another node.
     ///
     /// # Errors
-    /// `NOT_FOUND` if nobody waits there any more; `OUTCOME_UNKNOWN` if that node does not answer.
+    ///
+    /// `NOT_FOUND` if the requester no longer waits, or `OUTCOME_UNKNOWN` if the node does not respond.
     pub async fn reply(&self, caller: &Caller, node: NodeId, inbox: u64, event: Bytes) -> Result<(), Error> {
         if !self.view().usable(node) {
-            return Err(error(ErrorCode::NotFound, "the node where this reply was waited for is gone"));
+            return Err(error(ErrorCode::NotFound, "the node that was waiting for this reply is unreachable"));
         }
         let body = DeliverReply { inbox, event, caller: caller.to_wire(), await_handled: None }.encode_to_vec();
         let answer = self.inner.links.request(node, Lane::Deliver, vec![body.into()], REPLY_TIMEOUT).await;
-        let lost =
-            || error(ErrorCode::OutcomeUnknown, "the reply may or may not have arrived: its node did not answer");
+        let lost = || {
+            error(
+                ErrorCode::OutcomeUnknown,
+                "the reply may or may not have arrived: the requester's node did not respond",
+            )
+        };
         match ControlResponse::decode(answer.map_err(|_| lost())?).map(|answer| answer.response) {
             Ok(Some(control_response::Response::Done(_))) => Ok(()),
             Ok(Some(control_response::Response::Error(error))) => Err(error),
@@ -128,7 +135,7 @@ impl Forwarder {
     ) -> Result<control_response::Response, Error> {
         let timeout = until.saturating_duration_since(Instant::now());
         let answer = self.inner.links.ask(node, request, timeout).await;
-        match answer.map_err(|_| rejections::outcome_unknown("the link to the owner was lost"))? {
+        match answer.map_err(|_| rejections::outcome_unknown("the connection to the shard leader was lost"))? {
             Some(control_response::Response::Error(error)) => Err(error),
             Some(response) => Ok(response),
             None => Err(unexpected()),
@@ -138,10 +145,10 @@ impl Forwarder {
 
 /// What this node itself answers, if it does so in time.
 async fn in_time<T>(until: Instant, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| Err(rejections::outcome_unknown("the owner did not answer in time"));
+    let late = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
     tokio::time::timeout_at(until, answer).await.unwrap_or_else(late)
 }
 
 fn unexpected() -> Error {
-    error(ErrorCode::Internal, "the owner's answer is no answer to what it was asked")
+    error(ErrorCode::Internal, "the shard leader returned an unexpected response")
 }

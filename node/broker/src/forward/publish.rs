@@ -1,4 +1,4 @@
-//! A publisher: the batches of one publish stream on their way to their owners and back as answers.
+//! Sends the batches of one publish stream to their shard leaders and collects the results.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -44,9 +44,9 @@ impl Future for UnderWay {
 /// Finds the trace of a batch in what its answer is recognised by.
 type TraceOf<T> = fn(&T) -> Option<&Trace>;
 
-/// Publishes batches for one stream, in order per partition, and retries them through failover.
+/// Publishes one stream's batches in order per partition, and retries them through failovers.
 ///
-/// `T` is what the caller recognises an answer by. It works only while [`BatchPublisher::answers`] is awaited.
+/// `T` is the caller's tag for matching results. The publisher makes progress only while [`BatchPublisher::answers`] is awaited.
 pub struct BatchPublisher<T> {
     origin: Origin,
     trace_of: Option<TraceOf<T>>,
@@ -82,7 +82,7 @@ impl Forwarder {
         }
     }
 
-    /// The deadline of a publish whose client names none.
+    /// Returns the deadline for a publish whose client sets none.
     pub fn publish_deadline(&self) -> Instant {
         Instant::now() + self.inner.config.publish_timeout
     }
@@ -99,7 +99,7 @@ impl<T> BatchPublisher<T> {
         BatchPublisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
     }
 
-    /// Takes a packed batch. It is tried until `deadline`. How many are taken is up to the caller.
+    /// Queues a packed batch, which is retried until `deadline`. The caller must limit how many it queues.
     pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, tag: T) {
         let batch = Batch { packed, ack, deadline: deadline.into_std(), tag };
         let window = self.windows.entry(partition).or_default();
@@ -107,7 +107,7 @@ impl<T> BatchPublisher<T> {
         self.touched.push(partition);
     }
 
-    /// Batches of a partition that have no answer yet.
+    /// Returns the number of a partition's batches that have no result yet.
     pub fn waiting(&self, partition: PartitionId) -> usize {
         self.windows.get(&partition).map_or(0, Window::len)
     }
@@ -117,8 +117,7 @@ impl<T> BatchPublisher<T> {
         self.windows.values().all(Window::is_empty) && self.answers.is_empty()
     }
 
-    /// Sends, retries and waits until there are answers; all that there are. Never resolves while idle.
-    /// Cancel-safe.
+    /// Sends and retries batches until results are available, and returns them all. Never resolves while idle. Cancel-safe.
     pub async fn answers(&mut self) -> Vec<Answer<T>> {
         loop {
             self.pump();

@@ -1,4 +1,4 @@
-//! The newest batches of some partitions, under a limit of bytes.
+//! A size-limited ring buffer of the newest batches of some partitions.
 
 use std::collections::{BTreeMap, VecDeque};
 

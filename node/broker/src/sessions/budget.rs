@@ -1,4 +1,4 @@
-//! The byte budget of publishes: what has no answer yet, over all clients of the node and all its doors.
+//! The byte budget for unacknowledged publishes, shared by all clients and frontends of the node.
 
 use std::sync::Arc;
 

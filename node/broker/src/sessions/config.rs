@@ -1,36 +1,36 @@
-//! The keys of `[events]` in weft.toml.
+//! The `[events]` section of weft.toml.
 
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-/// Limits of publishing and subscribing at this node's door.
+/// Limits on publishing and subscribing at this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EventsConfig {
-    /// Bytes of publishes that have no answer yet, over all clients of this node.
+    /// Maximum bytes of unacknowledged publishes, across all clients of this node.
     pub publish_bytes_max: ByteSize,
-    /// The same for one publish stream; more is not read from it.
+    /// Maximum bytes of unacknowledged publishes on one stream. At the limit, the node stops reading the stream.
     pub stream_bytes_max: ByteSize,
-    /// Bytes of events that owners may send ahead for observers, over all of this node: each observer has its part, and at least
-    /// a batch of each shard. What its client does not take is let go after a second, and read again from the log later.
+    /// Maximum bytes prefetched for all observers on this node. Each observer gets a share, and at least one batch per shard. Events
+    /// that a client does not read within a second are dropped from the buffer and reread from the log later.
     pub observers_bytes_max: ByteSize,
-    /// The same for one observer, however few there are. It begins with 1 MiB, and has more while its client keeps up.
+    /// Maximum bytes prefetched for one observer. It starts at 1 MiB and grows while the client keeps up.
     pub observer_bytes_max: ByteSize,
-    /// How long a single publish waits for room before it is refused as overloaded.
+    /// How long a unary publish waits for capacity before it is rejected as overloaded.
     #[serde(with = "humantime_serde")]
     pub publish_timeout: Duration,
-    /// Bytes of a batch that the node packs from single events.
+    /// Maximum bytes of a batch that the node packs from single events. At most 8 MiB.
     pub batch_bytes_max: ByteSize,
-    /// How the node compresses what it packs: `none`, `lz4` or `zstd`.
+    /// Compression for batches that the node packs: `none`, `lz4` or `zstd`.
     pub compression: Compression,
-    /// Bytes of a file that a client uploads.
+    /// Maximum bytes of an uploaded file.
     pub file_bytes_max: ByteSize,
-    /// How long a subscription, or a producer's session, waits for the registry and for owners when it opens.
+    /// How long opening a subscription or producer session waits for the registry and for shard leaders.
     #[serde(with = "humantime_serde")]
     pub open_timeout: Duration,
-    /// A schedule that fires more often than this is refused.
+    /// Minimum interval of a schedule. Schedules that fire more often are rejected.
     #[serde(with = "humantime_serde")]
     pub schedule_interval_min: Duration,
 }
@@ -75,10 +75,11 @@ impl Default for EventsConfig {
 }
 
 impl EventsConfig {
-    /// Checks the ranges.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// One sentence that names the key and what would be right.
+    ///
+    /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         let (all, one) = (self.publish_bytes_max, self.stream_bytes_max);
         if one > all {

@@ -1,4 +1,4 @@
-//! How a subscriber's credit is spread over the shards that deliver to it.
+//! Distributes a subscriber's credit (prefetch limit) over the shards that deliver to it.
 
 /// Credit that the shards hold. Decides only.
 pub(super) struct Split {

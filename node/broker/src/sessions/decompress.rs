@@ -1,5 +1,5 @@
-//! Stored batches without their compression, for observers that cannot read them as they are. Those who have come to the same place share
-//! them, and they count among what waits for observers.
+//! Decompresses stored batches for observers that cannot. Observers at the same position share the result, which counts towards the
+//! observer buffer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

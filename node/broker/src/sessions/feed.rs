@@ -1,5 +1,5 @@
-//! The feed of an observer. It pauses while the client takes nothing: what has waited is let go, and read again from the log
-//! when the client goes on.
+//! An observer's feed. While the client is not reading, the feed pauses and drops its buffer; it rereads the log when the client
+//! resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

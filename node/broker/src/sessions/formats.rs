@@ -1,5 +1,5 @@
-//! The data of events in the format that a reader or its group wants. The log keeps what was published; the topic's newest schema says
-//! what that is.
+//! Converts event data to the format that a reader or its group requests. The log keeps the published data, which the topic's newest
+//! schema describes.
 
 use prost::Message;
 use weft_cluster::ids::TopicId;
@@ -16,7 +16,7 @@ const WHY_KEPT: &str = "conversionerror";
 const BATCH_BYTES_MAX: usize = 3 << 20;
 
 impl SessionManager {
-    /// What the settings of a group say now; `None`: data as it was published.
+    /// Returns the format that a group currently accepts, or `None` for data as published.
     pub fn accept_of(&self, topic: &QualifiedName, group: &str) -> Option<Accept> {
         let view = self.inner.forward.view();
         let topic = TopicId(view.registry.topic(&topic.namespace, &topic.name)?.id);
@@ -24,7 +24,7 @@ impl SessionManager {
         Accept::parse(accept).ok().filter(|_| !accept.is_empty())
     }
 
-    /// An event of a topic with its data in a format that is accepted, or as it was and with the reason.
+    /// Converts an event's data to an accepted format. On failure, returns the event unchanged with the reason.
     pub fn converted(&self, topic: &QualifiedName, mut event: Event, accept: Option<&Accept>) -> Event {
         let schema = self.described(topic);
         if let Some(schema) = &schema {
@@ -40,7 +40,7 @@ impl SessionManager {
         event
     }
 
-    /// Gives events for a handler the format of their group, if it has one.
+    /// Converts events for a handler to their group's format, if it has one.
     pub fn convert_pushed(&self, request: &mut PushRequest) {
         let topic = QualifiedName { namespace: request.namespace.clone(), name: request.topic.clone() };
         let Some(accept) = self.accept_of(&topic, &request.group) else { return };
@@ -58,8 +58,7 @@ fn convert_batch(events: &mut [PushEvent], accept: &Accept, converted: impl Fn(E
         let mut written = converted(read.clone(), Some(accept));
         if is_batch && written.data.len() > read.data.len() && bytes + written.encoded_len() > BATCH_BYTES_MAX {
             written = converted(read, None);
-            let why =
-                format!("converted, its batch would have more than {BATCH_BYTES_MAX} bytes: take smaller batches");
+            let why = format!("the batch would exceed {BATCH_BYTES_MAX} bytes after conversion; use smaller batches");
             written.headers.insert(WHY_KEPT.to_owned(), why);
         }
         pushed.event = written.encode_to_vec().into();

@@ -1,4 +1,4 @@
-//! Publishes with HANDLED: once their events are committed, the groups are waited for.
+//! Publishes with HANDLED, which wait for consumer groups after the commit.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 
 use super::SessionManager;
 
-/// Whom the publishes of a request or stream wait for, and for how long.
+/// The consumer groups that a request's or stream's publishes wait for, and the timeout.
 #[derive(Clone)]
 pub struct Waits {
     /// Ids; none: all groups that there are.
@@ -35,7 +35,7 @@ impl Waits {
     }
 }
 
-/// How a wait has ended.
+/// The result of waiting for consumer groups.
 pub struct Waited {
     /// With what the groups have come to; COMMITTED still if that did not become known.
     pub(crate) receipt: Receipt,
@@ -44,10 +44,11 @@ pub struct Waited {
 }
 
 impl SessionManager {
-    /// `None` if the publishes wait for no group.
+    /// Resolves the groups that publishes wait for. Returns `None` if there are none.
     ///
     /// # Errors
-    /// `UNKNOWN_GROUP`; `INVALID_ARGUMENT`.
+    ///
+    /// `UNKNOWN_GROUP` or `INVALID_ARGUMENT`.
     pub async fn waits(
         &self,
         caller: &Caller,
@@ -72,7 +73,7 @@ impl SessionManager {
         Ok(Some(Waits { groups, timeout, deadline: None, caller: caller.clone(), topic }))
     }
 
-    /// Waits until groups are through with the events of a receipt.
+    /// Waits until the groups have processed the events of a receipt.
     pub fn outcome(&self, waits: &Waits, receipt: Receipt) -> BoxFuture<'static, Waited> {
         let (sessions, waits, until) = (self.clone(), waits.clone(), Instant::now() + waits.timeout);
         let until = waits.deadline.map_or(until, |deadline| deadline.min(until));

@@ -1,64 +1,64 @@
-//! What sessions count.
+//! Session metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 use weft_proto::internal::v1::NamespaceBytes;
 
-/// A namespace that has a quota for what it stores.
+/// The label of a namespace that has a storage quota.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct NamespaceLabel {
     namespace: String,
 }
 
-/// Metrics of publishing and subscribing at this node's doors. Cheap to clone.
+/// Metrics of publishing and subscribing on this node. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct SessionMetrics {
     /// Unary publish requests.
     pub publishes: Counter,
-    /// Events published that ask for replies.
+    /// Events published as requests.
     pub requests: Counter,
-    /// Bytes of replies whose asker waits for more.
+    /// Bytes of replies buffered for requesters.
     pub reply_bytes: Gauge,
     /// Publish streams that are open.
     pub publish_streams: Gauge,
-    /// Times that a publish stream had to wait for the node's room.
+    /// Waits for memory under `events.publish_bytes_max`.
     pub publish_waits: Counter,
     /// Publishes that had to wait for the quota of their namespace.
     pub quota_waits: Counter,
-    /// Publishes refused because the node had no room, or their namespace no quota left.
+    /// Publishes rejected because of overload or an exhausted quota.
     pub overloaded: Counter,
-    /// Those of them that were refused for the quota, and what came over one connection too many.
+    /// Publishes and subscriptions rejected by a namespace quota.
     pub over_quota: Counter,
-    /// What namespaces store, at the node that looks.
+    /// Bytes stored per namespace, reported by the registry leader.
     pub stored_bytes: Family<NamespaceLabel, Gauge>,
-    /// Events answered with a receipt.
+    /// Batches acknowledged with a receipt.
     pub receipts: Counter,
-    /// Events answered with an error.
+    /// Batches or events that failed with an error.
     pub errors: Counter,
-    /// Events refused because they do not fit their topic's schema.
+    /// Events rejected for violating their topic's schema.
     pub misfits: Counter,
-    /// Batches that groups were waited for with, and what they have come to was told.
+    /// HANDLED batches acknowledged with the groups' results.
     pub handled: Counter,
-    /// Those that groups took too long with.
+    /// HANDLED batches that timed out.
     pub unhandled: Counter,
-    /// Uploads of files that this node takes now.
+    /// Uploads in progress.
     pub uploads: Gauge,
-    /// Files that are there since.
+    /// Completed uploads.
     pub files: Counter,
-    /// Files refused for their size.
+    /// Files rejected for their size.
     pub files_refused: Counter,
     /// Subscriptions that are open.
     pub subscriptions: Gauge,
-    /// Of those, observers.
+    /// Open subscriptions that are observers.
     pub observers: Gauge,
-    /// Times that an observer's feed has paused, for the events that its client did not take.
+    /// Pauses of an observer's feed because its client was not reading.
     pub observer_pauses: Counter,
-    /// Times that a subscription was not read on, for the answers that its client left unread.
+    /// Times that a subscription applied backpressure because responses were unread.
     pub answer_waits: Counter,
-    /// Deliveries dropped because their epoch is over.
+    /// Deliveries dropped because their epoch had ended.
     pub stale_deliveries: Counter,
-    /// Deliveries given back to their owners: their consumer took too long to want them.
+    /// Deliveries released to the shard leader because their consumer was busy too long.
     pub released_deliveries: Counter,
 }
 
@@ -78,61 +78,105 @@ impl SessionMetrics {
         }
     }
 
-    /// Makes them visible under `weft_events_*`.
+    /// Registers the metrics as `weft_events_*`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_events_publishes", "Unary publish requests", self.publishes.clone());
-        registry.register("weft_events_requests", "Events published that ask for replies", self.requests.clone());
-        registry.register("weft_events_reply_bytes", "Bytes of replies at their askers", self.reply_bytes.clone());
-        registry.register("weft_events_publish_streams", "Publish streams open", self.publish_streams.clone());
+        registry.register("weft_events_publishes", "Number of unary publish requests", self.publishes.clone());
+        registry.register(
+            "weft_events_requests",
+            "Number of events published as requests that expect replies",
+            self.requests.clone(),
+        );
+        registry.register(
+            "weft_events_reply_bytes",
+            "Bytes of replies buffered for requesters on this node",
+            self.reply_bytes.clone(),
+        );
+        registry.register(
+            "weft_events_publish_streams",
+            "Number of open publish streams",
+            self.publish_streams.clone(),
+        );
         registry.register(
             "weft_events_publish_waits",
-            "Waits for events.publish_bytes_max",
+            "Number of times a publish waited for memory under events.publish_bytes_max",
             self.publish_waits.clone(),
         );
-        registry.register("weft_events_quota_waits", "Waits for quotas of namespaces", self.quota_waits.clone());
-        registry.register("weft_events_overloaded", "Publishes refused for lack of room", self.overloaded.clone());
+        registry.register(
+            "weft_events_quota_waits",
+            "Number of publishes that waited for their namespace's quota",
+            self.quota_waits.clone(),
+        );
+        registry.register(
+            "weft_events_overloaded",
+            "Number of publishes rejected because the node was overloaded or a quota was exhausted",
+            self.overloaded.clone(),
+        );
         registry.register(
             "weft_events_over_quota",
-            "Publishes and subscriptions refused for their namespace's quota",
+            "Number of publishes and subscriptions rejected by a namespace quota",
             self.over_quota.clone(),
         );
         registry.register(
             "weft_events_stored_bytes",
-            "Bytes that the topics of a namespace hold which has a quota for them, at the node that leads the registry",
+            "Bytes stored by each namespace that has a storage quota; reported by the registry leader",
             self.stored_bytes.clone(),
         );
-        registry.register("weft_events_receipts", "Batches answered with a receipt", self.receipts.clone());
-        registry.register("weft_events_errors", "Batches or events answered with an error", self.errors.clone());
-        registry.register("weft_events_misfits", "Events that do not fit their topic's schema", self.misfits.clone());
-        registry.register("weft_events_handled", "Batches answered when groups had handled them", self.handled.clone());
-        registry.register("weft_events_unhandled", "Batches that groups took too long with", self.unhandled.clone());
-        registry.register("weft_events_uploads", "Uploads of files under way", self.uploads.clone());
-        registry.register("weft_events_files", "Files uploaded to their end", self.files.clone());
+        registry.register(
+            "weft_events_receipts",
+            "Number of batches acknowledged with a receipt",
+            self.receipts.clone(),
+        );
+        registry.register(
+            "weft_events_errors",
+            "Number of published batches or events that failed with an error",
+            self.errors.clone(),
+        );
+        registry.register(
+            "weft_events_misfits",
+            "Number of events rejected for violating their topic's schema",
+            self.misfits.clone(),
+        );
+        registry.register(
+            "weft_events_handled",
+            "Number of HANDLED batches acknowledged after consumer groups processed them",
+            self.handled.clone(),
+        );
+        registry.register(
+            "weft_events_unhandled",
+            "Number of HANDLED batches that timed out waiting for consumer groups",
+            self.unhandled.clone(),
+        );
+        registry.register("weft_events_uploads", "Number of file uploads in progress", self.uploads.clone());
+        registry.register("weft_events_files", "Number of completed file uploads", self.files.clone());
         registry.register(
             "weft_events_files_refused",
-            "Files refused because they are larger than events.file_bytes_max",
+            "Number of files rejected for exceeding events.file_bytes_max",
             self.files_refused.clone(),
         );
-        registry.register("weft_events_subscriptions", "Subscriptions open", self.subscriptions.clone());
-        registry.register("weft_events_observers", "Observers connected", self.observers.clone());
+        registry.register(
+            "weft_events_subscriptions",
+            "Number of open subscriptions, including observers",
+            self.subscriptions.clone(),
+        );
+        registry.register("weft_events_observers", "Number of connected observers", self.observers.clone());
         registry.register(
             "weft_events_observer_pauses",
-            "Times that an observer's feed has paused, for the events that its client did not take",
+            "Number of times an observer's feed paused because its client was not reading",
             self.observer_pauses.clone(),
         );
         registry.register(
             "weft_events_answer_waits",
-            "Times that a subscription was not read on, for the answers that its client left unread",
+            "Number of times a subscription applied backpressure because its client left responses unread",
             self.answer_waits.clone(),
         );
         registry.register(
             "weft_events_stale_deliveries",
-            "Deliveries dropped because their epoch is over",
+            "Number of deliveries dropped because their leader epoch had ended",
             self.stale_deliveries.clone(),
         );
         registry.register(
             "weft_events_released_deliveries",
-            "Deliveries given back because their consumer was busy for half the ack deadline",
+            "Number of deliveries released because their consumer was busy for half the ack deadline",
             self.released_deliveries.clone(),
         );
     }

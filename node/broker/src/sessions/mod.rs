@@ -1,5 +1,5 @@
-//! What clients do with events, in no protocol: publishes with packing, a byte budget and receipts; observers and consumers
-//! with credit and acks. A door translates its protocol's frames from and to those of `weft.v1`, and hands them to a session.
+//! Protocol-independent client sessions: publishes with batching, a byte budget and receipts; observers and consumers with credit and
+//! acks. A frontend translates between its protocol's frames and those of `weft.v1`, and passes them to a session.
 
 pub(crate) mod budget;
 mod config;
@@ -58,13 +58,13 @@ use decompress::PlainBatches;
 
 use crate::forward::Forwarder;
 
-/// Responses that a door lets wait for a client on one stream.
+/// Maximum number of responses that a frontend buffers on one stream.
 pub const RESPONSES_WAITING_MAX: usize = 4;
 
 /// How long a client may take to send a stream's first frame.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens sessions for every door of a node. Cheap to clone.
+/// Opens sessions for all frontends of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct SessionManager {
     pub(crate) inner: Arc<Inner>,
@@ -95,8 +95,8 @@ pub(crate) struct Inner {
 }
 
 impl SessionManager {
-    /// Sessions over these rooms. Once `stop` is cancelled their streams end with
-    /// NOT_READY, when all that was taken is answered: their clients go on at another node. What callers may not do goes to `audit`.
+    /// Creates the manager. Once `stop` is cancelled, streams finish their accepted requests and end with `NOT_READY`, so clients
+    /// reconnect to another node. Denied requests are recorded in `audit`.
     pub fn new(
         forward: Forwarder,
         registry: RegistryHandle,
@@ -134,21 +134,21 @@ impl SessionManager {
         }
     }
 
-    /// What it counts.
+    /// Returns the metrics.
     pub fn metrics(&self) -> &SessionMetrics {
         &self.inner.metrics
     }
 
-    /// What a stream ends with when the node leaves.
+    /// Returns the error that ends streams at shutdown.
     pub fn leaving(&self) -> Error {
-        weft_api::error(ErrorCode::NotReady, "this node is stopping: go on at another one")
+        weft_api::error(ErrorCode::NotReady, "this node is shutting down; reconnect to another node")
     }
 
-    /// Whether a caller may do something with a topic now. If so, its connection counts for the topic's namespace, unless it counts for
-    /// one already.
+    /// Authorizes a caller for a topic. On success, counts its connection against the topic's namespace, unless it is already counted.
     ///
     /// # Errors
-    /// As of `access::check` and `quota::connect`.
+    ///
+    /// The errors of `access::check` and `quota::connect`.
     pub fn check(&self, caller: &Caller, wants: Permission, on: On<'_>) -> Result<(), Error> {
         if !self.inner.is_open {
             self.inner.audit.check(&self.inner.forward.view(), caller, wants, on)?;
@@ -172,7 +172,7 @@ impl SessionManager {
         }
     }
 
-    /// A topic by name. One that this node does not know may be new: the registry is asked.
+    /// Looks up a topic by name. Queries the registry if this node does not know it, because it may be new.
     pub async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, Error> {
         checks::topic(namespace, name)?;
         if let Some(topic) = self.inner.forward.view().registry.topic(namespace, name) {
@@ -195,7 +195,7 @@ impl SessionManager {
         match outcome.outcome {
             Some(registry_outcome::Outcome::Error(error)) => Err(error),
             Some(outcome) => Ok(outcome),
-            None => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is empty")),
+            None => Err(weft_api::error(ErrorCode::Internal, "the registry returned an empty result")),
         }
     }
 
@@ -209,10 +209,11 @@ impl SessionManager {
         if self.may_compress() { self.inner.config.compression.into() } else { Compression::None }
     }
 
-    /// Publishes some events and waits for a receipt or an error of each.
+    /// Publishes events and waits for a receipt or an error for each.
     ///
     /// # Errors
-    /// Nothing of the request was taken.
+    ///
+    /// An error means that no event of the request was accepted.
     pub async fn publish(
         &self,
         caller: Caller,
@@ -223,27 +224,30 @@ impl SessionManager {
         Stage::Session.of(publish::publish(self, caller, request, timeout)).await
     }
 
-    /// Publishes an event that asks for replies, and waits for them.
+    /// Publishes a request event and waits for replies.
     ///
     /// # Errors
-    /// `NO_RESPONDER`, `DEADLINE`, and those of a publish.
+    ///
+    /// `NO_RESPONDER`, `DEADLINE` or a publish error.
     pub async fn request(&self, caller: Caller, request: RequestEvent) -> Result<RequestReplies, Error> {
         self.inner.metrics.requests.inc();
         request::request(self, caller, request).await
     }
 
-    /// Brings a reply to who waits for it, at whatever node.
+    /// Delivers a reply to its requester on any node.
     ///
     /// # Errors
-    /// `NOT_FOUND` if nobody does any more.
+    ///
+    /// `NOT_FOUND` if the requester no longer waits.
     pub async fn reply(&self, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
         request::reply(self, caller, reply).await
     }
 
-    /// Serves a stream of publishes until the client ends it and all is answered, or `responses` has no reader.
+    /// Serves a publish stream until the client ends it and all results are sent, or until `responses` is closed.
     ///
     /// # Errors
-    /// What the client is told at the end.
+    ///
+    /// Returns the error with which to end the client's stream.
     pub async fn publish_stream<E: ProtocolError>(
         &self,
         caller: Caller,
@@ -254,10 +258,11 @@ impl SessionManager {
         Stage::Session.of(publisher::serve(self, caller, requests, responses)).await
     }
 
-    /// Serves an observer, or a consumer of a group, until either side ends it.
+    /// Serves an observer or a group consumer until either side ends the stream.
     ///
     /// # Errors
-    /// What the client is told at the end.
+    ///
+    /// Returns the error with which to end the client's stream.
     pub async fn subscribe<E: ProtocolError>(
         &self,
         caller: Caller,
@@ -268,10 +273,11 @@ impl SessionManager {
         Stage::Session.of(subscribe::serve(self, caller, requests, responses)).await
     }
 
-    /// Opens an idempotent producer's session. `name`: of one that comes back; it may be empty.
+    /// Opens an idempotent producer's session. `name` identifies a returning producer and may be empty.
     ///
     /// # Errors
-    /// The registry does not answer, or the name is none.
+    ///
+    /// Fails if the registry does not respond or the name is invalid.
     pub async fn open_producer(&self, caller: &Caller, name: String) -> Result<OpenProducerResponse, Error> {
         if !name.is_empty() {
             checks::name("producer", &name)?;
@@ -284,7 +290,7 @@ impl SessionManager {
                 let compressions = if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
                 Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
             }
-            _ => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is not a producer")),
+            _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a producer")),
         }
     }
 }
@@ -297,7 +303,8 @@ async fn first_frame<T, E: ProtocolError>(
     requests: &mut (impl Stream<Item = Result<T, E>> + Unpin),
 ) -> Result<Option<T>, E> {
     let first = tokio::time::timeout(FIRST_TIMEOUT, requests.next()).await.map_err(|_| {
-        let message = format!("no `open` came within {FIRST_TIMEOUT:?}: it is the first frame of a stream");
+        let message =
+            format!("no `open` frame arrived within {FIRST_TIMEOUT:?}; send it as the first frame of the stream");
         E::of(weft_api::error(ErrorCode::InvalidArgument, message))
     })?;
     first.transpose()

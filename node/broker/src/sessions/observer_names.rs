@@ -1,4 +1,4 @@
-//! Observers with a name: the registry is told who is connected, many at a time, so that it is known when each was here last.
+//! Reports connected named observers to the registry in batches, so that it records when each was last seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,7 +85,7 @@ impl Drop for Named {
 }
 
 impl SessionManager {
-    /// Tells the registry of named observers for as long as the node runs.
+    /// Reports named observers to the registry until shutdown.
     pub async fn keep_names(self) {
         let names = self.inner.names.clone();
         loop {

@@ -1,4 +1,4 @@
-//! Packing: single events of a client become batches per partition.
+//! Packs a client's single events into batches per partition.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Unary publishes: events are packed per partition, and answered when all have a receipt or an error.
+//! Unary publishes: packs events per partition, and responds when each has a receipt or an error.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

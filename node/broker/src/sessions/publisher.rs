@@ -1,5 +1,4 @@
-//! Publish streams: packed batches pass through, single events are packed with what else waits; answers are
-//! gathered into one message per wake-up.
+//! Publish streams. Packed batches pass through, single events are batched, and responses are combined into one message per wake-up.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -61,7 +60,7 @@ pub(super) async fn serve<E: ProtocolError>(
 ) -> Result<(), E> {
     let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
     let Some(Frame::Open(open)) = first.frame else {
-        return Err(E::of(invalid("the first frame of a publish stream is `open`")));
+        return Err(E::of(invalid("the first frame of a publish stream must be `open`")));
     };
     let mut stream = Publishing::open(events, caller, open).await.map_err(E::of)?;
     let (mut reading, mut leaving) = (true, false);
@@ -235,7 +234,7 @@ impl<'a> Publishing<'a> {
     fn admit(&mut self, message: PublishStreamRequest) -> Result<Option<(Frame, PendingPermit)>, Error> {
         let frame = message.frame.ok_or_else(|| invalid("a frame of the publish stream is empty"))?;
         let bytes = match &frame {
-            Frame::Open(_) => return Err(invalid("`open` comes once")),
+            Frame::Open(_) => return Err(invalid("`open` may be sent only once")),
             Frame::Batch(batch) => {
                 self.packed += EVENTS_PER_BATCH;
                 if let Some(refusal) = self.missing_before(batch) {
@@ -301,7 +300,7 @@ impl<'a> Publishing<'a> {
         match frame {
             Frame::Batch(batch) => self.take_batch(batch),
             Frame::Events(frame) => self.take_events(frame)?,
-            Frame::Open(_) => return Err(invalid("`open` comes once")),
+            Frame::Open(_) => return Err(invalid("`open` may be sent only once")),
         }
         Ok(())
     }
@@ -327,11 +326,12 @@ impl<'a> Publishing<'a> {
     fn check(&mut self, batch: &PublishBatch) -> Result<(), Error> {
         let (partitions, bytes) = (self.topic.partitions, batch.packed.len());
         if batch.partition >= partitions {
-            let message = format!("the topic has {partitions} partitions, there is no {}", batch.partition);
+            let message =
+                format!("the topic's partition count is {partitions}, so partition {} does not exist", batch.partition);
             return Err(weft_api::error(ErrorCode::UnknownPartition, message));
         }
         if bytes > BATCH_BYTES_MAX {
-            let message = format!("a batch of {bytes} bytes, at most {BATCH_BYTES_MAX}");
+            let message = format!("the batch has {bytes} bytes; the limit is {BATCH_BYTES_MAX}");
             return Err(weft_api::over(ErrorCode::TooLarge, "batch_bytes_max", BATCH_BYTES_MAX as u64, message));
         }
         let schema = self.events.schema_of(TopicId(self.topic.id));
@@ -357,7 +357,7 @@ impl<'a> Publishing<'a> {
             traces::begin_events(self.events.inner.forward.tracer(), &self.topic.name, &frame.events).map(Arc::new);
         for (place, event) in frame.events.iter_mut().enumerate() {
             let id = frame.first_request_id.checked_add(place as u64);
-            let id = id.ok_or_else(|| invalid("the request ids run over"))?;
+            let id = id.ok_or_else(|| invalid("the request IDs overflow; use a lower first_request_id"))?;
             let name = Name { id, bytes: bytes_of(event), span: span.clone() };
             if let Some(span) = &span {
                 traces::go_on(span.trace(), event);

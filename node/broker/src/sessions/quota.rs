@@ -1,4 +1,4 @@
-//! Room for publishes: in the quota of their namespace, and among all that this node publishes.
+//! Admission of publishes under their namespace's quota and the node's byte budget.
 
 use std::time::Duration;
 
@@ -46,11 +46,12 @@ impl SessionManager {
         })
     }
 
-    /// Takes the bytes of a publish from the quota of its namespace, and says how long it has to wait for them. `makes_room`: it is let
-    /// into a namespace that is full; nobody asks while there is room.
+    /// Charges a publish to its namespace's quota and returns how long it must wait. `makes_room` is consulted only if the namespace is
+    /// full, and admits the publish anyway.
     ///
     /// # Errors
-    /// `OVERLOADED`: for longer than `events.publish_timeout`, or until its topics hold less. Nothing is taken then.
+    ///
+    /// `OVERLOADED` if the wait would exceed `events.publish_timeout` or the storage quota is reached. Nothing is charged then.
     pub fn quota(
         &self,
         caller: &Caller,
@@ -82,10 +83,11 @@ impl SessionManager {
         rates.publish(&view, namespace, taken, wait_max)
     }
 
-    /// Waits until the quota of a namespace has room for a publish of these bytes, at most for `wait_max`. `makes_room`: as of `quota`.
+    /// Waits at most `wait_max` for a namespace's quota to admit a publish. See `quota` for `makes_room`.
     ///
     /// # Errors
-    /// As of `quota`.
+    ///
+    /// The errors of `quota`.
     pub async fn within_quota(
         &self,
         caller: &Caller,
@@ -102,11 +104,12 @@ impl SessionManager {
         Ok(())
     }
 
-    /// Waits for room for a part of a stream. `quota`: what that has said of it. A client that gives up leaves no debt to those who come
-    /// after it: nothing is taken that would wait for longer than a single publish may.
+    /// Waits for capacity for part of a stream, given its `quota` result. Never charges bytes that would wait longer than a unary
+    /// publish may, so a client that disconnects leaves no debt to later ones.
     ///
     /// # Errors
-    /// `OVERLOADED`: its turn does not come within `events.publish_timeout`.
+    ///
+    /// `OVERLOADED` if no capacity is available within `events.publish_timeout`.
     pub async fn room(
         self,
         caller: Caller,

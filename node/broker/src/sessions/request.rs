@@ -1,5 +1,5 @@
-//! Request and reply: a request is an event whose header says where replies go, to an inbox of the node that was asked. An
-//! inbox lives as long as somebody waits at it.
+//! Request-reply. A request is an event whose header names an inbox on the requester's node. The inbox exists while the requester
+//! waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const LOOK_AFTER: Duration = Duration::from_millis(5);
 const RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where replies are waited for at this node. Cheap to clone.
+/// The inboxes of requesters on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct ReplyInboxes {
     open: Arc<Mutex<BTreeMap<u64, Sender>>>,
@@ -67,18 +67,19 @@ impl ReplyInboxes {
         self.bytes.clone()
     }
 
-    /// Hands a reply to who waits for it.
+    /// Passes a reply to its requester.
     ///
     /// # Errors
-    /// `NOT_FOUND` if nobody does; `OVERLOADED` if the asker, or all of this node, have as many bytes of replies as they may.
+    ///
+    /// `NOT_FOUND` if no requester waits, or `OVERLOADED` if the requester's or the node's reply buffer is full.
     pub fn deliver(&self, inbox: u64, event: Event) -> Result<(), Error> {
         let open = self.open.lock().get(&inbox).cloned();
-        let gone = || weft_api::error(ErrorCode::NotFound, "nobody waits for this reply any more");
+        let gone = || weft_api::error(ErrorCode::NotFound, "no requester is waiting for this reply any more");
         let Sender { replies, budget } = open.ok_or_else(gone)?;
         let bytes = (event.encoded_len() + REPLY_BYTES) as u64;
         let grants = budget.take(bytes).and_then(|ours| Some([ours, self.budget.take(bytes)?]));
         let _grants = grants.ok_or_else(|| {
-            let message = "the replies that are there already take all the room: send this one again";
+            let message = "the reply buffer is full; retry this reply";
             weft_api::over(ErrorCode::Overloaded, "replies_bytes_max", REPLIES_BYTES_MAX, message)
         })?;
         replies.send(Reply { event, _grants }).map_err(|_| gone())
@@ -125,7 +126,7 @@ pub(super) async fn request(
     let partition = match published.results.into_iter().next().and_then(|result| result.result) {
         Some(publish_result::Result::Receipt(receipt)) => receipt.partition,
         Some(publish_result::Result::Error(error)) => return Err(error),
-        None => return Err(weft_api::error(ErrorCode::Internal, "the publish has no outcome")),
+        None => return Err(weft_api::error(ErrorCode::Internal, "the publish returned no result")),
     };
     let partition = PartitionId { topic: TopicId(topic.id), index: partition };
     let mut nobody = Box::pin(nobody_there(events, &caller, partition));
@@ -142,7 +143,7 @@ pub(super) async fn request(
                 }
             }
             () = &mut nobody, if replies.is_empty() => {
-                let message = format!("topic {name} has no group and no observer: the request stays there unanswered");
+                let message = format!("topic {name} has no group and no observer; the request is stored but has no responder");
                 return Err(weft_api::error(ErrorCode::NoResponder, message));
             }
             () = tokio::time::sleep_until(deadline) => {
@@ -177,7 +178,7 @@ async fn nobody_there(events: &SessionManager, caller: &Caller, partition: Parti
 
 pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: ReplyEvent) -> Result<(), Error> {
     let invalid = || {
-        let message = format!("reply_to is {:?}: use the header {REPLY_TO} of the event as it is", reply.reply_to);
+        let message = format!("reply_to is {:?}; pass the event's {REPLY_TO} header unchanged", reply.reply_to);
         weft_api::error(ErrorCode::InvalidArgument, message)
     };
     if let Some((namespace, topic)) = reply.reply_to.strip_prefix(TO_TOPIC).and_then(|to| to.split_once('/')) {

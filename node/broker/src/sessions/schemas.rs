@@ -1,4 +1,4 @@
-//! Schemas of topics, kept ready to check what is published here.
+//! Compiled topic schemas, cached to validate events published on this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ fn newest(registry: &State, topic: TopicId) -> Option<&SchemaVersion> {
 }
 
 impl SessionManager {
-    /// What the events of a topic must fit. For a topic without a schema that is one look into a table.
+    /// Returns the schema that a topic's events must match. Costs one table lookup for a topic without a schema.
     pub fn schema_of(&self, topic: TopicId) -> Option<Arc<Ready>> {
         let view = self.inner.forward.view();
         let newest = newest(&view.registry, topic)?;
@@ -62,15 +62,16 @@ impl SessionManager {
         }))
     }
 
-    /// What the events of a topic are, for who reads them; `None` if it has no schema.
+    /// Returns the schema with which readers interpret a topic's events, if it has one.
     pub fn described(&self, topic: &QualifiedName) -> Option<Arc<Ready>> {
         let topic = TopicId(self.inner.forward.view().registry.topic(&topic.namespace, &topic.name)?.id);
         self.schema_of(topic)
     }
 
-    /// Checks an event that others will publish.
+    /// Validates an event that will be published later.
     ///
     /// # Errors
+    ///
     /// `SCHEMA_MISMATCH`.
     pub fn fits(&self, topic: TopicId, event: &Event) -> Result<(), Error> {
         self.schema_of(topic).map_or(Ok(()), |schema| schema.check(event))
@@ -78,7 +79,7 @@ impl SessionManager {
 }
 
 impl Ready {
-    /// Gives an event that came without a content type that of its topic's schema.
+    /// Sets the schema's content type on an event that has none.
     pub fn name_content(&self, event: &mut Event) {
         let Ok(schema) = &self.schema else { return };
         if event.datacontenttype.is_empty() {
@@ -86,7 +87,7 @@ impl Ready {
         }
     }
 
-    /// The protobuf message that events are.
+    /// Returns the protobuf message type of the events.
     pub fn message(&self) -> Option<&MessageDescriptor> {
         self.schema.as_ref().ok()?.message()
     }
@@ -111,7 +112,7 @@ impl Ready {
             let event = Event::decode(record)
                 .map_err(|error| bad_batch(BatchError::Event { index: index as usize, reason: error.to_string() }))?;
             self.check(&event).map_err(|error| {
-                let message = format!("event {index} of the batch, from 0: {}", error.message);
+                let message = format!("event {index} of the batch (counting from 0): {}", error.message);
                 Error { message, ..error }
             })?;
         }

@@ -1,5 +1,5 @@
-//! What namespaces store that have a quota for it. The node that leads the registry asks the owners of their partitions now and then, and
-//! tells the registry once publishes are to be refused, and once they are to go on.
+//! Storage quotas. The registry leader periodically queries shard leaders for partition sizes, and records in the registry when a
+//! namespace's publishes must be rejected and when they can resume.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 const PARTITIONS_MAX: usize = 1_024;
 
 impl SessionManager {
-    /// Tells the registry what namespaces store for as long as the node runs.
+    /// Reports namespace storage use to the registry until shutdown.
     pub async fn keep_stored(self) {
         let mut silent = Silent::default();
         loop {

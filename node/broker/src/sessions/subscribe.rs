@@ -1,5 +1,4 @@
-//! Opening a subscription: the checks, the group, where an observer begins; then the loop between the client and
-//! the shards.
+//! Opens a subscription (validation, group lookup, start offsets) and runs the loop between the client and the shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +60,7 @@ pub(super) async fn serve<E: ProtocolError>(
 ) -> Result<(), E> {
     let Some(first) = first_frame(&mut requests).await? else { return Ok(()) };
     let Some(subscribe_request::Frame::Open(open)) = first.frame else {
-        let message = "the first frame of a subscription is `open`";
+        let message = "the first frame of a subscription must be `open`";
         return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
     };
     let (mut subscription, opened) = open_subscription(events, caller.clone(), open).await.map_err(E::of)?;
@@ -142,7 +141,7 @@ pub(super) async fn serve<E: ProtocolError>(
     }
 }
 
-/// Resolves when the door has taken all responses. False: nobody reads any more.
+/// Resolves when the frontend has taken all responses. False: nobody reads any more.
 async fn taken<E>(responses: &Responses<E>) -> bool {
     responses.reserve_many(responses.max_capacity()).await.is_ok()
 }
@@ -248,7 +247,7 @@ async fn join(
     let start = checks::group_start(open.start)? as u32;
     let ack_deadline_ms = checks::ack_deadline_ms(open.ack_deadline_ms)?;
     if open.partition.is_some() || open.until_end || !open.name.is_empty() || !open.offsets.is_empty() {
-        let message = "partition, offsets, until_end and name are for observers; a group gets all partitions";
+        let message = "partition, offsets, until_end and name apply only to observers; a group consumes all partitions";
         return Err(weft_api::error(ErrorCode::InvalidArgument, message));
     }
     if let Some(group) = events.inner.forward.view().registry.group(TopicId(topic.id), &open.group) {
@@ -260,7 +259,7 @@ async fn join(
     let command = CreateGroup { topic: topic.id, name, start, settings, ack_deadline_ms: 0 };
     match events.propose(caller, registry_command::Command::CreateGroup(command)).await? {
         registry_outcome::Outcome::Group(group) => Ok(group),
-        _ => Err(weft_api::error(ErrorCode::Internal, "the registry's outcome is not a group")),
+        _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a group")),
     }
 }
 
@@ -287,7 +286,8 @@ async fn observe(
     let offsets: BTreeMap<u32, u64> = stats.iter().map(|stat| (stat.partition, begin(stat))).collect();
     if let Some(stat) = stats.iter().find(|stat| offsets[&stat.partition] < stat.start_offset) {
         let PartitionStat { partition, start_offset, .. } = stat;
-        let message = format!("offset {} is trimmed; the first held is {start_offset}", offsets[partition]);
+        let message =
+            format!("offset {} was deleted by retention; the earliest offset is {start_offset}", offsets[partition]);
         return Err(weft_api::error(ErrorCode::OffsetTrimmed, message));
     }
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
@@ -316,18 +316,19 @@ async fn observe(
 fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId>, Error> {
     let id = |index| PartitionId { topic: TopicId(topic.id), index };
     if !open.offsets.is_empty() && (open.partition.is_some() || open.start() != StartAt::Offset) {
-        let message = "offsets go with start 3 (offset), and without a partition";
+        let message = "offsets requires start 3 (offset) and cannot be combined with partition";
         return Err(weft_api::error(ErrorCode::InvalidArgument, message));
     }
     if let Some(index) = open.partition.iter().chain(open.offsets.keys()).find(|index| **index >= topic.partitions) {
-        let message = format!("the topic has {} partitions, there is no {index}", topic.partitions);
+        let message =
+            format!("the topic's partition count is {}, so partition {index} does not exist", topic.partitions);
         return Err(weft_api::error(ErrorCode::UnknownPartition, message));
     }
     match open.partition {
         None if !open.offsets.is_empty() => Ok(open.offsets.keys().copied().map(id).collect()),
         Some(index) => Ok(vec![id(index)]),
         None if open.start() == StartAt::Offset && topic.partitions > 1 => {
-            let message = "an offset is of one partition: name the partition";
+            let message = "an offset applies to one partition; specify the partition";
             Err(weft_api::error(ErrorCode::InvalidArgument, message))
         }
         None => Ok((0..topic.partitions).map(id).collect()),
@@ -349,7 +350,7 @@ async fn stats(
             return Ok(found.into_values().collect());
         }
         if Instant::now() >= until {
-            let message = format!("the owner of partition {} did not answer", missing[0].index);
+            let message = format!("the leader of partition {} did not respond", missing[0].index);
             return Err(weft_api::error(ErrorCode::NoOwner, message));
         }
         let stats = events.inner.forward.stats(caller, &missing, since, STATS_TIMEOUT).await;

@@ -1,4 +1,4 @@
-//! A subscription between a client and the shards: credit, acks on their way, epochs, and where it ends.
+//! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -324,7 +324,7 @@ impl Subscription {
         let invalid = |message: &str| Err(weft_api::error(ErrorCode::InvalidArgument, message));
         let whole = self.continued.add(&request)?;
         match request.frame {
-            Some(subscribe_request::Frame::Open(_)) => return invalid("`open` comes once"),
+            Some(subscribe_request::Frame::Open(_)) => return invalid("`open` may be sent only once"),
             None => return invalid("a frame of the subscription is empty"),
             Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
             Some(subscribe_request::Frame::Ack(frame)) => {
@@ -425,14 +425,14 @@ impl Subscription {
         let (mut shards, mut unknown) = (BTreeMap::<usize, Vec<OffsetRange>>::new(), Vec::new());
         for range in ranges {
             if range.first > range.last {
-                let message = format!("a range from {} to {} is empty", range.first, range.last);
+                let message = format!("the range from {} to {} is empty", range.first, range.last);
                 unknown.push(refuse(range, weft_api::error(ErrorCode::InvalidArgument, message)));
                 continue;
             }
             match self.deliveries.shard_of(range.partition) {
                 Some(shard) => shards.entry(shard).or_default().push(range),
                 None => {
-                    let message = format!("there is no partition {}", range.partition);
+                    let message = format!("partition {} does not exist", range.partition);
                     unknown.push(refuse(range, weft_api::error(ErrorCode::UnknownPartition, message)));
                 }
             }

@@ -1,4 +1,4 @@
-//! A second door, for tests alone: length-prefixed postcard over a pipe. That it is short, and needs nothing but `SessionManager`, is
+//! A second frontend, for tests alone: length-prefixed postcard over a pipe. That it is short, and needs nothing but `SessionManager`, is
 //! what it shows.
 
 use bytes::Bytes;
@@ -70,7 +70,7 @@ impl Pipe {
     }
 }
 
-/// The door: one pipe is one session.
+/// The frontend: one pipe is one session.
 async fn serve(sessions: SessionManager, mut pipe: Pipe) {
     let caller = Caller::anonymous();
     let ended = match pipe.hear().await {

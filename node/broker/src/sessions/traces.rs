@@ -1,4 +1,4 @@
-//! Traces go on with events: in their headers, as W3C Trace Context has them in requests.
+//! Propagates traces in event headers, in W3C Trace Context format.
 
 use bytes::Bytes;
 use weft_batch::{Batch, HEADERS_MAX};

@@ -278,10 +278,10 @@ impl Backend for Fake {
         ready(v1::ListDecisionsResponse {
             now: vec![format!("{about} is owned by weft-2 since epoch 8")],
             decisions: self.some(vec![
-                decision(90_300, "declares weft-3 dead: it answered no ping", &[], 0),
+                decision(90_300, "declares weft-3 dead: it did not respond to pings", &[], 0),
                 decision(
                     90_200,
-                    "stands for election: it is next in line of the 2 replicas left, of 3",
+                    "stands for election: it is next in line among the remaining replicas (2 of 3)",
                     &[3, 9, 12],
                     0,
                 ),

@@ -147,7 +147,7 @@ pub(super) async fn serve(
                         consume_budget().await;
                         continue;
                     }
-                    Ok(Some(_)) => Some("a request is shorter than its head".to_owned()),
+                    Ok(Some(_)) => Some("a request is shorter than its header".to_owned()),
                     Ok(None) | Err(Broken::Lost) => None,
                     Err(Broken::Rules(reason)) => Some(reason),
                 };

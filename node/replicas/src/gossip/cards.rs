@@ -1,5 +1,5 @@
-//! What members say of themselves beside SWIM: one card per node, the newest wins. Cards travel with SWIM's
-//! packets, and since those give up after some rounds, are pushed to whoever comes up and compared now and then.
+//! Node metadata in gossip: one card per node, and the newest wins. Cards travel in SWIM packets, which stop after a few rounds, so
+//! they are also pushed to members that come up and compared periodically.
 
 use std::collections::BTreeMap;
 

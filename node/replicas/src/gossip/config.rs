@@ -15,22 +15,22 @@ pub struct GossipConfig {
     /// How long a probe may take before others are asked to probe too.
     #[serde(with = "humantime_serde")]
     pub probe_timeout: Duration,
-    /// How long a member may defend itself before it is declared down.
+    /// How long a suspect member has to refute the suspicion before it is declared down.
     #[serde(with = "humantime_serde")]
     pub suspect_to_down: Duration,
-    /// How often news travel.
+    /// How often updates are gossiped.
     #[serde(with = "humantime_serde")]
     pub gossip_period: Duration,
     /// How often a member is asked for the others it knows.
     #[serde(with = "humantime_serde")]
     pub announce_period: Duration,
-    /// How often members that are down are tried, so that a healed partition heals.
+    /// How often down members are contacted, so that the cluster recovers after a network partition.
     #[serde(with = "humantime_serde")]
     pub announce_to_down_period: Duration,
-    /// How often what is known of the members is compared with one of them.
+    /// How often member metadata is compared with one other member.
     #[serde(with = "humantime_serde")]
     pub digest_period: Duration,
-    /// How often the seeds are asked while nobody has answered.
+    /// How often the seeds are retried until one responds.
     #[serde(with = "humantime_serde")]
     pub seed_retry: Duration,
     /// How long a member that is down is remembered.
@@ -67,7 +67,7 @@ impl GossipConfig {
         }
     }
 
-    /// Checks the ranges. The error is one sentence that names the key and what would be right.
+    /// Validates the settings. The error names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
         if self.probe_timeout.is_zero() || self.probe_period < self.probe_timeout * 2 {
             return Err(format!(

@@ -1,4 +1,4 @@
-//! Gossip: who is in the cluster, by SWIM over the links.
+//! Cluster membership by SWIM gossip over peer connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -59,8 +59,8 @@ struct Metrics {
 }
 
 impl Gossip {
-    /// Starts SWIM as `links.me()`. `seeds`: host:port of nodes to ask for the others, resolved again and
-    /// again until somebody answers; empty for the first node. `full`: whether this node's disk is under its watermark.
+    /// Starts SWIM as `links.me()`. `seeds` are `host:port` addresses, resolved repeatedly until one responds, and empty for the first
+    /// node. `full` reports whether this node's disk is nearly full.
     pub fn start(
         host: Arc<dyn Host>,
         config: GossipConfig,
@@ -82,7 +82,7 @@ impl Gossip {
         Gossip { inputs, members, metrics }
     }
 
-    /// Tells all members how many replicas on this node are out of use, at each change.
+    /// Gossips this node's number of fenced replicas whenever it changes.
     pub fn tell_fenced(&self, mut fenced: watch::Receiver<u32>, tasks: &Tasks) {
         let inputs = self.inputs.clone();
         fenced.mark_changed();
@@ -108,7 +108,7 @@ impl Gossip {
         self.members.clone()
     }
 
-    /// Tells the others that this node leaves in order; returns when that is sent (at most about 1 s).
+    /// Announces a graceful shutdown, and returns once that is sent (at most about 1 s).
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
         if self.inputs.send(Input::Leave(done)).await.is_ok() {
@@ -120,12 +120,32 @@ impl Gossip {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         let metrics = &self.metrics;
-        registry.register("weft_gossip_members_alive", "Members that are alive", metrics.members_alive.clone());
-        registry.register("weft_gossip_members_known", "Members known", metrics.members_known.clone());
-        registry.register("weft_gossip_downs", "Members declared down", metrics.downs.clone());
-        registry.register("weft_gossip_rejoins", "Times this node was held for down", metrics.rejoins.clone());
+        registry.register(
+            "weft_gossip_members_alive",
+            "Number of members that gossip considers alive",
+            metrics.members_alive.clone(),
+        );
+        registry.register(
+            "weft_gossip_members_known",
+            "Number of members known to gossip",
+            metrics.members_known.clone(),
+        );
+        registry.register("weft_gossip_downs", "Number of times gossip declared a member down", metrics.downs.clone());
+        registry.register(
+            "weft_gossip_rejoins",
+            "Number of times gossip declared this node down",
+            metrics.rejoins.clone(),
+        );
         let (refused, dropped) = (&metrics.packets_refused, &metrics.packets_dropped);
-        registry.register("weft_gossip_packets_refused", "Packets that made no sense", refused.clone());
-        registry.register("weft_gossip_packets_dropped", "Packets over the queue's limit", dropped.clone());
+        registry.register(
+            "weft_gossip_packets_refused",
+            "Number of gossip packets rejected as invalid",
+            refused.clone(),
+        );
+        registry.register(
+            "weft_gossip_packets_dropped",
+            "Number of gossip packets dropped because the queue was full",
+            dropped.clone(),
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The node's random numbers as foca takes them.
+//! Adapts the node's random number generator to foca.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! Finds the seeds, again and again until they are members: SWIM itself does not repeat a first announce.
+//! Contacts the seeds repeatedly until they are members, because SWIM does not retry its first announcement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -48,7 +48,8 @@ pub(super) async fn run(
         // Why one refuses, the links log.
         let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
         for seed in silent.news(unanswered.map(|(at, _)| *at)) {
-            tracing::warn!(%seed, "a seed does not answer: is its node running, with this as node.peer_listen, and does UDP pass? It is tried again, and logged once");
+            tracing::warn!(%seed, "a seed does not respond; check that its node is running with this address as node.peer_listen and that UDP is allowed \
+                 (retrying; logged once)");
         }
         let peers = dialled.into_iter().filter_map(|(_, peer)| peer.ok());
         let answered = peers.filter(|peer| !peer.edge).map(|peer| peer.peer_address).collect();
@@ -71,12 +72,12 @@ async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<Str
             }
             Ok(Ok(_)) => "it has no address".to_owned(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {RESOLVE_TIMEOUT:?}"),
+            Err(_) => format!("no response within {RESOLVE_TIMEOUT:?}"),
         };
         reasons.insert(seed.clone(), reason);
     }
     for seed in unresolved.news(reasons.keys().cloned()) {
-        tracing::warn!(seed, reason = reasons[&seed], "a seed does not resolve; it is tried again, and logged once");
+        tracing::warn!(seed, reason = reasons[&seed], "cannot resolve a seed (retrying; logged once)");
     }
     found
 }

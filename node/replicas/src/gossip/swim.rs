@@ -1,5 +1,5 @@
-//! The task that owns SWIM's state: packets, timers and requests come in, packets and members go out. It
-//! never waits for anything else: a slow turn of it gets this node suspected.
+//! The task that owns SWIM's state. It handles packets, timers and requests, and never waits for anything else, because a slow
+//! iteration would get this node suspected.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -412,10 +412,10 @@ impl Swim {
             }
             OwnedNotification::Rename(_, member) => self.links.learn(member.node, member.address),
             OwnedNotification::Rejoin(member) => {
-                tracing::warn!(bump = member.bump, "the others held this node for down; it is back");
+                tracing::warn!(bump = member.bump, "other members declared this node down; it has rejoined");
                 self.metrics.rejoins.inc();
             }
-            OwnedNotification::Defunct if !self.left => tracing::warn!("the others hold this node for down"),
+            OwnedNotification::Defunct if !self.left => tracing::warn!("other members declared this node down"),
             _ => {}
         }
     }

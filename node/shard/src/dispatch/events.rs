@@ -1,4 +1,4 @@
-//! The events that a group's task has at hand: records of the batches read last, shared and not copied.
+//! The event cache of a group's dispatch task: records of the most recently read batches, shared without copying.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

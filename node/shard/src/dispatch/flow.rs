@@ -1,4 +1,4 @@
-//! Measures how events flow through a group: tells the core's meter what the group's task does.
+//! Measures a group's event flow by reporting the dispatch task's activity to `weft_cluster::flow`.
 
 use std::sync::Arc;
 use std::time::Duration;

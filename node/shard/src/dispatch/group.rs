@@ -1,4 +1,4 @@
-//! The task of one group on one shard for one epoch: feeds the dispatcher and does what it says.
+//! The dispatch task of one group on one shard for one epoch. It feeds the dispatcher and executes its effects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -54,7 +54,7 @@ pub(super) async fn run(
     let mut stalled = Vec::new();
     loop {
         if let Err(error) = task.work().await {
-            tracing::error!(shard = %replica.shard, %topic, %group, %error, "read events for a group");
+            tracing::error!(shard = %replica.shard, %topic, %group, %error, "cannot read events for a consumer group");
             return;
         }
         task.park();
@@ -316,7 +316,7 @@ impl Task {
         let refused = ended.refused();
         if let Some(reason) = &refused {
             let (topic, group) = (self.topic, self.group);
-            tracing::warn!(%topic, %group, reason, "acks are refused: the group's events are dispatched anew");
+            tracing::warn!(%topic, %group, reason, "acks were rejected; restarting the group's dispatch");
         }
         ended.answer();
         refused.is_none()
@@ -521,10 +521,10 @@ fn refusal_of(refused: RefusedRange) -> AckRefusal {
         dispatch: refused.range.dispatch,
     };
     let error = match refused.reason {
-        RefusedBecause::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered under an epoch that is over"),
+        RefusedBecause::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered in a leader epoch that has ended"),
         RefusedBecause::NotInFlight => error(
             ErrorCode::FailedPrecondition,
-            "not in flight for this consumer: its ack deadline passed, a seek came, or it was never delivered to it",
+            "not in flight for this consumer: its ack deadline passed, a seek moved the group, or it was never delivered to it",
         ),
         RefusedBecause::UnknownPartition => rejections::elsewhere(None),
     };

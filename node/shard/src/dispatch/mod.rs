@@ -1,5 +1,4 @@
-//! Consumers of groups: one task per group of a topic on this shard runs the dispatcher for one epoch; each
-//! consumer's deliver stream joins it.
+//! Consumer group dispatch. One task per group runs the dispatcher for one epoch, and each consumer's delivery stream joins it.
 
 mod events;
 mod flow;
@@ -172,7 +171,7 @@ impl Drop for Membership {
     }
 }
 
-/// What a delivery takes of its consumer's room, for an event of so many bytes.
+/// Returns the bytes that a delivery of this size counts against its consumer's allowance.
 pub fn room_of(event_bytes: u32) -> u32 {
     event_bytes.saturating_add(DELIVERY_BYTES)
 }
@@ -325,8 +324,10 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
         let (known, partition) = known.ok_or_else(|| rejections::elsewhere(None))?;
         let (start, end) = (partition.start().0, partition.end().0);
         if let Some(gone) = settle.ranges.iter().find(|range| !skips && range.first < start) {
-            let message =
-                format!("offset {} of partition {} is trimmed; the first held is {start}", gone.first, id.index);
+            let message = format!(
+                "offset {} of partition {} was deleted by retention; the earliest offset is {start}",
+                gone.first, id.index
+            );
             return Err(error(ErrorCode::OffsetTrimmed, message));
         }
         for range in settle.ranges.iter().filter(|range| range.first < end && range.first <= range.last) {
@@ -338,8 +339,7 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
         }
     }
     if !skips && asked > REDELIVERED_MAX as u64 {
-        let message =
-            format!("{asked} events are to be given out once more; at most {REDELIVERED_MAX} may wait for it");
+        let message = format!("cannot redeliver {asked} events; at most {REDELIVERED_MAX} may wait for redelivery");
         return Err(over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
     }
     if count == 0 {
@@ -404,8 +404,7 @@ fn message(
 
 /// The ack was not committed before its owner went, or had the group's events dispatched anew.
 fn lost() -> AckRefusal {
-    let message = "the partition has another owner, or the group's events were dispatched anew, before the ack was \
-                   known to be committed: its events may come again";
+    let message = "the shard leader changed or the group's dispatch restarted before the ack was confirmed; the events may be redelivered";
     let error = error(ErrorCode::OutcomeUnknown, message);
     AckRefusal { range: None, error: Some(error) }
 }

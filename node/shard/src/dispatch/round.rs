@@ -1,4 +1,4 @@
-//! Rounds of acks: what a group's deliveries have come to since the last round goes into one command per partition.
+//! Ack rounds: combines a group's delivery results since the last round into one command per partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -202,7 +202,7 @@ async fn propose(replica: &ShardReplica, command: AckCommand, epoch: Epoch) -> R
         let error = match outcome.await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
-            Err(_) => rejections::outcome_unknown("the owner is stopping"),
+            Err(_) => rejections::outcome_unknown("the shard leader is shutting down"),
         };
         let repeats = matches!(error.code(), ErrorCode::NotOwner | ErrorCode::OutcomeUnknown);
         if !repeats || replica.acting().map(|leadership| leadership.epoch) != Ok(epoch) {

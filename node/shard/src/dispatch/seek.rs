@@ -1,4 +1,4 @@
-//! A group goes on somewhere else on a partition.
+//! Moves a consumer group to another position in a partition.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) async fn seek(
     let offset = match settle.seek_ms {
         Some(since) => {
             let found = replica.seek(id, start, Millis(since)).await;
-            found.map_err(|error| rejections::corrupt(format!("partition {id} cannot be read here: {error}")))?
+            found.map_err(|error| rejections::corrupt(format!("cannot read partition {id} on this node: {error}")))?
         }
         None => settle.seek.unwrap_or_default(),
     };

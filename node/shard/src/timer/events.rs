@@ -1,4 +1,4 @@
-//! Delayed events on their way from their buckets to their partitions.
+//! Moves due events from their delay logs to their partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! What happens when its time comes: one task per shard publishes delayed events and the ticks of schedules, while this node acts.
+//! The timer: one task per shard publishes delayed events and schedule ticks while this node leads it.
 //!
 //! It reads and packs; the owner commits, and the shard's state takes each event and each tick once. So whoever comes too late, or
 //! twice, changes nothing.
@@ -97,7 +97,7 @@ async fn turn(
         // Cancelled meanwhile, and the bucket dropped with it.
         Err(_) if due.iter().any(|due| !waits(replica, due)) => return Some(Duration::ZERO),
         Err(error) => {
-            tracing::error!(shard = %replica.shard, %error, "read events that are due");
+            tracing::error!(shard = %replica.shard, %error, "cannot read delayed events that are due");
             // Schedules go on.
             if ticks.is_empty() {
                 return Some(UNREADABLE_AFTER);
@@ -140,5 +140,5 @@ pub(super) async fn commit(replica: &ShardReplica, commands: TimedCommands) -> R
     let (reply, outcome) = oneshot::channel();
     // Held while it waits for room: dropped, it would give its place up.
     let _place = replica.queue.enter(Work::Timed(Timed { commands, reply, permit: None }));
-    outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the owner is stopping")))
+    outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }

@@ -60,7 +60,7 @@ impl Plans {
 impl Planned {
     fn new(record: &Arc<ScheduleRecord>, progress: &Progress, now: Millis) -> Planned {
         let plan = Plan::of(record).inspect_err(|error| {
-            tracing::error!(schedule = name(record), %error, "a schedule of another version's does not fire");
+            tracing::error!(schedule = name(record), %error, "cannot parse a schedule written by another version; it will not fire");
         });
         let plan = plan.ok();
         let next = plan.as_ref().and_then(|plan| plan.next(progress.last, now));
@@ -86,7 +86,7 @@ impl Planned {
             Ok(packed) => Some(Tick { schedule: id.0, number, at_ms: at.0, packed }),
             Err(error) => {
                 let schedule = name(&self.record);
-                tracing::error!(schedule, %error, "a schedule's event cannot be packed: it does not fire");
+                tracing::error!(schedule, %error, "cannot encode a schedule's event; it will not fire");
                 (self.plan, self.next) = (None, None);
                 None
             }

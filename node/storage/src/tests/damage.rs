@@ -191,7 +191,7 @@ fn rot_in_a_segment_is_never_served_and_a_short_one_fences() {
     assert_eq!((shown.partition, shown.start, shown.end, shown.bytes), (4, 0, 3, whole.len() as u64));
     assert!(serde_json::to_string(&report).unwrap().contains("\"checkpoint\":\"1.1\""));
     disk.corrupt(&path, |bytes| bytes.truncate(bytes.len() - 1));
-    assert!(fenced(&disk)[0].1.as_ref().unwrap().contains("its checkpoint says"));
+    assert!(fenced(&disk)[0].1.as_ref().unwrap().contains("its checkpoint specifies"));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn the_scrub_finds_what_nobody_reads() {
     for byte in [10, 150, disk.bytes(last).unwrap().len() - 1] {
         disk.flip(last, byte as u64, 3);
         let (damage, _) = scrubbed(&config);
-        assert!(damage.as_ref().is_some_and(|damage| damage.contains("is damaged at byte")), "{byte}: {damage:?}");
+        assert!(damage.as_ref().is_some_and(|damage| damage.contains("is corrupt at byte")), "{byte}: {damage:?}");
         disk.flip(last, byte as u64, 3);
     }
 }

@@ -183,7 +183,7 @@ fn the_ballast_is_kept_while_there_is_room_and_given_back_at_the_end() {
         let segments = storage.segments(GROUP);
         let (header, body) = batch(partition(0), 0, 100);
         segments.append(partition(0), Offset(0), header, body).unwrap();
-        assert!(segments.flush().await.unwrap_err().to_string().contains("kept for the journal"));
+        assert!(segments.flush().await.unwrap_err().to_string().contains("reserved for the journal"));
         disk.set_capacity(None);
         storage.inner.space.due.notify_one();
         while segments.flush().await.is_err() {

@@ -1,4 +1,4 @@
-//! An observer that has come to what is stored now goes on with a feed that others share.
+//! Switches an observer that has caught up to a shared feed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

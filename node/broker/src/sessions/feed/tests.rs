@@ -59,7 +59,7 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
     let open = SubscribeOpen { start: StartAt::Earliest.into(), ..SubscribeOpen::default() };
     let mut observer = observe(&opener, open).await;
     let held = || usize::try_from(node.forward.metrics().observer_bytes.get()).expect("nothing is given back twice");
-    // One is about to go to the door, which has the others.
+    // One is about to go to the frontend, which has the others.
     let (mut most, left) = (0, (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES);
     let (began, pauses) = (Instant::now(), || opener.sessions.metrics().observer_pauses.get());
     while began.elapsed() < 3 * PAUSE_AFTER || pauses() == 0 {

@@ -1,4 +1,4 @@
-//! A client as a consumer of a group: events come when it polls, and acks are answered when they are committed.
+//! A polling consumer in a group. Acks return once they are committed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A consumer of a group.
 pub struct PolledConsumer {
-    /// The id of its topic.
+    /// The topic's ID.
     pub topic: u32,
     frames: SessionFrames,
     /// Delivered, and not fetched yet: with when they came.
@@ -44,10 +44,11 @@ pub struct PolledConsumer {
 }
 
 impl PolledConsumer {
-    /// Joins a group. `open`: without credit, which each poll gives.
+    /// Joins a group. `open` carries no credit, because each poll grants its own.
     ///
     /// # Errors
-    /// Those of a subscription.
+    ///
+    /// Fails if the subscription cannot be opened.
     pub async fn join(
         opener: &SubscriptionOpener,
         caller: Caller,
@@ -62,8 +63,8 @@ impl PolledConsumer {
         Ok(PolledConsumer { topic, frames, waiting, credit, ahead: credit, ack_deadline, fetched, acks: 0 })
     }
 
-    /// Takes what comes while the client is busy. What it does not fetch within half the ack deadline goes back: others get it,
-    /// and it counts as no failure. Dropped at any time, it forgets nothing.
+    /// Buffers deliveries while the client is busy. Those not fetched within half the ack deadline are released to other consumers
+    /// without counting as failures. Cancel-safe.
     pub async fn tend(&mut self) -> Infallible {
         loop {
             let now = Instant::now();
@@ -88,16 +89,16 @@ impl PolledConsumer {
         room.send(Ok(SubscribeRequest { frame: Some(Request::Nack(nack)) }));
     }
 
-    /// Bytes of events that wait for the client.
+    /// Returns the bytes of events buffered for the client.
     pub fn bytes(&self) -> usize {
         self.waiting.iter().map(|(_, delivery)| delivery.event.len() + size_of::<Delivery>()).sum()
     }
 
-    /// The next events, at most `events_max`, once there is one. None at `until`, and when the node stops: what would come
-    /// then could not be acked.
+    /// Waits for events and returns at most `events_max`. Returns none at `until`, or at shutdown, when they could no longer be acked.
     ///
     /// # Errors
-    /// The subscription has ended.
+    ///
+    /// Fails if the subscription has ended.
     pub async fn poll(
         &mut self,
         events_max: usize,
@@ -108,10 +109,11 @@ impl PolledConsumer {
         Ok(self.fetch(events_max).await)
     }
 
-    /// Waits until there is an event; not beyond `until`, and not while the node stops. Dropped at any time, it forgets nothing.
+    /// Waits for an event, until `until` or shutdown. Cancel-safe.
     ///
     /// # Errors
-    /// The subscription has ended.
+    ///
+    /// Fails if the subscription has ended.
     pub async fn wait(&mut self, events_max: usize, until: Instant, stop: &CancellationToken) -> Result<(), Error> {
         // What has waited here for longer than its deadline is somebody else's by now.
         let now = Instant::now();
@@ -134,8 +136,8 @@ impl PolledConsumer {
         Ok(())
     }
 
-    /// Takes what is there or comes within a moment, at most `events_max` events: partitions have several owners, and each answers
-    /// for itself. Call it once there is an event.
+    /// Returns at most `events_max` events, waiting briefly for more because each shard leader responds separately. Call it once an
+    /// event is available.
     pub async fn fetch(&mut self, events_max: usize) -> Vec<Delivery> {
         let until = Instant::now() + GATHER_TIME;
         while self.waiting.len() < events_max && self.bytes() < ANSWER_BYTES_MAX {
@@ -177,7 +179,7 @@ impl PolledConsumer {
         let _ = self.tell(events.iter().map(place).collect(), release).await;
     }
 
-    /// From when an event is fetched until it must be acked.
+    /// Returns the time allowed between fetching an event and acking it.
     pub fn ack_deadline(&self) -> Duration {
         self.ack_deadline
     }
@@ -197,10 +199,11 @@ impl PolledConsumer {
         }
     }
 
-    /// Acks events, and waits until that is committed.
+    /// Acks events and waits for the commit.
     ///
     /// # Errors
-    /// The first refusal; all that is not refused is acked.
+    ///
+    /// Returns the first rejection. All other events are acked.
     pub async fn ack(&mut self, places: Vec<DeliveryPosition>, result: Bytes) -> Result<(), Error> {
         for place in &places {
             self.fetched.remove(place);
@@ -217,15 +220,16 @@ impl PolledConsumer {
                 }
             }
         };
-        let late = |_| error(ErrorCode::Deadline, "the ack is not committed yet; acking once more does no harm");
+        let late = |_| error(ErrorCode::Deadline, "the ack is not committed yet; it is safe to retry");
         let refused: Vec<_> = timeout(ACK_TIMEOUT, answered).await.map_err(late)??;
         refused.into_iter().next().map_or(Ok(()), |refusal| Err(refusal.error.unwrap_or_default()))
     }
 
-    /// Nacks, parks or extends what the client still has; the owner is told at once.
+    /// Nacks, dead-letters or extends in-flight events, and notifies the shard leader immediately.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: some of it the client has no more. The rest is done.
+    ///
+    /// `FAILED_PRECONDITION` if some events are no longer in flight. The others are still processed.
     pub async fn tell(
         &mut self,
         places: Vec<DeliveryPosition>,
@@ -245,7 +249,7 @@ impl PolledConsumer {
         }
         let Some((partition, _, offset)) = gone.first() else { return Ok(()) };
         let message = format!(
-            "the event at offset {offset} of partition {partition} is not with this client any more: it was settled, or its ack \
+            "the event at offset {offset} of partition {partition} is no longer in flight for this client: it was settled, or its ack \
              deadline has passed"
         );
         Err(error(ErrorCode::FailedPrecondition, message))

@@ -1,4 +1,4 @@
-//! A subscription of a client: a session whose frames wait there until the client asks for more.
+//! A subscription session whose frames are buffered until the client polls.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,12 +16,12 @@ use crate::sessions::RESPONSES_WAITING_MAX;
 /// Requests on their way to the session: each call sends one or two, and waits.
 const REQUESTS_MAX: usize = 4;
 
-/// What a client says to its session.
+/// Sends a client's frames to its session.
 pub type SessionRequests = mpsc::Sender<Result<SubscribeRequest, Error>>;
-/// What it hears from there.
+/// Receives the session's frames.
 pub type SessionResponses = mpsc::Receiver<Result<SubscribeResponse, Error>>;
 
-/// The client's end of a session. Dropped, a consumer leaves in order: what it sent before still counts.
+/// The client's end of a session. When it is dropped, a consumer leaves gracefully and its earlier requests still apply.
 pub struct SessionFrames {
     /// `None` once it leaves.
     requests: Option<SessionRequests>,
@@ -36,7 +36,8 @@ impl SessionFrames {
     /// Opens a session.
     ///
     /// # Errors
-    /// Why there is none.
+    ///
+    /// Fails if the subscription cannot be opened.
     pub async fn open(
         opener: &SubscriptionOpener,
         caller: Caller,
@@ -55,26 +56,26 @@ impl SessionFrames {
         frames.send(subscribe_request::Frame::Open(open)).await;
         match frames.next().await? {
             subscribe_response::Frame::Opened(opened) => Ok((frames, opened)),
-            _ => Err(error(ErrorCode::Internal, "a subscription does not begin with `opened`")),
+            _ => Err(error(ErrorCode::Internal, "the subscription did not start with `opened`")),
         }
     }
 
-    /// Both ends, for a client with a connection of its own. A consumer leaves in order when the first is dropped; the second is then
-    /// to be read to its end.
+    /// Splits the session for a client with its own connection. Dropping the sender makes a consumer leave gracefully; then read the
+    /// receiver to its end.
     pub fn apart(mut self) -> (SessionRequests, SessionResponses) {
         self.tasks = None;
         let requests = self.requests.take().expect("it is there until it is dropped");
         (requests, std::mem::replace(&mut self.responses, mpsc::channel(1).1))
     }
 
-    /// Says something to the session. One that has ended tells why with the next frame.
+    /// Sends a frame. If the session has ended, `next` returns the reason.
     pub async fn send(&mut self, frame: subscribe_request::Frame) {
         if let Some(requests) = &self.requests {
             let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
         }
     }
 
-    /// Room to say one thing more, which is then said at once; `None`: the session has ended.
+    /// Reserves a slot to send one frame without waiting. Returns `None` if the session has ended.
     pub async fn room(&self) -> Option<mpsc::Permit<'_, Result<SubscribeRequest, Error>>> {
         self.requests.as_ref()?.reserve().await.ok()
     }
@@ -90,19 +91,20 @@ impl SessionFrames {
         std::future::pending().await
     }
 
-    /// The next frame.
+    /// Returns the next frame.
     ///
     /// # Errors
-    /// Why the session has ended.
+    ///
+    /// Returns the reason that the session ended.
     pub async fn next(&mut self) -> Result<subscribe_response::Frame, Error> {
-        let ended = || error(ErrorCode::NotReady, "the subscription has ended: begin it again");
+        let ended = || error(ErrorCode::NotReady, "the subscription has ended; subscribe again");
         if let Some(error) = self.ended.take() {
             return Err(error);
         }
         self.responses.recv().await.ok_or_else(ended)??.frame.ok_or_else(ended)
     }
 
-    /// A frame that is there already. Why there are no more is for `next` to say.
+    /// Returns a buffered frame without waiting. Only `next` reports why a session ended.
     pub fn ready(&mut self) -> Option<subscribe_response::Frame> {
         match self.responses.try_recv().ok()? {
             Ok(response) => response.frame,

@@ -1,5 +1,4 @@
-//! Subscriptions of clients that ask for events when they want some: what comes waits here until then. For doors whose clients
-//! make calls, as those of Thrift and HTTP do.
+//! Polled subscriptions, for request-based frontends such as Thrift and HTTP. Events are buffered here until the client polls.
 
 mod consumer;
 mod frames;
@@ -21,7 +20,7 @@ pub use tokens::{DeliveryPosition, place, ranges, read as read_tokens, write as 
 
 use super::SessionManager;
 
-/// Bytes of events in one answer; one event may exceed it. Thrift's libraries refuse frames of more than 16 MiB.
+/// Maximum bytes of events in one response, which a single event may exceed. Thrift libraries reject frames over 16 MiB.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// The name of a topic, a schedule or a service.
@@ -38,17 +37,18 @@ pub struct GroupName {
     pub name: String,
 }
 
-/// Where such subscriptions run. Cheap to clone.
+/// Opens and runs polled subscriptions. Cheap to clone.
 #[derive(Clone)]
 pub struct SubscriptionOpener {
     pub sessions: SessionManager,
     pub tasks: Tasks,
 }
 
-/// The event of a delivery.
+/// Decodes a delivered event.
 ///
 /// # Errors
-/// It cannot be read, which says that somebody has stored what is no event.
+///
+/// Fails if the stored record is not a valid event.
 pub fn event(record: Bytes) -> Result<Event, Error> {
-    Event::decode(record).map_err(|wrong| error(ErrorCode::Corrupt, format!("an event cannot be read: {wrong}")))
+    Event::decode(record).map_err(|wrong| error(ErrorCode::Corrupt, format!("cannot decode an event: {wrong}")))
 }

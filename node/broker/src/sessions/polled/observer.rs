@@ -1,4 +1,4 @@
-//! A client as an observer. Where it is stands in its calls, so that it can go on anywhere.
+//! A polling observer. Each request carries the client's position, so it can resume at any node.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,24 +26,25 @@ pub struct PolledObserver {
     over: bool,
 }
 
-/// An event that waits for the client.
+/// An event buffered for the client.
 pub struct ObservedEvent {
     pub partition: u32,
     pub offset: u64,
     pub epoch: u64,
     /// When it was stored: log time in milliseconds.
     pub stored_ms: i64,
-    /// Where the client is when it has this.
+    /// The offset at which the client continues after this event.
     pub next: u64,
     /// The event, encoded.
     pub record: Bytes,
 }
 
 impl PolledObserver {
-    /// Begins to observe.
+    /// Starts observing.
     ///
     /// # Errors
-    /// Those of a subscription.
+    ///
+    /// Fails if the subscription cannot be opened.
     pub async fn open(
         opener: &SubscriptionOpener,
         caller: Caller,
@@ -56,21 +57,21 @@ impl PolledObserver {
         Ok(PolledObserver { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
     }
 
-    /// Whether a client that wants to go on there can do so with this one.
+    /// Returns whether this observer can serve a client that resumes at `offsets`.
     pub fn is_at(&self, offsets: &BTreeMap<u32, u64>, filter: &str) -> bool {
         self.offsets == *offsets && self.filter == filter
     }
 
-    /// Bytes of events that wait for the client.
+    /// Returns the bytes of events buffered for the client.
     pub fn bytes(&self) -> usize {
         self.waiting.iter().map(|seen| seen.record.len() + size_of::<ObservedEvent>()).sum()
     }
 
-    /// The next events, at most `events_max`, and none behind `bytes_max` bytes, once there is one; none at `until`, and when the
-    /// node stops.
+    /// Waits for events and returns at most `events_max`, stopping after `bytes_max` bytes. Returns none at `until` or at shutdown.
     ///
     /// # Errors
-    /// The subscription has ended.
+    ///
+    /// Fails if the subscription has ended.
     pub async fn read(
         &mut self,
         events_max: usize,
@@ -105,12 +106,12 @@ impl PolledObserver {
         Ok(events)
     }
 
-    /// Where the client is, by partition.
+    /// Returns the client's position in each partition.
     pub fn offsets(&self) -> &BTreeMap<u32, u64> {
         &self.offsets
     }
 
-    /// Whether one that was to read until the end has done so.
+    /// Returns whether an observer that reads until the end has reached it.
     pub fn is_over(&self) -> bool {
         self.over && self.waiting.is_empty()
     }
@@ -125,7 +126,7 @@ impl PolledObserver {
         };
         // It is off the session's hands.
         self.frames.send(Request::Credit(packed.len() as u64)).await;
-        let wrong = |wrong| error(ErrorCode::Corrupt, format!("a stored batch cannot be read: {wrong}"));
+        let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode a stored batch: {wrong}"));
         let batch = Batch::parse(packed).map_err(wrong)?;
         let (first, end) = (batch.header().base_offset, batch.header().base_offset + u64::from(batch.count()));
         let (epoch, stored_ms) = (batch.header().term, batch.header().log_time_ms);

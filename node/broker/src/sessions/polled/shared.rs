@@ -1,5 +1,5 @@
-//! Consumers of clients that have no connection of their own, as those of HTTP: at each node one of each group, which all its
-//! clients share. Who has a delivery's token may settle it.
+//! Consumers for clients without a connection of their own, such as HTTP clients. Each node has one consumer per group, shared by its
+//! clients. Any holder of a delivery's token can settle it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const ASKS_WAITING_MAX: usize = 64;
 /// A consumer that nobody has asked for so long, beyond its ack deadline, leaves.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// All of them at a node. Cheap to clone.
+/// All shared consumers of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct SharedConsumers {
     inner: Arc<Inner>,
@@ -58,15 +58,15 @@ struct Poll {
     reply: oneshot::Sender<Result<PolledEvents, Error>>,
 }
 
-/// Events that a client has asked for.
+/// The result of a poll.
 #[derive(Debug)]
 pub struct PolledEvents {
-    /// The id of their topic.
+    /// The topic's ID.
     pub topic: u32,
     pub events: Vec<Delivery>,
 }
 
-/// What becomes of deliveries.
+/// How to settle deliveries.
 pub enum SettleAction {
     /// They are handled, with this result.
     Ack(Bytes),
@@ -75,21 +75,21 @@ pub enum SettleAction {
 }
 
 impl SharedConsumers {
-    /// None yet. `stop`: the node leaves.
+    /// Creates an empty set. `stop` signals shutdown.
     pub fn new(opener: SubscriptionOpener, stop: CancellationToken) -> SharedConsumers {
         SharedConsumers { inner: Arc::new(Inner { opener, stop, groups: Mutex::default() }) }
     }
 
-    /// Where subscriptions run that nobody shares.
+    /// Returns the opener for unshared subscriptions.
     pub fn opener(&self) -> &SubscriptionOpener {
         &self.inner.opener
     }
 
-    /// The next events of the group that `open` names, at most `events_max`, once there is one; none at `until`. This node joins
-    /// the group if it has not.
+    /// Waits for events of the group in `open` and returns at most `events_max`, or none at `until`. Joins the group if necessary.
     ///
     /// # Errors
-    /// Those of a subscription; `OVERLOADED` with too many groups.
+    ///
+    /// A subscription error, or `OVERLOADED` if this node consumes from too many groups.
     pub async fn poll(
         &self,
         caller: &Caller,
@@ -114,10 +114,11 @@ impl SharedConsumers {
         }
     }
 
-    /// Settles deliveries that a client of this node has.
+    /// Settles deliveries held by clients of this node.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: they are not here, or not any more. The first refusal; the rest is settled.
+    ///
+    /// `FAILED_PRECONDITION` if they are not in flight on this node. Returns the first rejection and settles the rest.
     pub async fn settle(
         &self,
         caller: &Caller,
@@ -129,8 +130,8 @@ impl SharedConsumers {
         self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
         let elsewhere = || {
             let message = format!(
-                "no client of this node consumes from group {:?}: send what settles an event to the node that gave it out, \
-                 within the group's ack deadline",
+                "no client of this node consumes from group {:?}; settle an event at the node that delivered it, within the group's \
+                 ack deadline",
                 group.name
             );
             error(ErrorCode::FailedPrecondition, message)
@@ -153,7 +154,7 @@ impl SharedConsumers {
         if groups.len() >= SHARED_CONSUMERS_MAX {
             const LIMIT: &str = "shared_consumers_max";
             let message =
-                format!("HTTP clients of this node consume from {SHARED_CONSUMERS_MAX} groups already ({LIMIT})");
+                format!("HTTP clients of this node already consume from {SHARED_CONSUMERS_MAX} groups ({LIMIT})");
             return Err(over(ErrorCode::Overloaded, LIMIT, SHARED_CONSUMERS_MAX as u64, message));
         }
         let (asks, asked) = mpsc::channel(ASKS_WAITING_MAX);
@@ -174,7 +175,7 @@ impl SharedConsumers {
 
 /// What a client is told whose consumer has just left.
 fn left() -> Error {
-    error(ErrorCode::NotReady, "the consumer of this group has just left: ask again")
+    error(ErrorCode::NotReady, "this node's consumer has just left the group; retry the request")
 }
 
 /// Tells all that wait, and all that are about to, why the consumer has ended.
@@ -258,7 +259,7 @@ impl Shared {
 
     async fn settle(&mut self, topic: u32, places: Vec<DeliveryPosition>, how: SettleAction) -> Result<(), Error> {
         if topic != self.consumer.topic {
-            return Err(error(ErrorCode::FailedPrecondition, "the token is of a topic that was deleted"));
+            return Err(error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"));
         }
         match how {
             SettleAction::Ack(result) => self.consumer.ack(places, result).await,

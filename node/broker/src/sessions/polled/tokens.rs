@@ -1,5 +1,5 @@
-//! Tokens of deliveries: `NAMESPACE/TOPIC/GROUP/ID.PARTITION.EPOCH.OFFSET`, with the topic's id, since its name may be another
-//! topic's later, and the dispatch with the epoch. Clients give them back as they are.
+//! Delivery tokens: `NAMESPACE/TOPIC/GROUP/ID.PARTITION.EPOCH.OFFSET`. `ID` is the topic's ID, because its name can be reused, and
+//! `EPOCH` includes the dispatch. Clients return tokens unchanged.
 
 use std::collections::BTreeMap;
 
@@ -11,34 +11,35 @@ use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange};
 
 use super::{GroupName, QualifiedName};
 
-/// A delivery of a topic: partition, epoch with the dispatch, offset.
+/// Identifies a delivery within a topic: partition, epoch with dispatch, and offset.
 pub type DeliveryPosition = (u32, u64, u64);
 
-/// Where a delivery was.
+/// Returns a delivery's position.
 pub fn place(delivery: &Delivery) -> DeliveryPosition {
     (delivery.partition, join_dispatch(delivery.epoch, delivery.dispatch), delivery.offset)
 }
 
-/// `topic`: its id.
+/// Formats a delivery's token. `topic` is the topic's ID.
 pub fn write(group: &GroupName, topic: u32, delivery: &Delivery) -> String {
     let GroupName { topic: QualifiedName { namespace, name: of }, name } = group;
     let (partition, epoch, offset) = place(delivery);
     format!("{namespace}/{of}/{name}/{topic}.{partition}.{epoch}.{offset}")
 }
 
-/// What tokens name, by group and the id of its topic.
+/// Parses tokens into positions, by group and topic ID.
 ///
 /// # Errors
+///
 /// `INVALID_ARGUMENT` or `TOO_LARGE`.
 pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<DeliveryPosition>>, Error> {
     if tokens.len() > ACK_RANGES_MAX {
-        let message = format!("the call names {} events; name at most {ACK_RANGES_MAX}", tokens.len());
+        let message = format!("the request names {} events; send at most {ACK_RANGES_MAX}", tokens.len());
         return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
     }
     let mut groups = BTreeMap::<_, Vec<DeliveryPosition>>::new();
     for token in tokens {
         let wrong = || {
-            let message = format!("{} is no token: use that of the delivery, as it is", shown(token));
+            let message = format!("{} is not a delivery token; pass the delivery's token unchanged", shown(token));
             error(ErrorCode::InvalidArgument, message)
         };
         let (group, place) = one(token).ok_or_else(wrong)?;
@@ -55,7 +56,7 @@ fn one(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
     Some(((group, id.parse().ok()?), (partition.parse().ok()?, epoch.parse().ok()?, offset.parse().ok()?)))
 }
 
-/// The same places as ranges.
+/// Merges positions into ranges.
 pub fn ranges(mut places: Vec<DeliveryPosition>) -> Vec<OffsetRange> {
     places.sort_unstable();
     let mut ranges = Vec::<OffsetRange>::new();

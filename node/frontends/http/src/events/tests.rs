@@ -248,7 +248,7 @@ async fn what_is_wrong_is_said_in_one_answer() {
         ("GET /v1/topics/t/events?from=yesterday", &[], "", 400, "use earliest, latest"),
         ("GET /v1/topics/t/events?limit=0", &[], "", 400, "use 1 to 1000"),
         ("DELETE /v1/topics/t/events", &[], "", 405, "the Allow header"),
-        ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is no token"),
+        ("POST /v1/topics/t/groups/g/ack", &[], "{\"tokens\":[\"a\"]}", 400, "is not a delivery token"),
     ];
     for (request, headers, body, status, part) in cases {
         let (answered, headers, problem) = world.json(request, headers, body).await;

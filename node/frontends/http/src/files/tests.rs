@@ -249,7 +249,7 @@ async fn of_two_clients_that_write_to_an_upload_one_is_told_that_it_does_not() {
     let ((refused, _, problem), (status, _, stored)) = tokio::join!(first, second);
     assert_eq!(status, StatusCode::OK, "{stored}");
     assert_eq!(refused, StatusCode::CONFLICT, "{problem}");
-    assert!(problem["detail"].as_str().is_some_and(|it| it.contains("another request goes on")), "{problem}");
+    assert!(problem["detail"].as_str().is_some_and(|it| it.contains("another request has resumed")), "{problem}");
     let (_, headers, read) = world.ask(&format!("GET {}", upload.replace("uploads", "files")), &[], "").await;
     assert!(read[..FIRST].iter().all(|it| *it == b'a') && read[FIRST..].iter().all(|it| *it == b'b'), "it is mixed");
     assert_eq!(
