@@ -257,7 +257,8 @@ async fn a_foreign_ca_is_refused_by_both() {
     let (a, b) = (node(&ours, 1, "n1").await, node(&theirs, 2, "n2").await);
     let error = a.links.dial(b.at()).await.expect_err("refused");
     assert!(
-        matches!(&error, LinkError::Refused(_, reason) if reason.starts_with("this node rejects its certificate (invalid peer certificate") && reason.contains("set tls.ca")),
+        matches!(&error, LinkError::Refused(_, reason)
+            if reason.starts_with("this node rejects its certificate (invalid peer certificate") && reason.contains("set tls.ca")),
         "{error}"
     );
     assert!(a.links.peers().is_empty() && b.links.peers().is_empty());
@@ -406,7 +407,7 @@ async fn an_old_copy_of_a_folder_is_refused_and_told() {
     assert!(newer.refused().await.contains("its generation 5 was seen before"));
     let copy = started(&ca, of(4, 41), 0).await.expect("links start");
     let refused = copy.links.dial(a.at()).await;
-    assert!(matches!(&refused, Err(LinkError::Refused(_, why)) if why.contains("start 5")), "{refused:?}");
+    assert!(matches!(&refused, Err(LinkError::Refused(_, why)) if why.contains("generation 5")), "{refused:?}");
     let told = tokio::time::timeout(TIMEOUT, copy.links.outdated()).await.expect("it knows that its start is over");
     assert!(told.contains("its generation 5 was seen before, but this is generation 4"), "{told}");
 }

@@ -2,10 +2,10 @@
 //!
 //! | event | |
 //! |---|---|
-//! | `dev.weft.file.progress` | the upload has begun; its offset is the upload's id |
+//! | `dev.weft.file.progress` | starts the upload; its offset is the upload's id |
 //! | `dev.weft.file.chunk` | a part of the file |
-//! | `dev.weft.file.progress` | how far it is, now and then; the last one has the whole file, and its offset is the file's id |
-//! | `dev.weft.file` | the file is there: what handlers subscribe to |
+//! | `dev.weft.file.progress` | periodic progress; the last one covers the whole file, and its offset is the file's id |
+//! | `dev.weft.file` | announces the complete file; handlers subscribe to it |
 //!
 //! All have one key, so they are in one partition, in order. One request at a time writes to an upload: see [`writer`].
 
@@ -60,20 +60,19 @@ pub struct FileStore {
 
 /// The result of resuming an upload.
 pub enum ResumedUpload {
+    /// The upload continues at the requested offset.
     Upload(Box<FileUpload>),
-    /// It has so many bytes: the request is to go on there.
+    /// The upload has this many bytes, so the client must resume at that offset.
     Elsewhere(u64),
-    /// It was all there.
+    /// The upload was already complete.
     File(Box<StoredFile>, Option<Receipt>),
 }
 
 /// The progress of an upload.
 pub enum UploadStatus {
-    /// `length`: the file's size, if it was announced.
-    Upload {
-        bytes: u64,
-        length: Option<u64>,
-    },
+    /// The upload is incomplete. `length` is the file's declared size in bytes, if any.
+    Upload { bytes: u64, length: Option<u64> },
+    /// The upload is complete.
     File(Box<StoredFile>),
 }
 

@@ -39,11 +39,11 @@ pub struct EventsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
-    /// Fast, and to a half or less where events are alike.
+    /// Fast. Reduces similar events to half their size or less.
     Lz4,
-    /// Smaller than that, for more processor time.
+    /// Smaller output than LZ4, for more CPU time.
     Zstd,
 }
 

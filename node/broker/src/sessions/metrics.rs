@@ -32,7 +32,7 @@ pub struct SessionMetrics {
     pub over_quota: Counter,
     /// Bytes stored per namespace, reported by the registry leader.
     pub stored_bytes: Family<NamespaceLabel, Gauge>,
-    /// Batches acknowledged with a receipt.
+    /// Batches or events acknowledged with a receipt.
     pub receipts: Counter,
     /// Batches or events that failed with an error.
     pub errors: Counter,
@@ -123,7 +123,7 @@ impl SessionMetrics {
         );
         registry.register(
             "weft_events_receipts",
-            "Number of batches acknowledged with a receipt",
+            "Number of published batches or events acknowledged with a receipt",
             self.receipts.clone(),
         );
         registry.register(

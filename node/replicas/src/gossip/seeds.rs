@@ -48,8 +48,11 @@ pub(super) async fn run(
         // Why one refuses, the links log.
         let unanswered = dialled.iter().filter(|(_, peer)| matches!(peer, Err(LinkError::NotSent(_))));
         for seed in silent.news(unanswered.map(|(at, _)| *at)) {
-            tracing::warn!(%seed, "a seed does not respond; check that its node is running with this address as node.peer_listen and that UDP is allowed \
-                 (retrying; logged once)");
+            tracing::warn!(
+                %seed,
+                "a seed does not respond; check that its node is running with this address as node.peer_listen and that UDP \
+                 is allowed (retrying; logged once)"
+            );
         }
         let peers = dialled.into_iter().filter_map(|(_, peer)| peer.ok());
         let answered = peers.filter(|peer| !peer.edge).map(|peer| peer.peer_address).collect();

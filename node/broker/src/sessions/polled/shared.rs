@@ -68,9 +68,9 @@ pub struct PolledEvents {
 
 /// How to settle deliveries.
 pub enum SettleAction {
-    /// They are handled, with this result.
+    /// Ack the deliveries with this result.
     Ack(Bytes),
-    /// They are nacked, parked or extended, as the frame of their ranges says.
+    /// Nack, dead-letter or extend the deliveries, with the frame that the function builds from their ranges.
     Tell(Box<dyn Fn(Vec<OffsetRange>) -> Frame + Send>),
 }
 
