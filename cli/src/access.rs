@@ -28,8 +28,11 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
             let weft_proto::v1::Token { id, expires_ms, .. } = made.token.unwrap_or_default();
             // The token alone goes to stdout, so that it can go to a file.
             if !output.json {
-                let until = if expires_ms == 0 { String::new() } else { format!(", good until {}", date(expires_ms)) };
-                eprintln!("the token of {name}{until}; it is not shown again, and `weft token revoke {id}` ends it:");
+                let until = if expires_ms == 0 { String::new() } else { format!(", valid until {}", date(expires_ms)) };
+                eprintln!(
+                    "created a token for {name}{until}. It is shown only once; revoke it with `weft token \
+                 revoke {id}`."
+                );
             }
             output.say(&json!({"id": id, "principal": name, "token": made.text, "expires_ms": expires_ms}), &made.text)
         }
@@ -48,12 +51,12 @@ pub(crate) async fn token(command: TokenCommand, target: &Target, output: &mut O
             let rows = tokens
                 .into_iter()
                 .map(|token| vec![token.id, token.principal, token.groups.join(", "), end(token.expires_ms)]);
-            output.table(&["id", "name", "groups", "ends"], rows.collect())
+            output.table(&["id", "name", "groups", "expires"], rows.collect())
         }
         TokenCommand::Revoke { id, last } => {
             let id = weft_cluster::access::without_secrets(&id);
             access.revoke_token(&id, last).await?;
-            output.say(&json!({"revoked": id}), format_args!("the token {id} is revoked"))
+            output.say(&json!({"revoked": id}), format_args!("revoked token {id}"))
         }
         TokenCommand::Generate => Ok(()),
     }
@@ -87,7 +90,10 @@ async fn create_with_roles(
     };
     let made = made.await;
     if made.is_err() && granted > 0 {
-        eprintln!("{name} has been granted {}, which `weft grant remove` takes away", roles[..granted].join(", "));
+        eprintln!(
+            "weft: {name} was already granted {}; undo that with `weft grant remove`",
+            roles[..granted].join(", ")
+        );
     }
     Ok(made?)
 }
@@ -102,7 +108,7 @@ pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Out
             let allows = allow.into_iter().map(|permission| number(permission).into()).collect();
             let role = access.set_role(Role { name, allows, namespaces, topics, services }).await?;
             let sentence = format!(
-                "{} allows {} in {}, with {}",
+                "role {} allows {} in namespaces {}, on {}",
                 role.name,
                 allowed(&role),
                 role.namespaces.join(", "),
@@ -116,11 +122,11 @@ pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Out
                 return output.line(Value::from_iter(roles.iter().map(object)));
             }
             let row = |role: &Role| vec![role.name.clone(), allowed(role), role.namespaces.join(", "), about(role)];
-            output.table(&["role", "allows", "namespaces", "with"], roles.iter().map(row).collect())
+            output.table(&["role", "allows", "namespaces", "resources"], roles.iter().map(row).collect())
         }
         RoleCommand::Delete { name } => {
             access.delete_role(&name).await?;
-            output.say(&json!({"deleted": name}), format_args!("deleted the role {name}"))
+            output.say(&json!({"deleted": name}), format_args!("deleted role {name}"))
         }
     }
 }
@@ -130,11 +136,11 @@ pub(crate) async fn grant(command: GrantCommand, target: &Target, output: &mut O
     match command {
         GrantCommand::Add { role, to } => {
             access.grant(&role, &to).await?;
-            output.say(&json!({"role": role, "to": to}), format_args!("{to} has the role {role}"))
+            output.say(&json!({"role": role, "to": to}), format_args!("granted role {role} to {to}"))
         }
         GrantCommand::Remove { role, from } => {
             access.revoke(&role, &from).await?;
-            output.say(&json!({"role": role, "from": from}), format_args!("{from} has the role {role} no more"))
+            output.say(&json!({"role": role, "from": from}), format_args!("revoked role {role} from {from}"))
         }
         GrantCommand::List => {
             let grants = access.grants().await?;
@@ -142,7 +148,7 @@ pub(crate) async fn grant(command: GrantCommand, target: &Target, output: &mut O
                 let object = |grant: &weft_sdk::Grant| json!({"role": grant.role, "to": grant.to});
                 return output.line(Value::from_iter(grants.iter().map(object)));
             }
-            output.table(&["to", "role"], grants.into_iter().map(|grant| vec![grant.to, grant.role]).collect())
+            output.table(&["grantee", "role"], grants.into_iter().map(|grant| vec![grant.to, grant.role]).collect())
         }
     }
 }

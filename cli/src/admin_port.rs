@@ -63,7 +63,7 @@ impl AdminPort {
         if cluster_id.is_none_or(is_of) || is_of(0) {
             Ok(port)
         } else {
-            Err(format!("the node on {} is not of this cluster", port.address))
+            Err(format!("the node on {} belongs to a different cluster", port.address))
         }
     }
 
@@ -92,13 +92,15 @@ impl AdminPort {
         let address = self.address;
         match tokio::time::timeout(ANSWER_TIMEOUT, self.answer(path)).await {
             Ok(Ok((StatusCode::OK, page))) => Ok(page),
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => Err(format!("{address} is no port for operators")),
+            Ok(Ok((StatusCode::NOT_FOUND, _))) => {
+                Err(format!("{address} is not a Weft admin port; check --admin-listen"))
+            }
             Ok(Ok((_, why))) => Err(why),
             Ok(Err(error)) if self.tls.is_some() => {
-                Err(format!("TLS with {address}, by --tls-ca and --tls-cert, fails: {error}"))
+                Err(format!("TLS connection to {address} failed: {error}; check --tls-ca and --tls-cert"))
             }
-            Ok(Err(error)) => Err(format!("no node answers operators on {address}: {error}")),
-            Err(_) => Err(format!("{address} does not answer in {ANSWER_TIMEOUT:?}")),
+            Ok(Err(error)) => Err(format!("cannot reach the admin port at {address}: {error}")),
+            Err(_) => Err(format!("the admin port at {address} did not respond within {ANSWER_TIMEOUT:?}")),
         }
     }
 
@@ -152,7 +154,7 @@ pub(crate) mod tests {
         let open = async |node, cluster_id| AdminPort::open(node, &target, cluster_id).await.map(drop);
         let node = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000c0ffee\"}").await;
         assert_eq!((open(node, Some(0x00c0_ffee)).await, open(node, None).await), (Ok(()), Ok(())));
-        assert_eq!(open(node, Some(7)).await, Err(format!("the node on {node} is not of this cluster")));
+        assert_eq!(open(node, Some(7)).await, Err(format!("the node on {node} belongs to a different cluster")));
         let empty = door("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000000000\"}").await;
         assert_eq!(open(empty, Some(7)).await, Ok(()));
     }

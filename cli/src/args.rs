@@ -1,4 +1,4 @@
-//! Every command and flag, with its help: a file for each noun.
+//! The definitions of all commands and flags. Doc comments here are the `--help` text.
 
 mod access;
 mod backup;
@@ -60,18 +60,22 @@ pub(crate) use topic::{RetentionFlags, Topic};
 #[command(
     name = "weft",
     version,
-    // What every command takes stands behind what a command takes itself.
+    next_help_heading = crate::help::GLOBAL_HEADING,
     next_display_order = 500,
-    after_help = "The exit code is 0, or 1 with one line on stderr that says why. A question to the cluster is tried for 10 s, at the next node where one cannot answer; after 2 s stderr says what it waits for.\n\nTry it: `weft dev` starts a cluster of three nodes on this machine."
+    after_help = "Run `weft dev` to start a local three-node cluster, and `weft COMMAND --help` for a command's \
+     options.
+
+Requests to the cluster are retried on other nodes for up to 10 seconds. On failure, weft prints \
+     a one-line error to stderr and exits with status 1."
 )]
 pub(crate) struct Cli {
-    /// The context to take: which cluster is meant, and who asks. Flags and variables go before what it says. Without it the current
-    /// one is taken, but not if --server names nodes.
+    /// Named context (servers and credentials) to use. Flags and environment variables override its settings. Default:
+    /// the current context, unless --server is set.
     #[arg(long, global = true, value_name = "NAME", env = "WEFT_CONTEXT")]
     pub(crate) context: Option<String>,
     #[command(flatten)]
     pub(crate) target: TargetFlags,
-    /// Print JSON for machines; a failure is an object {"code", "message", "retry"} on stderr.
+    /// Print results as JSON, and errors as {"code", "message", "retry"} on stderr.
     // `weft call` has a flag of this name that takes a value; both are one to clap, so both have one type.
     #[arg(long, global = true, num_args = 0, default_missing_value = "")]
     pub(crate) json: Vec<String>,
@@ -81,147 +85,177 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start a whole cluster in this process, to try things.
+    /// Run a local development cluster in one process.
     Dev(Dev),
-    /// Start a node.
+    /// Run a node.
     Start(Box<Start>),
-    /// Create, change, list, look at and delete topics.
+    /// Manage topics and their retention.
     #[command(subcommand)]
     Topic(Topic),
-    /// Say what the events of topics must look like.
+    /// Manage the schemas that validate a topic's events.
     #[command(subcommand)]
     Schema(Schema),
-    /// Keep which clusters there are, and choose the one that commands are for.
+    /// Manage saved cluster connections (contexts).
     #[command(subcommand)]
     Context(Context),
-    /// Keep a token for a context, once the cluster has taken it.
+    /// Verify a token and save it in a context.
+    ///
+    /// The token is read from --token, --token-file or stdin. It is saved in weft/contexts.toml under $XDG_CONFIG_HOME
+    /// (default ~/.config), which only you can read.
     #[command(after_help = "Examples:
-  weft login                                   asks for the token and does not show it
-  weft login --context prod < admin.token
-
-The token is kept in the file of contexts, which only its owner can read.")]
+  weft login                                # prompt for the token without echoing it
+  weft login --context prod < admin.token")]
     Login,
-    /// Make, list and revoke the tokens by which clients show who they are.
+    /// Manage authentication tokens.
     #[command(subcommand)]
     Token(Token),
-    /// Say what roles allow.
+    /// Manage roles for authorization (RBAC).
     #[command(subcommand)]
     Role(Role),
-    /// Give roles to clients, and take them away.
+    /// Grant and revoke roles.
     #[command(subcommand)]
     Grant(Grant),
-    /// Bound what the clients of namespaces take.
+    /// Manage namespace quotas and rate limits.
     #[command(subcommand)]
     Namespace(Namespace),
-    /// Create, change, list, look at and delete consumer groups.
+    /// Manage consumer groups and dead-lettered events.
     #[command(subcommand)]
     Group(Group),
-    /// Show how fast events come and are handled, how long they wait, and how many consumers they need.
-    #[command(
-        after_help = "Times are means of the last minute. Beside them stands what an M/M/c queue would do: docs/flow.md.
-
-Example, with how many consumers 99 of 100 events are handled within 200 ms:\n  weft flow orders billing --within 200ms"
-    )]
+    /// Show the throughput, lag and latency of consumer groups.
+    ///
+    /// Times are averages over the last 30 to 60 seconds. For a single group, the predictions of an M/M/c queueing
+    /// model are shown next to the measurements; see docs/events/queueing.md.
+    #[command(after_help = "Example:
+  weft flow orders billing --within 200ms   # consumers needed for a p99 of 200 ms")]
     Flow {
-        /// The topic; all if not given.
+        /// Topic name. Default: all topics.
         topic: Option<String>,
-        /// The group; all of the topic if not given.
+        /// Consumer group name. Default: all groups of the topic.
         group: Option<String>,
-        /// Say how many consumers handle 99 % of events within this time.
+        /// Estimate how many consumers are needed to process 99% of events within this time, such as 200ms.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         within: Option<Duration>,
     },
-    /// Push the events of groups to services and webhooks.
+    /// Manage push subscriptions to services and webhooks.
     #[command(subcommand)]
     Handler(Handler),
     /// Publish events to a topic.
     Publish(Box<Publish>),
-    /// Look at delayed events, and cancel them.
+    /// Inspect and cancel delayed events.
     #[command(subcommand)]
     Event(Event),
-    /// Publish an event at certain times, or again and again.
+    /// Manage scheduled and recurring events (cron).
     #[command(subcommand)]
     Schedule(Schedule),
-    /// Publish an event that asks for a reply, and print what comes.
+    /// Publish a request and print the replies (request-reply).
     Request(Request),
-    /// Print the events of a topic as they come.
+    /// Consume a topic and print its events.
+    ///
+    /// Without --group, the subscriber is an observer: it receives every event and acknowledges nothing. With --group,
+    /// the members of the consumer group share the events, and each event is acknowledged after it is printed.
     Subscribe(Subscribe),
-    /// Upload files to topics, list and download them.
+    /// Upload, list and download files stored in topics.
     #[command(subcommand)]
     File(File),
-    /// Copy what the cluster holds to a folder or an S3 store, and bring it back.
+    /// Back up to a directory or S3, and restore.
     #[command(subcommand)]
     Backup(Backup),
-    /// Register, list, look at and configure services and their instances.
+    /// Manage service discovery and load balancing.
     #[command(subcommand)]
     Service(Service),
-    /// Call a method of a service, with JSON.
+    /// Call a gRPC method with a JSON request.
+    ///
+    /// The request and response types come from gRPC reflection, or from --proto. Each response message is printed as
+    /// one line of JSON.
     Call(Call),
-    /// Call Thrift services with JSON, and look at captured messages.
+    /// Call Thrift services and decode captured messages.
     #[command(subcommand)]
     Thrift(Thrift),
-    /// Look at the cluster and move its shards.
+    /// Inspect, scale and upgrade the cluster.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Look for what is wrong with this deployment, and say how to mend it.
+    /// Diagnose deployment problems and suggest fixes.
+    ///
+    /// Checks the cluster and the nodes on this machine. Clocks, certificates, open files, disk and network are checked
+    /// only locally, so run it on every machine.
+    ///
+    /// Exits with status 1 if any result is `bad`. A `warn` result works now, but will fail later or after another
+    /// failure.
     Check(Check),
-    /// Show nodes, topics, groups and services with their rates, live.
+    /// Show live rates for nodes, topics, groups and services.
+    ///
+    /// On a terminal the display is full-screen: Tab selects the next table, the arrow keys scroll, and q quits. Call
+    /// rates cover only the nodes listed in --admin-listen.
     Top(Top),
-    /// Pack what is needed to find a fault: configuration, status, metrics, logs. Secrets are left out.
+    /// Collect configuration, status, metrics and logs in an archive.
+    ///
+    /// Secrets are redacted, but the names of topics, services and nodes are not, so review the archive before you
+    /// share it. Anything that could not be collected is listed in missing.txt.
     SupportBundle(Box<SupportBundle>),
-    /// Say why something is as it is: who was held for dead and when, who took what over, where calls went.
+    /// Explain recent failovers, elections and routing decisions.
+    ///
+    /// Queries every reachable node. Each node keeps its recent decisions in memory until it restarts. Times come from
+    /// the nodes' clocks and are in UTC.
     #[command(after_help = "Examples:
-  weft why orders/3                                 a partition
-  weft why orders/3/17                              an event: what each group has made of it
+  weft why orders/3                           # a partition
+  weft why orders/3/17                        # an event: its state in each consumer group
   weft why shard 17 --since 10m
-  weft why shop.Cart                                a service
-  weft why n1                                       a node
-  weft why 4bf92f3577b34da6a3ce929d0e0e4736         a call, by the id of its trace (traceparent)
-  weft why registry
-
-All nodes that answer are asked. Each remembers what it has decided lately, for as long as it runs; the times are those of their
-clocks, in UTC.")]
+  weft why shop.Cart                          # a service
+  weft why n1                                 # a node
+  weft why 4bf92f3577b34da6a3ce929d0e0e4736   # a call, by its trace ID (traceparent)
+  weft why registry                           # the cluster metadata store")]
     Why {
-        /// What it is about: a name or number, or two words as `node n1`, `service shop.Cart`, `shard 3` or `call ID`.
+        /// Subject to explain: a name or number, or a kind and a name, such as `node n1`, `service shop.Cart`, `shard
+        /// 3` or `call ID`.
         #[arg(required = true, num_args = 1..=2)]
         about: Vec<String>,
-        /// Only what was decided within this time.
+        /// Show only decisions made within this time, such as 10m. Default: all recorded decisions.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         since: Option<Duration>,
     },
-    /// Ask the node on this machine whether it is ready for clients.
+    /// Check whether the local node is ready (health probe).
+    ///
+    /// Exits with status 0 if the node is ready for clients. Otherwise prints the reason and exits with status 1.
     Health(Health),
-    /// Kubernetes runs it before it stops a pod: a node for which its StatefulSet has no place any more is drained and removed
-    /// first, however long that takes. Any other only waits until balancers know that it goes.
+    /// Prepare a pod for shutdown (Kubernetes preStop hook).
+    ///
+    /// If the StatefulSet was scaled down, drains the node and removes it from the cluster, however long that takes.
+    /// Otherwise only waits for --pause.
     PreStop {
-        /// The pod, which is the node's name.
+        /// Pod name, which is also the node name.
         #[arg(env = "POD_NAME")]
         pod: String,
-        /// How long balancers get.
+        /// Minimum time to wait, so that load balancers stop sending new connections.
         #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
         pause: Duration,
     },
-    /// Make the certificates that nodes need.
+    /// Create a certificate authority (CA) and issue certificates.
     #[command(subcommand)]
     Ca(Ca),
-    /// Check a configuration, or print it in full.
+    /// Validate or print a node's configuration.
     #[command(subcommand)]
     Config(Config),
-    /// Look into the data folder of a node that is stopped.
+    /// Inspect the data directory of a stopped node.
     #[command(subcommand)]
     Shard(Shard),
-    /// Let a cluster go on after a majority of its data folders is lost for good. Stop the nodes that are left first.
+    /// Recover a cluster from permanent quorum loss.
+    ///
+    /// Use this only if a majority of the data directories is permanently lost. Acknowledged events can be lost. Stop
+    /// all surviving nodes first. Without --yes, the command only prints its plan.
+    ///
+    /// The previous state is saved in DIR/before-recovery. Nodes that are not part of the recovery are permanently
+    /// excluded, and can rejoin only with an empty data directory.
     Recover(Recover),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  weft completion bash > /etc/bash_completion.d/weft")]
     Completion {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual into a folder, one page for each command.
+    /// Write man pages for all commands.
     #[command(after_help = "Example:\n  weft man /usr/local/share/man/man1")]
     Man {
-        /// The folder.
+        /// Output directory. Created if it does not exist.
         dir: PathBuf,
     },
     /// Print the version of this binary.
@@ -229,7 +263,7 @@ clocks, in UTC.")]
 }
 
 impl Command {
-    /// Whether it asks the nodes that a context names. Others work without any, also while the file of contexts is broken.
+    /// Whether the command connects to the cluster of a context. The others work even if the contexts file is invalid.
     pub(crate) fn takes_context(&self) -> bool {
         !matches!(
             self,
@@ -254,32 +288,33 @@ fn parse_server(text: &str) -> Result<String, String> {
     weft_sdk::server_address(text).map_err(|error| error.to_string())
 }
 
-/// Where a node listens.
+/// Parses a listen address.
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "write an address and a port, for example 127.0.0.1:7403".to_owned())
+    text.parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:7403".to_owned())
 }
 
-/// The longest time that is taken: no clock ends within so much more.
+/// The longest accepted duration. Adding it to the current time cannot overflow.
 const TIME_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3_600);
 
-/// A time as 5s, 500ms or 1m 30s; a bare number is seconds.
+/// Parses a duration such as 5s, 500ms or 1m 30s. A bare number is seconds.
 pub(crate) fn parse_time(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
     let time = seconds.or_else(|_| humantime::parse_duration(text));
-    match time.map_err(|_| "write a number and a unit, for example 5s, 500ms or 1m".to_owned())? {
+    match time.map_err(|_| "expected a number and a unit, such as 5s, 500ms or 1m".to_owned())? {
         time if time <= TIME_MAX => Ok(time),
-        _ => Err("write 100 years at most".to_owned()),
+        _ => Err("the maximum is 100 years".to_owned()),
     }
 }
 
-/// A size as 64KiB or 1MB; a bare number is bytes.
+/// Parses a size such as 64KiB or 1MB. A bare number is bytes.
 fn parse_size(text: &str) -> Result<u32, String> {
     let size = text.parse::<bytesize::ByteSize>().ok().and_then(|size| u32::try_from(size.as_u64()).ok());
-    size.ok_or_else(|| "write a number of bytes below 4 GiB, or one with a unit, for example 65536 or 64KiB".to_owned())
+    size.ok_or_else(|| "expected a size below 4 GiB, such as 65536 or 64KiB".to_owned())
 }
 
-/// Milliseconds of a time as `30s`.
+/// Parses a duration such as `30s` into milliseconds.
 fn parse_ms(text: &str) -> Result<u32, String> {
-    let time = humantime::parse_duration(text).map_err(|error| format!("{error}; write 200ms, 30s or 5m"))?;
-    u32::try_from(time.as_millis()).map_err(|_| "too long".to_owned())
+    let time = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; expected a duration such as 200ms, 30s or 5m"))?;
+    u32::try_from(time.as_millis()).map_err(|_| "the maximum is 49 days".to_owned())
 }

@@ -8,7 +8,7 @@ use weft_backup::{Created, Damage, Head, Place, Progress, Restore, Restored, Ver
 use super::args::Backup as Command;
 use super::failure::Failure;
 use super::file::{progress, size};
-use super::output::Output;
+use super::output::{Output, plural};
 use super::schedule::date;
 use super::server::Target;
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify } => {
             if name.is_some() && topics.len() > 1 {
-                return Err(Failure::invalid("--as is for one topic: name one with --topic"));
+                return Err(Failure::invalid("--as requires exactly one --topic"));
             }
             let (place, client) = (Place::open(&from, false)?, target.connect().await?);
             let what =
@@ -62,10 +62,10 @@ fn created(created: &Created, output: &mut Output) -> Result<(), Failure> {
     let mut object = head_json(head);
     object["written"] = json!(written);
     let sentence = format!(
-        "backup {}: {} topics, {} events, {}; {} were written, the rest was there",
+        "created backup {}: {}, {}, {} ({} newly written)",
         head.id,
-        head.topics,
-        head.events,
+        plural(head.topics, "topic"),
+        plural(head.events, "event"),
         size(head.bytes),
         size(*written)
     );
@@ -95,20 +95,25 @@ fn verified(verified: &Verified, output: &mut Output) -> Result<(), Failure> {
         output.line(json!({"backups": backups, "objects": objects, "damaged": damaged}))?;
     } else {
         for Damage { path, why, events, backups } in damaged {
-            let lost = if events.is_empty() { String::new() } else { format!("; it has {events}") };
+            let lost = if events.is_empty() { String::new() } else { format!("; contains {events}") };
             output.line(format_args!("{path}: {why}{lost}; needed by {}", backups.join(", ")))?;
         }
     }
     if !damaged.is_empty() {
         output.flush()?;
         let message = format!(
-            "damaged or missing files: {} (looked at: {objects} objects, {backups} manifests). What the cluster still holds of them is \
-             written anew by `weft backup create` once the damaged files are deleted",
-            damaged.len()
+            "corrupt or missing files: {} (checked {} and {}); delete the corrupt files and run `weft \
+             backup create` to rewrite the data that the cluster still has",
+            damaged.len(),
+            plural(objects, "object"),
+            plural(backups, "manifest")
         );
         return Err(Failure::corrupt(message));
     }
-    if output.json { Ok(()) } else { output.line(format_args!("{backups} backups of {objects} objects are whole")) }
+    if output.json {
+        return Ok(());
+    }
+    output.line(format_args!("verified {} with {}: no errors", plural(backups, "backup"), plural(objects, "object")))
 }
 
 fn restored(restored: &Restored, output: &mut Output) -> Result<(), Failure> {
@@ -119,12 +124,14 @@ fn restored(restored: &Restored, output: &mut Output) -> Result<(), Failure> {
         }))?;
     } else {
         let there =
-            if *before > 0 { format!("; {before} of them were there from an earlier try") } else { String::new() };
-        output.line(format_args!("restored {topics} topics with {events} events of backup {backup}{there}"))?;
+            if *before > 0 { format!("; {before} already restored by an earlier attempt") } else { String::new() };
+        let topics = plural(topics, "topic");
+        let events = plural(events, "event");
+        output.line(format_args!("restored {topics} with {events} from backup {backup}{there}"))?;
         for topic in moved {
             output.line(format_args!(
-                "events of {topic} have new offsets, from 0 on: its first ones were deleted before the backup. Its groups are \
-                 where they were"
+                "topic {topic} has new offsets, starting at 0, because its oldest events were deleted \
+                 before the backup; its consumer groups resume at the same events"
             ))?;
         }
     }
@@ -132,5 +139,8 @@ fn restored(restored: &Restored, output: &mut Output) -> Result<(), Failure> {
         return Ok(());
     }
     output.flush()?;
-    Err(Failure::failed(format!("the events are restored, but not all definitions: {}", refused.join("; "))))
+    Err(Failure::failed(format!(
+        "the events were restored, but some definitions were rejected: {}",
+        refused.join("; ")
+    )))
 }

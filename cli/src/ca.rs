@@ -25,7 +25,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             let object = json!({"cert": cert, "key": key});
             let whom = if for_clients { "client" } else { "node" };
             let sentence =
-                format!("wrote {} (give it to every {whom}) and {} (keep it secret)", cert.display(), key.display());
+                format!("wrote {} (copy it to every {whom}) and {} (keep it secret)", cert.display(), key.display());
             output.say(&object, sentence)
         }
         Command::Issue { name, dir, out, replace, ips, dns, days } => {
@@ -45,8 +45,8 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
         Command::Ensure { names, dir, out } => {
             let made = ensure(&host, &names, &dir, out.as_deref().unwrap_or(&dir))?;
             let sentence = match made.is_empty() {
-                true => "all of it is there".to_owned(),
-                false => format!("made certificates for {}", made.join(", ")),
+                true => "the CA and all certificates already exist".to_owned(),
+                false => format!("issued certificates for {}", made.join(", ")),
             };
             output.say(&json!({"made": made}), sentence)
         }
@@ -76,7 +76,9 @@ fn ensure(host: &dyn Host, names: &[String], dir: &Path, out: &Path) -> Result<V
         std::fs::copy(&cert, &told)?;
     } else if std::fs::read(&cert)? != std::fs::read(&told)? {
         let (cert, told) = (cert.display(), told.display());
-        return Err(Failure::invalid(format!("{told} is another CA than {cert}: name another folder, or remove it")));
+        return Err(Failure::invalid(format!(
+            "{told} is a different CA from {cert}; remove it or choose another --out"
+        )));
     }
     let mut made = Vec::new();
     for name in names {
@@ -109,6 +111,6 @@ mod tests {
         let files = TlsConfig { ca: out.join("ca.pem"), cert: out.join("n2.pem"), key: out.join("n2.key") };
         weft_tls::load(&*host.disk(), &files).expect("they fit");
         let refused = ensure(&names, &folder.path().join("other")).expect_err("another CA");
-        assert!(refused.message.contains("is another CA"), "{}", refused.message);
+        assert!(refused.message.contains("is a different CA"), "{}", refused.message);
     }
 }

@@ -9,7 +9,7 @@ use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
 use super::args::Cluster as Command;
 use super::failure::Failure;
 use super::grow;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::server::Target;
 
 /// Between two looks while the command waits for health.
@@ -48,8 +48,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             // Asked for in any case: what it has by a failover alone would be taken from it again.
             let epoch = cluster.transfer(shard, &node).await?;
             let object = json!({"shard": shard, "node": node, "epoch": epoch, "changed": !owned});
-            let since = if owned { "owned it already and keeps it" } else { "owns it" };
-            output.say(&object, format_args!("shard {shard}: {node} {since}, since epoch {epoch}"))
+            let since = if owned { "was already the owner" } else { "is now the owner" };
+            output.say(&object, format_args!("shard {shard}: {node} {since} (epoch {epoch})"))
         }
     }
 }
@@ -86,7 +86,7 @@ pub(super) fn conditions(member: &Member) -> String {
         (member.disk_full, "disk full".to_owned()),
         (member.edge, "edge".to_owned()),
         (member.draining, "drained".to_owned()),
-        (waits, format!("waits for {}", member.successor)),
+        (waits, format!("waiting for {}", member.successor)),
     ];
     said.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
 }
@@ -120,7 +120,7 @@ fn members(members: &[Member], output: &mut Output) -> Result<(), Failure> {
             member.version.clone(),
         ]
     });
-    let columns = ["name", "zone", "state", "clients", "links", "voter", "owns", "replicas", "generation", "version"];
+    let columns = ["name", "zone", "state", "clients", "peers", "voter", "owned", "replicas", "generation", "version"];
     output.table(&columns, rows.collect())
 }
 
@@ -142,22 +142,24 @@ fn status(status: &ClusterStatus, output: &mut Output) -> Result<(), Failure> {
         return output.line(status_json(status));
     }
     let leader = if status.registry_leader.is_empty() { "none" } else { &status.registry_leader };
+    let voters = plural(status.registry_voters, "voter");
     let rows = [
         ("healthy", if status.healthy { "yes" } else { "no" }.to_owned()),
         ("members", format!("{} of {} alive", status.members_alive, status.members_total)),
-        ("registry", format!("{} voters, led by {leader}, at index {}", status.registry_voters, status.registry_index)),
+        ("registry", format!("{voters}, led by {leader}, at index {}", status.registry_index)),
         ("shards", format!("{} of {} owned", status.shards_owned, status.shards_total)),
         ("underreplicated", status.shards_underreplicated.to_string()),
         (
-            "bears",
+            "tolerates",
             format!(
-                "the loss of {} more of the registry's voters, and of {} replicas of any shard",
-                status.registry_failures_max, status.shards_failures_max
+                "the loss of {} and {} of any shard",
+                plural(status.registry_failures_max, "registry voter"),
+                plural(status.shards_failures_max, "replica")
             ),
         ),
         ("topics", status.topics.to_string()),
         ("feature level", status.feature_level.to_string()),
-        ("cluster", format!("{:016x}, answered by {}", status.cluster_id, status.node)),
+        ("cluster", format!("{:016x}, reported by {}", status.cluster_id, status.node)),
     ];
     for (name, value) in rows {
         output.line(format_args!("{name:<16} {value}"))?;

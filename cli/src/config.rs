@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::args::{Config as Command, ConfigSource, Start};
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use weft_host::descriptors::raise_limit;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
@@ -16,13 +16,14 @@ use weft_tls::TlsConfig;
 
 const DAY_MS: i64 = 86_400_000;
 /// What is said of a configuration without the node's own certificate.
-const LEFT_TO_FLAGS: &str = "what is configured is right; the node's own certificate is not (tls.ca, tls.cert and tls.key): it is left to \
-                             --ca-cert, --cert and --key of `weft start`, and can be checked with them here";
+const LEFT_TO_FLAGS: &str = "the configuration is valid, but the node certificate was not checked because tls.ca, \
+                             tls.cert and tls.key are not set; pass --ca-cert, --cert and --key to check it";
 
 pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Check(start) => {
             let Examined { config, shares, certified } = look(&start, is_left_to_flags)?;
+            warn_of_deprecated_keys(&config);
             let expired = config.tls_expired(&Production::new(Arc::new(OsDisk)));
             if !expired.is_empty() {
                 return Err(all(&expired));
@@ -36,7 +37,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             let sentence = match certified {
                 Some((name, until_ms)) => {
                     let days = (until_ms - Production::new(Arc::new(OsDisk)).wall().0) / DAY_MS;
-                    format!("the configuration of {name} is right; its certificate is good for {days} days")
+                    format!("the configuration of {name} is valid; its certificate expires in {}", plural(days, "day"))
                 }
                 None => LEFT_TO_FLAGS.to_owned(),
             };
@@ -44,14 +45,21 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
         }
         Command::Show(source) => {
             let config = load(&source, Vec::new())?;
+            warn_of_deprecated_keys(&config);
             let unprintable =
-                |error: &dyn std::error::Error| Failure::failed(format!("print the configuration: {error}"));
+                |error: &dyn std::error::Error| Failure::failed(format!("cannot print the configuration: {error}"));
             if output.json {
                 return output.line(serde_json::to_value(&config).map_err(|error| unprintable(&error))?);
             }
             let text = toml::to_string(&config).map_err(|error| unprintable(&error))?;
             output.line(text.trim_end())
         }
+    }
+}
+
+fn warn_of_deprecated_keys(config: &Config) {
+    for warning in &config.deprecations {
+        eprintln!("weft: warning: {warning}");
     }
 }
 
@@ -115,7 +123,7 @@ fn all(faults: &[impl std::fmt::Display]) -> Failure {
         _ => {
             let numbered = faults.iter().enumerate().map(|(index, fault)| format!("({}) {fault}", index + 1));
             let numbered: Vec<String> = numbered.collect();
-            Failure::invalid(format!("{} faults: {}", faults.len(), numbered.join("; ")))
+            Failure::invalid(format!("{} errors: {}", faults.len(), numbered.join("; ")))
         }
     }
 }
@@ -129,7 +137,7 @@ fn sources(source: &ConfigSource, mut flags: Vec<(String, String, String)>) -> R
     for pair in &source.set {
         let (key, text) = pair
             .split_once('=')
-            .ok_or_else(|| Failure::invalid(format!("--set {pair}: write KEY=VALUE, for example link.mtu=1400")))?;
+            .ok_or_else(|| Failure::invalid(format!("--set {pair}: expected KEY=VALUE, such as link.mtu=1400")))?;
         flags.push(("--set".into(), key.trim().into(), text.trim().into()));
     }
     let file = match &source.config {
@@ -169,7 +177,7 @@ mod tests {
             examine(&start).map(|_| ()).expect_err("files are missing").message
         };
         let told = faults("start");
-        assert!(told.starts_with("4 faults: (1) "), "{told}");
+        assert!(told.starts_with("4 errors: (1) "), "{told}");
         for file in ["ca.pem", "node.pem", "node.key", "none.pem"] {
             assert!(told.contains(file), "{file}: {told}");
         }

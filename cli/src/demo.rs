@@ -26,7 +26,7 @@ pub(crate) async fn serve(instance: &str) -> Result<SocketAddr, Failure> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTORS)
         .build_v1()
-        .map_err(|error| Failure::failed(format!("reflection of the demo: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot set up reflection for the demo service: {error}")))?;
     let (health, checks) = tonic_health::server::health_reporter();
     health.set_service_status(SERVICE, tonic_health::ServingStatus::Serving).await;
     let greeter = GreeterServer::new(Demo { instance: instance.to_owned() });
@@ -57,7 +57,7 @@ impl Greeter for Demo {
     async fn count_down(&self, request: Request<CountDownRequest>) -> Result<Response<Self::CountDownStream>, Status> {
         let from = request.into_inner().from;
         if from > COUNT_MAX {
-            return Err(Status::invalid_argument(format!("from is {from}: use at most {COUNT_MAX}")));
+            return Err(Status::invalid_argument(format!("from is {from}, but the maximum is {COUNT_MAX}")));
         }
         let numbers = (0..=from).rev().map(|number| Ok(CountDownResponse { number }));
         Ok(Response::new(Box::pin(futures::stream::iter(numbers))))

@@ -150,7 +150,7 @@ fn taken_apart(page: &str) -> (Vec<String>, String) {
 }
 
 /// What is typed into a shell, also into one of a pod, if it is a `weft`. A word in capitals, as NODE, stands for a value.
-fn typed(line: &str) -> Option<Vec<String>> {
+pub(super) fn typed(line: &str) -> Option<Vec<String>> {
     let line = line.strip_prefix("$ ").unwrap_or(line);
     let said = line.strip_prefix("weft ").or_else(|| Some(line.split_once(" -- weft ")?.1))?;
     let words = shlex::split(said).unwrap_or_else(|| panic!("a quote is open: {line}"));
@@ -161,12 +161,17 @@ fn typed(line: &str) -> Option<Vec<String>> {
 
 #[test]
 fn the_commands_of_the_manuals_are_understood() {
+    let manuals = manuals();
+    assert!(manuals.iter().any(|(page, _)| page.ends_with("docs/reference/cli.md")), "subdirectories are included");
     let mut count = 0;
-    for (page, text) in manuals() {
+    let mut invalid = Vec::new();
+    for (page, text) in manuals {
         for words in taken_apart(&text).0.iter().filter_map(|line| typed(line)) {
             let words: Vec<&str> = std::iter::once("weft").chain(words.iter().map(String::as_str)).collect();
-            let parsed = Cli::try_parse_from(&words);
-            assert!(parsed.is_ok(), "{}: {words:?}: {}", page.display(), parsed.expect_err("it is none"));
+            // `--help` is reported as an error that is printed to stdout.
+            if let Some(error) = Cli::try_parse_from(&words).err().filter(clap::Error::use_stderr) {
+                invalid.push(format!("{}: {words:?}: {error}", page.display()));
+            }
             count += 1;
         }
         for list in text.lines().filter_map(|line| line.trim().strip_prefix("args: [")?.strip_suffix(']')) {
@@ -176,6 +181,7 @@ fn the_commands_of_the_manuals_are_understood() {
             command(&started.split(' ').collect::<Vec<_>>());
         }
     }
+    assert!(invalid.is_empty(), "{}", invalid.join("\n"));
     assert!(count > 70, "{count} commands");
 }
 
@@ -208,11 +214,13 @@ fn the_commands_that_sentences_name_are_there() {
     assert_eq!(missing("topic create NAME --partitions 8 --namespace blue"), None);
     assert_eq!(missing("topic make orders"), Some("make"));
     assert_eq!(missing("topic create --parts 8"), Some("--parts"));
+    let mut invalid = Vec::new();
     for (page, text) in manuals() {
         let prose = taken_apart(&text).1;
         let named = prose.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("weft "));
         for said in named {
-            assert_eq!(missing(said), None, "{}: `weft {said}`", page.display());
+            invalid.extend(missing(said).map(|word| format!("{}: `weft {said}`: unknown {word}", page.display())));
         }
     }
+    assert!(invalid.is_empty(), "{}", invalid.join("\n"));
 }

@@ -19,6 +19,7 @@ use super::ca;
 use super::demo;
 use super::failure::Failure;
 use super::health::{self, Question};
+use super::output::plural;
 use super::signals::Stops;
 use admin::Admin;
 use tls::PortFiles;
@@ -52,7 +53,7 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     let log = LogConfig { filter: dev.log.clone(), ..LogConfig::default() };
     weft_node::start_log(&log).map_err(Failure::invalid)?;
     let started = Instant::now();
-    eprintln!("starting {} ...", if dev.nodes == 1 { "a node".to_owned() } else { format!("{} nodes", dev.nodes) });
+    eprintln!("starting {} ...", plural(dev.nodes, "node"));
     let folder = Folder::open(dev.dir.clone())?;
     let host: Arc<dyn Host> = Arc::new(Production::serving(folder.disk(), Threads::default())?);
     let ports = dev.tls.then(|| PortFiles::prepare(&folder.path, &*host)).transpose()?;
@@ -83,7 +84,8 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
                 tokio::select! { biased; () = stops.next() => Ok(()), failure = first_end(&mut nodes) => Err(failure) };
             let data = if folder.temporary { "removed" } else { "kept" };
             eprintln!(
-                "\nstopping: calls that are under way end, then the data is {data}; Ctrl-C again does not wait for them"
+                "\nstopping after in-flight calls finish; the data will be {data}. Press Ctrl-C again \
+                 to stop now."
             );
             let leaving = futures::future::join_all(demo.into_iter().map(Registration::close));
             // A kept folder would otherwise remember instances that are gone.
@@ -97,7 +99,7 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     tokio::select! {
         () = ending => {}
         () = stops.next() => {}
-        () = tokio::time::sleep(END_TIMEOUT) => eprintln!("nodes have not ended in {END_TIMEOUT:?}: they are left as they are"),
+        () = tokio::time::sleep(END_TIMEOUT) => eprintln!("weft: the nodes did not stop within {END_TIMEOUT:?}; exiting anyway"),
     }
     outcome
 }
@@ -127,7 +129,7 @@ impl Drop for Folder {
         // A node that was told twice to stop may still add a file while the others go.
         let gone = || std::fs::remove_dir_all(&self.path).is_ok() || !self.path.exists();
         if self.temporary && !(0..REMOVALS_MAX).any(|_| gone()) {
-            eprintln!("weft: {} is left: remove it", self.path.display());
+            eprintln!("weft: could not remove the temporary directory {}; delete it manually", self.path.display());
         }
     }
 }
@@ -144,7 +146,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     let last = u32::from(dev.port) + u32::from(PORT_STEP) * u32::from(dev.nodes);
     if last > u32::from(u16::MAX) {
         return Err(Failure::invalid(format!(
-            "--port {}: there is no room for {} nodes above it",
+            "--port {} is too high for {} nodes; choose a lower port",
             dev.port, dev.nodes
         )));
     }
@@ -152,8 +154,7 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     let kept = (1..=NODES_KEPT_MAX).rev().find(|number| disk.exists(&dir.join(format!("n{number}")))).unwrap_or(0);
     if kept > dev.nodes {
         let dir = dir.display();
-        let message =
-            format!("{dir} holds a cluster of {kept} nodes: start it with --nodes {kept}, or remove the folder");
+        let message = format!("{dir} contains a cluster of {kept} nodes; use --nodes {kept}, or delete the directory");
         return Err(Failure::invalid(message));
     }
     let ports: Vec<u16> = (0..dev.nodes).map(|index| dev.port + PORT_STEP * index).collect();
@@ -210,7 +211,7 @@ fn check_ports(config: &Config, base: u16) -> Result<(), Failure> {
         let taken = std::net::TcpListener::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
         if taken {
             let message = format!("{address} is in use, perhaps by another `weft dev`");
-            return Err(Failure::failed(format!("{message}: choose other ports with --port, which is {base} now")));
+            return Err(Failure::failed(format!("{message}; choose other ports with --port (currently {base})")));
         }
     }
     Ok(())
@@ -219,10 +220,10 @@ fn check_ports(config: &Config, base: u16) -> Result<(), Failure> {
 /// The first node that ends; while all is well none does.
 async fn first_end(nodes: &mut JoinSet<(String, anyhow::Result<()>)>) -> Failure {
     match nodes.join_next().await {
-        Some(Ok((name, Ok(())))) => Failure::failed(format!("node {name} has ended")),
+        Some(Ok((name, Ok(())))) => Failure::failed(format!("node {name} exited unexpectedly")),
         Some(Ok((name, Err(error)))) => Failure::failed(format!("node {name}: {error:#}")),
-        Some(Err(error)) => Failure::failed(format!("a node has ended: {error}")),
-        None => Failure::failed("all nodes have ended"),
+        Some(Err(error)) => Failure::failed(format!("a node exited unexpectedly: {error}")),
+        None => Failure::failed("all nodes exited unexpectedly"),
     }
 }
 
@@ -242,7 +243,7 @@ async fn unready(configs: &[Config]) -> String {
     });
     let found: Vec<String> = futures::future::join_all(asked).await.into_iter().flatten().collect();
     match found.is_empty() {
-        true => "each node says that it is, but they do not see all of the cluster; --log info says more".to_owned(),
+        true => "every node reports ready, but the cluster is not healthy; run with --log info for details".to_owned(),
         false => found.join("; "),
     }
 }
@@ -288,9 +289,9 @@ fn welcome(configs: &[Config], folder: &Folder, (tls, admin): (Option<&PortFiles
         None => ("http", program),
         Some(tls) => ("https", format!("{program} --tls-ca {}", tls.ca.display())),
     };
-    let (count, kept) = (configs.len(), if folder.temporary { "gone when it stops" } else { "kept" });
-    let plural = if count == 1 { "node is" } else { "nodes are" };
-    println!("{count} {plural} up after {:.1} s. Data: {} ({kept})\n", took.as_secs_f64(), folder.path.display());
+    let nodes = plural(configs.len(), "node");
+    let kept = if folder.temporary { "deleted on exit" } else { "kept on exit" };
+    println!("Started {nodes} in {:.1} s. Data directory: {} ({kept})\n", took.as_secs_f64(), folder.path.display());
     for config in configs {
         let node = &config.node;
         let thrift = &config.thrift.listen;
@@ -300,27 +301,29 @@ fn welcome(configs: &[Config], folder: &Folder, (tls, admin): (Option<&PortFiles
         );
     }
     if let Some(config) = configs.first().filter(|config| config.admin.console) {
-        let with = if admin.is_some() { ", where the token below signs you in" } else { "" };
-        println!("\nThe console, in a browser: {scheme}://{}{}{with}", config.node.admin_listen, weft_console::ROOT);
+        let with = if admin.is_some() { " (sign in with the token below)" } else { "" };
+        println!("\nConsole: {scheme}://{}{}{with}", config.node.admin_listen, weft_console::ROOT);
     }
-    println!("\nTry, in another terminal:\n");
+    println!("\nTry these commands in another terminal:\n");
     if let Some(admin) = admin {
         println!("  export WEFT_TOKEN={}", admin.token.text());
     }
     println!("  {program} topic create orders --partitions 8");
     println!("  {program} publish orders --key customer-7 --data 'one espresso'");
     println!("  {program} subscribe orders --from earliest");
-    println!("  {program} call {}/Greet --json '{{\"name\": \"you\"}}'\n", demo::SERVICE);
+    println!("  {program} call {}/Greet --data '{{\"name\": \"you\"}}'\n", demo::SERVICE);
     if let Some(tls) = tls {
         println!(
-            "All of it speaks TLS, with certificates of {0}:\n\n  curl --cacert {0} https://{server}/v1/topics\n",
+            "TLS is enabled. Clients must trust the CA in {0}:\n\n  curl --cacert {0} \
+             https://{server}/v1/topics\n",
             tls.ca.display()
         );
     }
     if admin.is_some() {
         println!(
-            "Nodes want to know who asks. The token above is an administrator's; `weft token create` makes others.\n"
+            "Authentication is enabled. The token above is an administrator token; create others with \
+             `weft token create`.\n"
         );
     }
-    println!("Ctrl-C stops it.");
+    println!("The cluster is running. Ctrl-C stops it.");
 }

@@ -20,16 +20,16 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match ticket.state() {
         TicketState::Waiting => {
             let told = json!({"state": "waiting", "deliver_at_ms": deliver_at_ms});
-            output.say(&told, format_args!("waits until {}", date(deliver_at_ms)))
+            output.say(&told, format_args!("waiting, to be delivered at {}", date(deliver_at_ms)))
         }
         TicketState::Cancelled => output.say(&json!({"state": "cancelled"}), "cancelled"),
         TicketState::Delivered => {
-            let text = format!("delivered, offset {}", offset.unwrap_or_default());
+            let text = format!("delivered at offset {}", offset.unwrap_or_default());
             output.say(&json!({"state": "delivered", "offset": offset}), text)?;
             // Whoever cancels wants to know that it was too late.
             match command {
                 TicketCommand::Cancel { .. } => {
-                    Err(Failure::failed("the event had been delivered: it is not cancelled"))
+                    Err(Failure::failed("the event was already delivered and cannot be cancelled"))
                 }
                 TicketCommand::Show { .. } => Ok(()),
             }

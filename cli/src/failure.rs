@@ -16,7 +16,7 @@ use weft_tls::PkiError;
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// A name of the table in docs/errors.md.
+    /// A name of the table in docs/reference/errors.md.
     pub(crate) code: String,
     /// One line for a person.
     pub(crate) message: String,
@@ -95,13 +95,13 @@ impl Failure {
     /// Nobody's answer: what failed on the way. Only a connection that never came about tells that nothing was sent.
     fn no_answer(status: &Status) -> Failure {
         if has_cause::<tonic::TimeoutExpired>(status) {
-            return Failure::new("DEADLINE", "IF_IDEMPOTENT", "no answer came before the deadline");
+            return Failure::new("DEADLINE", "IF_IDEMPOTENT", "the deadline passed before a response arrived");
         }
         let why = weft_sdk::explain("the node", status);
         if has_cause::<tonic::ConnectError>(status) {
             return Failure::unreachable(why);
         }
-        Failure::lost(format!("the connection was lost before the answer: {why}"))
+        Failure::lost(format!("the connection was lost before a response arrived: {why}"))
     }
 
     /// What a Thrift exception says: one of Weft's own begins with its code.
@@ -117,7 +117,11 @@ impl Failure {
     pub(crate) fn problem(problem: &serde_json::Value) -> Failure {
         let text = |name: &str| problem[name].as_str();
         let retry = text("retry").unwrap_or("IF_IDEMPOTENT");
-        Failure::new(text("code").unwrap_or("INTERNAL"), retry, text("detail").unwrap_or("the node does not say why"))
+        Failure::new(
+            text("code").unwrap_or("INTERNAL"),
+            retry,
+            text("detail").unwrap_or("the node returned an error without details"),
+        )
     }
 
     /// A connection that ended too early; what it was for may have been done.
@@ -143,7 +147,7 @@ impl Failure {
         let failure = Failure::invalid(message.strip_prefix("error: ").unwrap_or(&message));
         match error.kind() {
             ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument => {
-                failure.and(&format!("`{} --help` lists what there is", command_of(&text)))
+                failure.and(&format!("see `{} --help`", command_of(&text)))
             }
             _ => failure,
         }

@@ -74,13 +74,13 @@ fn list(flows: &[(String, GroupFlow)], asked: bool, output: &mut Output) -> Resu
         texts.into_iter().chain(needed).collect()
     };
     let columns =
-        ["topic", "group", "arrive", "consumed", "consumers", "busy", "waiting", "service", "response", "needed"];
+        ["topic", "group", "arrivals", "consumed", "consumers", "busy", "waiting", "service", "response", "needed"];
     output.table(&columns[..columns.len() - usize::from(!asked)], flows.iter().map(row).collect())
 }
 
 fn describe(topic: &str, flow: &GroupFlow, within: Option<Duration>, output: &mut Output) -> Result<(), Failure> {
     let over = time(f64::from(flow.over_ms));
-    output.line(format_args!("{} of topic {topic}, measured over {over}\n", flow.group))?;
+    output.line(format_args!("group {} of topic {topic}, measured over {over}\n", flow.group))?;
     let plain = |name: &str, text: String| vec![name.to_owned(), text];
     let beside = |name: &str, text: String, measured: f64, predicted: Option<f64>, shown: fn(f64) -> String| {
         let off = predicted.map_or_else(String::new, |predicted| off(measured, predicted));
@@ -89,8 +89,8 @@ fn describe(topic: &str, flow: &GroupFlow, within: Option<Duration>, output: &mu
     let of = |value: fn(&FlowPrediction) -> f64| flow.predicted.as_ref().map(value);
     let waiting = flow.waiting as f64;
     let rows = vec![
-        plain("events arrive", format!("{:.1}/s", flow.arrivals_per_s)),
-        plain("are consumed", format!("{:.1}/s", flow.consumed_per_s)),
+        plain("arrival rate", format!("{:.1}/s", flow.arrivals_per_s)),
+        plain("consumption rate", format!("{:.1}/s", flow.consumed_per_s)),
         plain("consumers", flow.consumers.to_string()),
         plain("service time", time(flow.service_ms)),
         plain("utilisation", percent(flow.utilisation)),
@@ -100,19 +100,22 @@ fn describe(topic: &str, flow: &GroupFlow, within: Option<Duration>, output: &mu
         beside("response time", time(flow.response_ms), flow.response_ms, of(|it| it.response_ms), time),
         vec!["response p99".into(), String::new(), of(|it| it.response_p99_ms).map_or_else(String::new, time)],
     ];
-    output.table(&["", "measured", "predicted", "off by"], rows)?;
+    output.table(&["", "measured", "predicted", "difference"], rows)?;
     if flow.utilisation >= 1.0 {
-        output.line("\nmore arrives than these consumers can handle: the lag grows")?;
+        output.line("\nevents arrive faster than the consumers can process them, so the lag is growing")?;
     }
     if let Some(EventsWay { consumed, parked, expired, deliveries, time_ms, .. }) = &flow.way {
         let ends =
             format!("{} consumed, {} parked, {} expired", percent(*consumed), percent(*parked), percent(*expired));
-        output.line(format_args!("\nof all events {ends}; {deliveries:.2} deliveries and {} each", time(*time_ms)))?;
+        output.line(format_args!(
+            "\noutcomes: {ends}; on average {deliveries:.2} deliveries and {} per event",
+            time(*time_ms)
+        ))?;
     }
     match within {
         Some(within) => {
             let within = humantime::format_duration(within);
-            output.line(format_args!("\nconsumers for 99 % of events within {within}: {}", needed(flow)))
+            output.line(format_args!("\nconsumers needed to process 99 % of events within {within}: {}", needed(flow)))
         }
         None => Ok(()),
     }
@@ -121,8 +124,8 @@ fn describe(topic: &str, flow: &GroupFlow, within: Option<Duration>, output: &mu
 fn needed(flow: &GroupFlow) -> String {
     match flow.consumers_needed {
         Some(consumers) => consumers.to_string(),
-        None if flow.service_ms == 0.0 => "not known, nothing is consumed".to_owned(),
-        None => "no number: the service alone takes longer".to_owned(),
+        None if flow.service_ms == 0.0 => "unknown (no events consumed)".to_owned(),
+        None => "not achievable (service time is too long)".to_owned(),
     }
 }
 
@@ -146,9 +149,9 @@ mod tests {
     #[test]
     fn what_is_not_known_is_not_made_up() {
         assert_eq!((off(0.0, 5.0), off(10.0, 5.0)), (String::new(), "-50 %".to_owned()));
-        assert_eq!(needed(&GroupFlow::default()), "not known, nothing is consumed");
+        assert_eq!(needed(&GroupFlow::default()), "unknown (no events consumed)");
         let slow = GroupFlow { service_ms: 9.0, ..GroupFlow::default() };
-        assert_eq!(needed(&slow), "no number: the service alone takes longer");
+        assert_eq!(needed(&slow), "not achievable (service time is too long)");
         assert_eq!([time(12.34), time(61_000.0), percent(0.987)], ["12.3 ms", "61.0 s", "98.7 %"]);
     }
 }

@@ -11,7 +11,7 @@ use weft_sdk::{Cluster, Member, Shard};
 
 use super::args::Upgrade;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 
 /// Between two looks at what moves.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -30,7 +30,7 @@ pub(super) async fn drain(
 ) -> Result<(), Failure> {
     if undo {
         cluster.undrain(node).await?;
-        let text = format_args!("node {node} is not drained any more and takes its share again");
+        let text = format_args!("cancelled the drain of node {node}; it will be assigned replicas again");
         return output.say(&json!({"node": node, "draining": false}), text);
     }
     let warnings = cluster.drain(node).await?;
@@ -38,12 +38,12 @@ pub(super) async fn drain(
         warnings.iter().for_each(|warning| eprintln!("weft: {warning}"));
     }
     if detach {
-        let text = format_args!("node {node} is being drained; `weft cluster members` shows what it still holds");
+        let text = format_args!("draining node {node}; follow the progress with `weft cluster members`");
         return output.say(&json!({"node": node, "draining": true, "drained": false, "warnings": warnings}), text);
     }
     let moved = drained(cluster, node, timeout, output.json).await?;
     let object = json!({"node": node, "draining": true, "drained": true, "moved": moved, "warnings": warnings});
-    output.say(&object, format_args!("node {node} is drained: all that it held ({moved}) is with others"))
+    output.say(&object, format_args!("drained node {node}: moved {} to other nodes", plural(moved, "assignment")))
 }
 
 /// `weft cluster remove`.
@@ -63,8 +63,8 @@ pub(super) async fn remove(
         moved = drained(cluster, node, timeout, output.json).await?;
     }
     cluster.remove(node).await?;
-    let stops = if is_alive { "; it stops" } else { "" };
-    let text = format_args!("node {node} is removed{stops}, and its data folder is refused from now on");
+    let stops = if is_alive { ", which is shutting down" } else { "" };
+    let text = format_args!("removed node {node}{stops}; its data directory can no longer be used");
     output.say(&json!({"node": node, "removed": true, "moved": moved}), text)
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn replace(
     cluster.replace(old, new).await?;
     let moved = drained(cluster, old, timeout, output.json).await?;
     cluster.remove(old).await?;
-    let text = format_args!("node {new} has taken the place of {old}, whose data folder is refused from now on");
+    let text = format_args!("replaced node {old} with {new}; the data directory of {old} can no longer be used");
     output.say(&json!({"node": old, "successor": new, "removed": true, "moved": moved}), text)
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn replace(
 pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Output) -> Result<(), Failure> {
     let leaders = cluster.rebalance().await?;
     if !watch {
-        let text = format_args!("{leaders} shards get another leader");
+        let text = format!("transferring the leadership of {}", plural(leaders, "shard"));
         return output.say(&json!({"leaders_moved": leaders}), text);
     }
     let (mut seen, mut still): (BTreeMap<u32, Shard>, _) = (BTreeMap::new(), Instant::now());
@@ -104,7 +104,7 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         most = most.max(left);
         bar.set_length(most);
         bar.set_position(most - left);
-        bar.set_message(format!("{left} shards still move or change their leader"));
+        bar.set_message(format!("{} still moving or changing leader", plural(left, "shard")));
         bar.suspend(|| {
             for shard in shards {
                 if let Some(before) = seen.get(&shard.shard) {
@@ -119,7 +119,7 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         tokio::time::sleep(LOOK_EVERY).await;
     }
     bar.finish_and_clear();
-    output.say(&json!({"event": "done"}), "nothing moves any more")
+    output.say(&json!({"event": "done"}), "rebalancing is complete")
 }
 
 /// Prints what has changed with a shard.
@@ -128,19 +128,19 @@ fn show(before: &Shard, now: &Shard, output: &mut Output) -> Result<(), Failure>
     if now.moving != before.moving && !now.moving.is_empty() {
         let (go, come): (Vec<_>, Vec<_>) = now.moving.iter().cloned().partition(|node| now.replicas.contains(node));
         let text = match (come.is_empty(), go.is_empty()) {
-            (false, false) => format!("a replica comes to {} and goes from {}", come.join(", "), go.join(", ")),
-            (false, true) => format!("a replica comes to {}", come.join(", ")),
-            _ => format!("a replica goes from {}", go.join(", ")),
+            (false, false) => format!("adding a replica on {}, removing it from {}", come.join(", "), go.join(", ")),
+            (false, true) => format!("adding a replica on {}", come.join(", ")),
+            _ => format!("removing a replica from {}", go.join(", ")),
         };
         let object = json!({"event": "moving", "shard": shard, "come": come, "go": go});
         output.say(&object, format_args!("shard {shard}: {text}"))?;
     } else if now.replicas != before.replicas {
         let object = json!({"event": "moved", "shard": shard, "replicas": now.replicas});
-        output.say(&object, format_args!("shard {shard}: is on {}", now.replicas.join(", ")))?;
+        output.say(&object, format_args!("shard {shard}: replicas are now on {}", now.replicas.join(", ")))?;
     }
     if now.owner != before.owner && !now.owner.is_empty() {
         let object = json!({"event": "leader", "shard": shard, "owner": now.owner, "before": before.owner});
-        output.say(&object, format_args!("shard {shard}: {} leads, after {}", now.owner, before.owner))?;
+        output.say(&object, format_args!("shard {shard}: leader is now {} (was {})", now.owner, before.owner))?;
     }
     Ok(())
 }
@@ -153,8 +153,8 @@ pub(super) async fn upgrade(command: Upgrade, cluster: &Cluster, output: &mut Ou
     if let Upgrade::Finalize = command {
         let now = cluster.finalize_upgrade().await?;
         let text = match now == level {
-            true => format!("the cluster runs at feature level {now}, the highest that its nodes know"),
-            false => format!("the cluster runs at feature level {now} from now on; older versions are refused"),
+            true => format!("the cluster runs at feature level {now}, the highest that its nodes support"),
+            false => format!("the cluster now runs at feature level {now}; older versions can no longer join"),
         };
         return output.say(&json!({"feature_level": now, "before": level}), text);
     }
@@ -168,16 +168,16 @@ pub(super) async fn upgrade(command: Upgrade, cluster: &Cluster, output: &mut Ou
     }
     let rows =
         members.iter().map(|it| vec![it.name.clone(), it.version.clone(), it.feature_level_max.to_string()]).collect();
-    output.table(&["node", "version", "feature level up to"], rows)?;
+    output.table(&["node", "version", "max feature level"], rows)?;
     output.line("")?;
     let newest = members.iter().map(|member| member.feature_level_max).max().unwrap_or(level);
     output.line(match (next > level, newest > next) {
         (true, _) => format!(
-            "the cluster runs at feature level {level}; `weft cluster upgrade finalize` raises it to {next}, and there is no \
-             way back to older versions"
+            "the cluster runs at feature level {level}; `weft cluster upgrade finalize` raises it to \
+             {next}, after which you cannot downgrade"
         ),
         (false, true) => format!("the cluster runs at feature level {level} until all nodes are upgraded"),
-        (false, false) => format!("the cluster runs at feature level {level}, the highest that its nodes know"),
+        (false, false) => format!("the cluster runs at feature level {level}, the highest that its nodes support"),
     })
 }
 
@@ -206,7 +206,7 @@ async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json:
         // Removed by somebody else: all that it held is with others.
         let Some(member) = member(cluster, node).await? else { return Ok(most) };
         if !member.draining && member.successor.is_empty() {
-            return Err(Failure::failed(format!("node {node} is not drained any more: somebody has undone it")));
+            return Err(Failure::failed(format!("the drain of node {node} was cancelled by another client")));
         }
         let left = held(&member);
         most = most.max(left);
@@ -217,8 +217,12 @@ async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json:
         bar.set_length(most);
         bar.set_position(most - left);
         bar.set_message(match member.draining {
-            true => format!("{} replicas and {} instances are left on {node}", member.replicas, member.instances),
-            false => format!("{node} waits for {} to join the cluster", member.successor),
+            true => format!(
+                "{} and {} left on {node}",
+                plural(member.replicas, "replica"),
+                plural(member.instances, "instance")
+            ),
+            false => format!("{node} is waiting for {} to join the cluster", member.successor),
         });
         if left != std::mem::replace(&mut last, left) {
             moved_last = Instant::now();
@@ -226,18 +230,17 @@ async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json:
         if moved_last.elapsed() > STUCK_AFTER && !json {
             let why = match member.draining {
                 true => cluster.status().await?.problems.join("; "),
-                false => format!("{} is not in the cluster yet: start it", member.successor),
+                false => format!("node {} has not joined the cluster yet; start it", member.successor),
             };
             if !why.is_empty() && why != told {
-                bar.suspend(|| eprintln!("weft: waits: {why}"));
+                bar.suspend(|| eprintln!("weft: waiting: {why}"));
                 told = why;
             }
         }
         if timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
             bar.finish_and_clear();
-            let what =
-                format!("node {node} still holds {left} of {most} things that are to move; it goes on: not drained");
-            return Err(Failure::late(&what, timeout.unwrap_or_default()));
+            let late = Failure::late(&format!("node {node} was not drained"), timeout.unwrap_or_default());
+            return Err(late.and(&format!("the drain continues, with {left} of {} left", plural(most, "assignment"))));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

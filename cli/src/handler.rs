@@ -16,13 +16,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler = client.handlers().bind(&bind.topic, &bind.group, &bind.handler, binding).await?;
             let (topic, group) = (&bind.topic, &bind.group);
-            let sentence = format_args!("events of topic {topic} for group {group} are pushed to {}", bind.handler);
+            let sentence = format_args!("pushing events of topic {topic} for group {group} to {}", bind.handler);
             output.say(&handler_json(&handler), sentence)
         }
         Command::Unbind { topic, group } => {
             client.handlers().unbind(&topic, &group).await?;
             let object = json!({"unbound": group, "topic": topic});
-            output.say(&object, format_args!("events of topic {topic} for group {group} are pushed no more"))
+            output.say(&object, format_args!("stopped pushing events of topic {topic} for group {group}"))
         }
         Command::List { topic } => list(&client.handlers().list(topic.as_deref()).await?, output),
     }

@@ -17,14 +17,14 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  weft health                 exit code 0 if the node on this machine serves clients, else 1 and why
-  weft health --live          0 if its process answers at all
-  weft health --wait 60s      waits for it first
+  weft health
+  weft health --live
+  weft health --wait 60s
 
-As the health check of a container:
+As a container health check:
   HEALTHCHECK CMD [\"weft\", \"health\"]")]
 pub(crate) struct Health {
-    /// Where the node's operators connect, as it was given to `weft start`.
+    /// Address of the node's admin port.
     #[arg(
         long,
         value_name = "ADDR",
@@ -33,10 +33,10 @@ pub(crate) struct Health {
         default_value = "127.0.0.1:7403"
     )]
     admin_listen: SocketAddr,
-    /// Ask whether the process answers, not whether it is ready for clients.
+    /// Check liveness (the process responds) instead of readiness.
     #[arg(long)]
     live: bool,
-    /// Wait for so long until it does.
+    /// Wait up to this long for the check to pass, such as 60s. Default: check once.
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s", hide_default_value = true)]
     wait: Duration,
 }
@@ -93,7 +93,10 @@ mod tests {
         let stops = door("HTTP/1.1 503 x\r\ncontent-length: 21\r\n\r\nthe node is stopping\n").await;
         assert_eq!(ask(stops, Question::Ready).await, Err("the node is stopping".to_owned()));
         let other = door("HTTP/1.1 404 x\r\ncontent-length: 2\r\n\r\n{}").await;
-        assert_eq!(ask(other, Question::Ready).await, Err(format!("{other} is no port for operators")));
+        assert_eq!(
+            ask(other, Question::Ready).await,
+            Err(format!("{other} is not a Weft admin port; check --admin-listen"))
+        );
     }
 
     #[tokio::test]

@@ -16,6 +16,7 @@ use weft_sdk::Event;
 use self::quotes::Quotes;
 use super::encode;
 use super::failure::Failure;
+use super::output::plural;
 
 /// Rows handed over at a time.
 const CHUNK_ROWS: usize = 128;
@@ -101,7 +102,7 @@ pub(crate) fn read(source: Source, defaults: Defaults, from: u64) -> Rows {
             chunks.flush()?;
             // One more than there are is where an input that was published whole goes on.
             if from > rows + 1 {
-                Err(whole(Failure::invalid(format!("--from-row {from}: there are only {rows} rows"))))
+                Err(whole(Failure::invalid(format!("--from-row {from}: the input has only {}", plural(rows, "row")))))
             } else {
                 Ok(())
             }
@@ -179,8 +180,8 @@ fn read_csv(path: &Path, key_column: Option<&str>, defaults: &Defaults, chunks: 
     }
     let mut known = BTreeSet::new();
     if let Some(twice) = columns.iter().find(|name| !known.insert(*name)) {
-        let message = format!("{} has two columns `{}`", path.display(), String::from_utf8_lossy(twice));
-        return Err(whole(Failure::invalid(message + ": each needs a name of its own")));
+        let message = format!("{} has two columns named `{}`", path.display(), String::from_utf8_lossy(twice));
+        return Err(whole(Failure::invalid(message + "; column names must be unique")));
     }
     let text =
         |place: usize| std::str::from_utf8(&columns[place]).map_err(|_| not_text(path, "the header", place, None));
@@ -190,7 +191,8 @@ fn read_csv(path: &Path, key_column: Option<&str>, defaults: &Defaults, chunks: 
         None => None,
         Some(wanted) => Some(columns.iter().position(|name| name == wanted.as_bytes()).ok_or_else(|| {
             let known: Vec<String> = columns.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-            let message = format!("{} has no column `{wanted}`; it has {}", path.display(), known.join(", "));
+            let message =
+                format!("{} has no column `{wanted}`; available columns: {}", path.display(), known.join(", "));
             whole(Failure::invalid(message))
         })?),
     };
@@ -209,9 +211,9 @@ fn read_csv(path: &Path, key_column: Option<&str>, defaults: &Defaults, chunks: 
         if row.len() != columns.len() {
             let line = row.position().map_or(0, csv::Position::line);
             let message = format!(
-                "{}: row {number} (line {line}) has {} fields, the header has {}",
+                "{}: row {number} (line {line}) has {}, but the header has {}",
                 path.display(),
-                row.len(),
+                plural(row.len(), "field"),
                 columns.len()
             );
             return Err(Some(Bad { row: Some(number), failure: Failure::invalid(message) }));
@@ -235,7 +237,7 @@ fn read_csv(path: &Path, key_column: Option<&str>, defaults: &Defaults, chunks: 
 
 /// A field that JSON cannot hold as it is.
 fn not_text(path: &Path, at: &str, place: usize, row: Option<u64>) -> Stop {
-    let message = format!("{}: {at}, field {} is not UTF-8: convert the file first", path.display(), place + 1);
+    let message = format!("{}: {at}, field {} is not UTF-8; convert the file to UTF-8", path.display(), place + 1);
     Some(Bad { row, failure: Failure::invalid(message) })
 }
 
@@ -319,7 +321,7 @@ fn parse_line(line: &str, defaults: &Defaults) -> Result<Event, String> {
             "type" => event.r#type = text()?,
             "subject" => event.subject = text()?,
             "datacontenttype" => event.datacontenttype = text()?,
-            "time_ms" => event.time_ms = value.as_i64().ok_or("`time_ms` is not a whole number")?,
+            "time_ms" => event.time_ms = value.as_i64().ok_or("`time_ms` is not an integer")?,
             "headers" => {
                 let headers = value.as_object().ok_or("`headers` is not an object")?;
                 for (name, value) in headers {
@@ -331,7 +333,8 @@ fn parse_line(line: &str, defaults: &Defaults) -> Result<Event, String> {
             "partition" | "offset" | "epoch" | "attempt" => {}
             _ => {
                 return Err(format!(
-                    "`{name}` is unknown: key, data, type, headers, id, source, subject, datacontenttype, time_ms"
+                    "unknown field `{name}`; expected key, data, type, headers, id, source, subject, \
+                     datacontenttype or time_ms"
                 ));
             }
         }
@@ -366,7 +369,7 @@ mod tests {
             ("[1]", "not an object"),
             ("{", "not JSON"),
             (r#"{"key":"k"}"#, "`data` is missing"),
-            (r#"{"data":"","kye":"k"}"#, "`kye` is unknown"),
+            (r#"{"data":"","kye":"k"}"#, "unknown field `kye`"),
             (r#"{"data":"","key":1}"#, "`key` is not a string"),
             (r#"{"data_base64":"*"}"#, "not base64"),
         ] {
@@ -400,7 +403,7 @@ mod tests {
         let bad = bad.unwrap();
         assert_eq!((numbers, bad.row), (vec![1, 2], Some(3)));
         assert!(
-            bad.failure.message.ends_with("row 3 (line 4) has 1 fields, the header has 2"),
+            bad.failure.message.ends_with("row 3 (line 4) has 1 field, but the header has 2"),
             "{}",
             bad.failure.message
         );
@@ -437,9 +440,9 @@ mod tests {
     #[test]
     fn an_input_that_cannot_be_meant_is_refused() {
         for (text, csv, from, why) in [
-            ("a,b\n1,2\n", true, 3, "--from-row 3: there are only 1 rows"),
-            ("{\"data\":1}\n", false, 3, "--from-row 3: there are only 1 rows"),
-            ("a,b,a\n1,2,3\n", true, 1, "two columns `a`"),
+            ("a,b\n1,2\n", true, 3, "--from-row 3: the input has only 1 row"),
+            ("{\"data\":1}\n", false, 3, "--from-row 3: the input has only 1 row"),
+            ("a,b,a\n1,2,3\n", true, 1, "two columns named `a`"),
         ] {
             let (numbers, bad) = all(text, csv, from);
             let bad = bad.expect(why);

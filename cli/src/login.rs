@@ -19,7 +19,7 @@ pub(crate) async fn run(flags: TargetFlags, named: Option<&str>, output: &mut Ou
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         done = login(flags, named, output) => done,
-        _ = interrupt.recv() => Err(Failure::failed("interrupted: no token is kept")),
+        _ = interrupt.recv() => Err(Failure::failed("interrupted; the token was not saved")),
     }
 }
 
@@ -33,14 +33,14 @@ async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> 
     };
     let token = TokenFlags::of(&token);
     let target = Target::new(TargetFlags { token: token.clone(), ..flags }.or(context));
-    let has_role = has_role(&target).await.map_err(|failure| failure.and("the token is not kept"))?;
+    let has_role = has_role(&target).await.map_err(|failure| failure.and("the token was not saved"))?;
     // Others may have written the file while somebody typed.
     let mut contexts = Contexts::open()?;
     let context = contexts.get(&name)?.clone();
     contexts.contexts.insert(name.clone(), TargetFlags { token, ..context });
     contexts.save()?;
-    let more = if has_role { "" } else { ". It has no role yet: `weft grant add` gives one" };
-    let sentence = format!("the cluster takes the token, and the context {name} keeps it{more}");
+    let more = if has_role { "" } else { "; it has no role yet, so grant one with `weft grant add`" };
+    let sentence = format!("verified the token and saved it in context {name}{more}");
     output.say(&json!({"context": name, "has_role": has_role}), sentence)
 }
 
@@ -49,14 +49,16 @@ fn whose(contexts: &Contexts, flags: &TargetFlags, named: Option<&str>) -> Resul
     let found = match named {
         None if !flags.server.is_empty() => {
             return Err(Failure::invalid(
-                "--server or WEFT_SERVER names nodes, but no context: say whose token it is with --context NAME",
+                "--server or WEFT_SERVER is set, so the current context is not used; select a context \
+                 with --context NAME",
             ));
         }
         named => named.or(contexts.current.as_deref()),
     };
     found.map(str::to_owned).ok_or_else(|| {
         Failure::invalid(
-            "no context is chosen to keep the token: `weft context add` makes one, --context NAME names it",
+            "no context is selected; create one with `weft context add`, and select it with --context \
+             NAME",
         )
     })
 }
@@ -85,7 +87,8 @@ async fn ask(context: &str) -> Result<String, Failure> {
     };
     let line = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
     let line = line.map_err(|error| Failure::failed(error.to_string()))?;
-    line.ok_or_else(|| Failure::invalid("no token came: type it, or give it on stdin"))?.map_err(Failure::from)
+    line.ok_or_else(|| Failure::invalid("no token was provided; type it at the prompt or pipe it to stdin"))?
+        .map_err(Failure::from)
 }
 
 /// A terminal that does not show what is typed, for as long as this lives.

@@ -26,6 +26,7 @@ mod group;
 mod grow;
 mod handler;
 mod health;
+mod help;
 mod input;
 mod login;
 mod man;
@@ -65,7 +66,7 @@ use self::output::Output;
 use self::server::Target;
 
 fn main() -> ExitCode {
-    let cli = match command().try_get_matches().and_then(|matches| understood(&matches)) {
+    let cli = match command().try_get_matches().and_then(|matches| parse_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return help_or_usage(&error),
     };
@@ -84,8 +85,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// What the arguments say. A file with a token that they name goes before the variable that holds a token.
-fn understood(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
+/// Builds the parsed command line. `--token-file` on the command line overrides `WEFT_TOKEN`.
+fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
     if is_typed("node_token_file") && !is_typed("node_token") {
@@ -93,8 +94,9 @@ fn understood(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     }
     // An answer about another node than the one that was named would mislead.
     if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {
-        let message = "`weft health` asks one node at its port for operators, and takes neither --server nor --context: name the \
-                       port with --admin-listen, or ask about all nodes with `weft cluster status --check`";
+        let message = "`weft health` checks one node through its admin port and does not accept --server or \
+         --context; set the port with --admin-listen, or check the whole cluster with `weft cluster \
+         status --check`";
         return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
     }
     Ok(cli)
@@ -105,15 +107,24 @@ fn wants_json() -> bool {
     std::env::args_os().any(|argument| argument == "--json")
 }
 
-/// All commands. Those that ask no node do not show `--server` and the flags of TLS in their help; given all the same, these do no
-/// harm, and `understood` refuses those that would mislead.
+/// The complete command tree. Commands that do not connect to a cluster accept the connection flags but hide them in
+/// their help; `parse_matches` rejects those that would mislead.
 fn command() -> clap::Command {
-    let command = without_empty_variables(Cli::command());
+    let command = help::with_command_groups(without_empty_variables(Cli::command()));
     let hidden = |ids: &[&str]| -> Vec<clap::Arg> {
         let found = command.get_arguments().filter(|argument| ids.contains(&argument.get_id().as_str()));
         found.map(|argument| argument.clone().hide(true).required(false)).collect()
     };
-    let all = hidden(&["context", "server", "node_ca", "node_cert", "node_key", "node_token", "node_token_file"]);
+    let all = hidden(&[
+        "context",
+        "server",
+        "node_ca",
+        "node_cert",
+        "node_key",
+        "node_token",
+        "node_token_file",
+        "namespace",
+    ]);
     let server = hidden(&["context", "server"]);
     // Its calls go to the port for Thrift.
     let command = command.mut_subcommand("thrift", |thrift| thrift.args(server));

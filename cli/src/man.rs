@@ -11,6 +11,8 @@ use super::output::Output;
 pub(crate) fn run(dir: &Path, output: &mut Output) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)?;
     clap_mangen::generate_to(super::command(), dir)?;
-    output
-        .say(&json!({"dir": dir}), format_args!("wrote the pages into {}; read one: man -l {0}/weft.1", dir.display()))
+    output.say(
+        &json!({"dir": dir}),
+        format_args!("wrote man pages to {}; view them with: man -l {0}/weft.1", dir.display()),
+    )
 }

@@ -25,7 +25,7 @@ pub(crate) async fn run(command: Namespace, target: &Target, output: &mut Output
             let quota = access.set_quota(quota).await?;
             let said = BOUNDS.iter().zip(bounds(&quota)).map(|(what, bound)| format!("{what} {bound}"));
             let said = said.collect::<Vec<_>>().join(", ");
-            output.say(&object(&quota), format_args!("the namespace {}: {said}", quota.namespace))
+            output.say(&object(&quota), format_args!("quotas of namespace {}: {said}", quota.namespace))
         }
         QuotaCommand::List => {
             let quotas = access.quotas().await?;
@@ -37,7 +37,7 @@ pub(crate) async fn run(command: Namespace, target: &Target, output: &mut Output
         }
         QuotaCommand::Delete { name } => {
             access.set_quota(Quota { namespace: name.clone(), ..Quota::default() }).await?;
-            output.say(&json!({"deleted": name}), format_args!("the namespace {name} has no quota"))
+            output.say(&json!({"deleted": name}), format_args!("removed the quotas of namespace {name}"))
         }
     }
 }
@@ -47,7 +47,7 @@ const BOUNDS: [&str; 5] = ["topics", "publishes", "calls", "connections", "store
 
 /// The bounds, for a person.
 fn bounds(quota: &Quota) -> [String; 5] {
-    let shown = |value: u64, text: String| if value == 0 { "any".to_owned() } else { text };
+    let shown = |value: u64, text: String| if value == 0 { "unlimited".to_owned() } else { text };
     let (topics, bytes, calls) = (quota.topics_max, quota.publish_bytes_per_second, quota.calls_per_second);
     [
         shown(topics.into(), topics.to_string()),

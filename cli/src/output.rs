@@ -15,6 +15,13 @@ pub(super) const QUIET: Duration = Duration::from_millis(20);
 /// How often it is looked whether anybody reads.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
+/// Formats a count with a regular noun: "1 replica", "3 replicas".
+pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let suffix = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
+}
+
 /// Buffered stdout.
 pub(crate) struct Output {
     /// Whether `--json` was given.

@@ -61,7 +61,7 @@ impl Owners {
             return Err(Failure::no_owner(why));
         }
         if first && !super::wants_json() {
-            eprintln!("weft: waits: {why}");
+            eprintln!("weft: waiting: {why}");
         }
         Ok(())
     }
@@ -76,8 +76,8 @@ fn ownerless(described: &TopicDescription, wanted: Option<u32>) -> Option<String
     let name = described.topic.as_ref().map_or("", |topic| &topic.name);
     (!without.is_empty()).then(|| {
         format!(
-            "no owner answers for {name}'s partitions {}: an election is under way, or a majority of their replicas is \
-             down (see `weft cluster members`)",
+            "topic {name} has no reachable owner for partitions {}: a leader election is in progress, \
+             or a majority of the replicas is down (see `weft cluster members`)",
             without.join(", ")
         )
     })
@@ -102,7 +102,11 @@ mod tests {
             partitions: vec![place(0, "n1"), place(1, ""), place(2, ""), place(3, "n1")],
             ..Default::default()
         };
-        assert!(ownerless(&described, None).expect("three have none").contains("t's partitions 1, 2, 3"));
+        assert!(
+            ownerless(&described, None)
+                .expect("three have none")
+                .contains("t has no reachable owner for partitions 1, 2, 3")
+        );
         assert!(ownerless(&described, Some(2)).expect("it has none").contains("partitions 2:"));
         assert_eq!(ownerless(&described, Some(0)), None);
     }

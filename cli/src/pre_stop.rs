@@ -32,11 +32,13 @@ pub(super) async fn run(pod: &str, pause: Duration, target: &Target, output: &mu
     if let Ok(true) = beyond {
         let client = target.patient(LOOK_EVERY)?;
         let removed = leave(&set, pod, &client).await;
-        let text = if removed { "is removed: all that it held is with others" } else { "stays in the cluster" };
+        let text = if removed { "was drained and removed" } else { "remains in the cluster" };
         output.say(&serde_json::json!({"node": pod, "removed": removed}), format_args!("node {pod} {text}"))?;
     }
     sleep_until(balanced).await;
-    beyond.map(drop).map_err(|why| Failure::failed(format!("nobody can say whether {pod} comes back: {why}")))
+    beyond.map(drop).map_err(|why| {
+        Failure::failed(format!("cannot determine whether the StatefulSet will recreate pod {pod}: {why}"))
+    })
 }
 
 /// Drains and removes a node; false if its StatefulSet has a place for it again. Whatever is in the way is waited for: the pod's
@@ -53,7 +55,7 @@ async fn leave(set: &Set, node: &str, client: &Client) -> bool {
         match step(set, node, &cluster).await {
             Ok(true) => return true,
             Ok(false) => {}
-            Err(error) => eprintln!("weft: waits: {error}"),
+            Err(error) => eprintln!("weft: waiting: {error}"),
         }
         sleep(LOOK_EVERY).await;
     }

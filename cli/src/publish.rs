@@ -14,7 +14,7 @@ use super::args::{AckLevel, Compression, Publish};
 use super::encode;
 use super::failure::Failure;
 use super::input::{self, Bad, Defaults, Row, Source};
-use super::output::{Output, QUIET};
+use super::output::{Output, QUIET, plural};
 use super::owners::Owners;
 use super::schedule::date;
 use super::server::Target;
@@ -25,8 +25,13 @@ const RECEIPTS_WAITING_MAX: usize = 65_536;
 const TELL_WAITS_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    // With `--json`, programs parse all of stderr as one error object.
+    if publish.patience.is_some() && !output.json {
+        eprintln!("weft: warning: --patience is deprecated; use --timeout");
+    }
+    let timeout = publish.retry_timeout();
     if publish.key_column.is_some() && publish.csv.is_none() {
-        return Err(Failure::invalid("--key-column goes with --csv"));
+        return Err(Failure::invalid("--key-column requires --csv"));
     }
     let delayed =
         publish.delay.map(|delay| SystemTime::now() + delay).and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -40,12 +45,12 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
     };
     // Files are looked at before the cluster is: a wrong name is told at once.
     let single = single(&publish, &defaults)?;
-    let client = target.connect_within(publish.timeout).await?;
+    let client = target.connect_within(timeout).await?;
     let producer = client.producer(&publish.topic);
     let groups: Vec<&str> = publish.groups.iter().map(String::as_str).collect();
     let producer = match publish.ack {
         AckLevel::Accepted | AckLevel::Committed if !groups.is_empty() => {
-            return Err(Failure::invalid("--groups goes with --ack handled"));
+            return Err(Failure::invalid("--groups requires --ack handled"));
         }
         AckLevel::Accepted => producer.ack(Ack::Accepted),
         AckLevel::Committed => producer.ack(Ack::Committed),
@@ -56,7 +61,7 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         Compression::Lz4 => producer.compression(weft_sdk::Compression::Lz4),
         Compression::Zstd => producer.compression(weft_sdk::Compression::Zstd),
     };
-    let producer = producer.batch_bytes(publish.batch_bytes).timeout(publish.timeout).open().await?;
+    let producer = producer.batch_bytes(publish.batch_bytes).timeout(timeout).open().await?;
     let (json, topic) = (output.json, publish.topic.clone());
     let publishing = async {
         if let Some(event) = single {
@@ -68,7 +73,7 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
             (None, None, Some(path)) => Source::Lines { path, key: publish.key },
             (None, None, None) => {
                 return Err(Failure::invalid(
-                    "nothing to publish: give --data, --file, --csv, --json-lines or --lines",
+                    "nothing to publish; pass --data, --file, --csv, --json-lines or --lines",
                 ));
             }
         };
@@ -78,14 +83,14 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
     tokio::select! {
         biased;
         done = owners.wait(publishing) => done?,
-        () = tell_waits(&producer, publish.timeout, json) => Ok(()),
+        () = tell_waits(&producer, timeout, json) => Ok(()),
     }
 }
 
 /// What `--header NAME=VALUE` says.
 pub(super) fn headers(pairs: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let split = |pair: &String| {
-        let (name, value) = pair.split_once('=').ok_or_else(|| format!("--header {pair}: write NAME=VALUE"))?;
+        let (name, value) = pair.split_once('=').ok_or_else(|| format!("--header {pair}: expected NAME=VALUE"))?;
         Ok((name.to_owned(), value.to_owned()))
     };
     pairs.iter().map(split).collect::<Result<_, String>>().map_err(Failure::invalid)
@@ -110,12 +115,12 @@ fn single(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failu
 fn outcome(handled: &Handled) -> String {
     let Handled { group, reason, result, .. } = handled;
     match handled.outcome() {
-        HandledAs::Acked if !reason.is_empty() => format!("{group} has handled it; {reason}"),
-        HandledAs::Acked if result.is_empty() => format!("{group} has handled it"),
-        HandledAs::Acked => format!("{group} has handled it: {}", encode::show(result)),
-        HandledAs::Parked => format!("{group} has parked it: {reason}"),
-        HandledAs::Expired => format!("{group} has not had it in time"),
-        HandledAs::Deleted | HandledAs::Unspecified => "a group was deleted before it had handled it".to_owned(),
+        HandledAs::Acked if !reason.is_empty() => format!("group {group} handled the event; {reason}"),
+        HandledAs::Acked if result.is_empty() => format!("group {group} handled the event"),
+        HandledAs::Acked => format!("group {group} handled the event: {}", encode::show(result)),
+        HandledAs::Parked => format!("group {group} parked the event: {reason}"),
+        HandledAs::Expired => format!("the event expired before group {group} handled it"),
+        HandledAs::Deleted | HandledAs::Unspecified => "a group was deleted before it handled the event".to_owned(),
     }
 }
 
@@ -128,12 +133,14 @@ async fn one(producer: &Producer, event: Event, waits: bool, output: &mut Output
     let receipt = producer.send(event).await?.await?;
     producer.close().await?;
     if let Some(ticket) = receipt.ticket {
-        let sentence = format!("ticket {}/{ticket}: it is delivered at {}", receipt.partition, date(deliver_at_ms));
+        let sentence =
+            format!("ticket {}/{ticket}: the event will be delivered at {}", receipt.partition, date(deliver_at_ms));
         return output.say(&line(1, &key, &Ok(receipt)), sentence);
     }
     let offset = receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let nodes = receipt.batch.fsynced_nodes.join(", ");
-    let durable = if nodes.is_empty() { "accepted only".to_owned() } else { format!("on the disks of {nodes}") };
+    let durable =
+        if nodes.is_empty() { "accepted but not yet on disk".to_owned() } else { format!("on disk on {nodes}") };
     let mut sentence = format!("partition {} offset {offset} epoch {}, {durable}", receipt.partition, receipt.epoch);
     match receipt.batch.ack() {
         Ack::Handled if receipt.handled.is_empty() => sentence += "; the topic has no group to handle it",
@@ -240,17 +247,20 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
     }
     let (events, seconds) = (published.events, started.elapsed().as_secs_f64());
     if let Some(Bad { row, failure }) = taken.bad {
-        let before = format!("the {events} events before it are published");
+        let before = format!("published {} before the error", plural(events, "event"));
         return Err(match row {
             None => failure.and(&before),
             Some(row) => failure.and(&format!(
-                "{before}: mend it and go on with --from-row {row}, or leave it out with --from-row {}",
+                "{before}; fix the row and resume with --from-row {row}, or skip it with --from-row {}",
                 row + 1
             )),
         });
     }
-    let summary =
-        format!("published {events} events in {seconds:.2} s ({:.0} events/s)", events as f64 / seconds.max(1e-9));
+    let summary = format!(
+        "published {} in {seconds:.2} s ({:.0} events/s)",
+        plural(events, "event"),
+        events as f64 / seconds.max(1e-9)
+    );
     if taken.interrupted {
         return Err(Failure::failed(format!("interrupted: {summary}")));
     }
@@ -260,14 +270,14 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
 /// What became of `count` events, of which some failed.
 fn tally(published: &Published, count: u64) -> String {
     let Published { events, failed, unknown } = published;
-    let mut text = format!("{events} of {count} events are published");
+    let mut text = format!("published {events} of {}", plural(count, "event"));
     if *failed > 0 {
-        text.push_str(&format!(", {failed} are not"));
+        text.push_str(&format!(", {failed} failed"));
     }
     if *unknown > 0 {
-        text.push_str(&format!(", {unknown} may or may not be"));
+        text.push_str(&format!(", {unknown} with an unknown outcome"));
     }
-    text + "; --json tells which"
+    text + "; use --json to see the result of each event"
 }
 
 /// Hands rows to the producer until they end, one is bad, a publish fails, or a person has had enough.
@@ -335,7 +345,7 @@ async fn tell_waits(producer: &Producer, timeout: Duration, json: bool) {
         let code = waits.as_ref().map(weft_sdk::Error::code);
         // A failover is over sooner than this.
         if let Some(error) = waits.filter(|_| code == seen && code != told && !json) {
-            eprintln!("weft: waits, for {timeout:?} at most: {error}");
+            eprintln!("weft: retrying for up to {timeout:?}: {error}");
             told = code;
         }
         seen = code;

@@ -43,7 +43,7 @@ impl Reload {
         match read.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string()))) {
             Ok(config) => self.take(&config),
             Err(failure) => {
-                tracing::error!("SIGHUP: nothing is changed, the configuration is wrong: {}", failure.message)
+                tracing::error!("SIGHUP: the configuration is invalid and was not applied: {}", failure.message)
             }
         }
     }
@@ -60,11 +60,11 @@ impl Reload {
         }
         tracing::info!(
             filter = self.config.log.filter,
-            "SIGHUP: the certificates' files are read again, and log.filter is {}",
-            if live.is_empty() { "as it was" } else { "in force" },
+            "SIGHUP: reloading certificate files; log.filter is {}",
+            if live.is_empty() { "unchanged" } else { "updated" },
         );
         if !waiting.is_empty() {
-            tracing::warn!(keys = waiting.join(", "), "SIGHUP: these keys have changed and need a restart of the node");
+            tracing::warn!(keys = waiting.join(", "), "SIGHUP: these changed keys take effect only after a restart");
         }
     }
 }

@@ -7,6 +7,7 @@ use weft_sdk::{Client, GroupDescription, Retention, Topic};
 
 use super::args::RetentionFlags;
 use super::failure::Failure;
+use super::output::plural;
 
 /// What the flags ask for; what is not named is absent.
 pub(super) fn of(flags: RetentionFlags) -> Retention {
@@ -35,15 +36,15 @@ pub(super) fn text(topic: &Topic) -> String {
     let time = |ms| humantime::format_duration(Duration::from_millis(ms));
     let age = retention.age_ms.map(|ms| format!("after {}", time(ms)));
     let size = retention.partition_bytes;
-    let size = size.map(|bytes| format!("when their partition holds more than {}", bytesize::ByteSize(bytes)));
+    let size = size.map(|bytes| format!("when their partition exceeds {}", bytesize::ByteSize(bytes)));
     let acked = retention.acked().then(|| "once all groups have handled them".to_owned());
-    let newer = "once a newer one has the same key";
+    let newer = "once a newer event has the same key";
     let compacted = retention.compacted().then(|| match retention.compact_after_ms() {
         0 => newer.to_owned(),
         ms => format!("{newer} and they are {} old", time(ms)),
     });
     let limits: Vec<String> = age.into_iter().chain(size).chain(acked).chain(compacted).collect();
-    if limits.is_empty() { "keeps all events".to_owned() } else { format!("lets events go {}", limits.join(", or ")) }
+    if limits.is_empty() { "keeps all events".to_owned() } else { format!("deletes events {}", limits.join(", or ")) }
 }
 
 /// Tells a person which groups may miss events: those that go by age or size do not wait for groups.
@@ -63,8 +64,10 @@ pub(super) async fn warn(client: &Client, topic: &Topic) -> Result<(), Failure> 
 fn warning(group: &GroupDescription) -> Option<String> {
     let waiting: u64 = group.cursors.iter().map(|cursor| cursor.lag).sum();
     let name = &group.name;
-    (waiting > 0)
-        .then(|| format!("{waiting} events wait for group {name}: it misses those that go before it has handled them"))
+    (waiting > 0).then(|| {
+        let waiting = plural(waiting, "unacked event");
+        format!("warning: group {name} has {waiting}; retention by age or size does not wait for consumer groups")
+    })
 }
 
 #[cfg(test)]
@@ -80,13 +83,13 @@ mod tests {
             text(&Topic { retention, ..Topic::default() })
         };
         assert_eq!(text(&Topic::default()), "keeps all events");
-        assert_eq!(told(Some(7 * 86_400_000), None, None), "lets events go after 7days");
+        assert_eq!(told(Some(7 * 86_400_000), None, None), "deletes events after 7days");
         let all = told(Some(3_600_000), Some(10 << 30), Some(true));
-        assert!(all.starts_with("lets events go after 1h, or when their partition holds more than 10"), "{all}");
+        assert!(all.starts_with("deletes events after 1h, or when their partition exceeds 10"), "{all}");
         assert!(all.ends_with(", or once all groups have handled them"), "{all}");
         let newest = Retention { compacted: Some(true), compact_after_ms: Some(60_000), ..Retention::default() };
         let newest = text(&Topic { retention: Some(newest), ..Topic::default() });
-        assert_eq!(newest, "lets events go once a newer one has the same key and they are 1m old");
+        assert_eq!(newest, "deletes events once a newer event has the same key and they are 1m old");
     }
 
     #[test]
@@ -97,6 +100,6 @@ mod tests {
             ..GroupDescription::default()
         };
         assert_eq!(warning(&behind(0)), None);
-        assert!(warning(&behind(7)).is_some_and(|told| told.starts_with("7 events wait for group billing")));
+        assert!(warning(&behind(7)).is_some_and(|told| told.contains("group billing has 7 unacked events")));
     }
 }

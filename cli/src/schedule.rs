@@ -9,7 +9,7 @@ use weft_sdk::{Event, Schedule, ScheduleDescription};
 
 use super::args::{CreateSchedule, Schedule as Command};
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::publish::headers;
 use super::server::Target;
 
@@ -29,11 +29,11 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Describe { name } => describe(&schedules.describe(&name).await?, output),
         Command::Pause { name } => {
             let schedule = schedules.pause(&name, true).await?;
-            output.say(&object(&schedule), format_args!("schedule {name} is paused"))
+            output.say(&object(&schedule), format_args!("paused schedule {name}"))
         }
         Command::Resume { name } => {
             let schedule = schedules.pause(&name, false).await?;
-            output.say(&object(&schedule), format_args!("schedule {name} goes on"))
+            output.say(&object(&schedule), format_args!("resumed schedule {name}"))
         }
         Command::Delete { name } => {
             schedules.delete(&name).await?;
@@ -55,13 +55,13 @@ fn of(create: CreateSchedule) -> Result<Schedule, Failure> {
         }
         (None, Some(every), _) => schedule::When::EveryMs(u64::try_from(every.as_millis()).unwrap_or(u64::MAX)),
         (None, None, Some(at)) => schedule::When::AtMs(at),
-        (None, None, None) => return Err(Failure::invalid("say when: --cron, --every or --at")),
+        (None, None, None) => return Err(Failure::invalid("one of --cron, --every or --at is required")),
     };
     let (catch_up, catch_up_max) = match create.catch_up.as_str() {
         "none" => (CatchUp::None, 0),
         "last" => (CatchUp::Last, 0),
         count => {
-            (CatchUp::All, count.parse().map_err(|_| Failure::invalid("--catch-up: write none, last or a number"))?)
+            (CatchUp::All, count.parse().map_err(|_| Failure::invalid("--catch-up: expected none, last or a number"))?)
         }
     };
     let event = Event {
@@ -86,7 +86,7 @@ fn of(create: CreateSchedule) -> Result<Schedule, Failure> {
 fn past(schedule: &Schedule) -> Option<String> {
     match schedule.when {
         Some(schedule::When::AtMs(at)) if at < schedule.created_ms => {
-            Some(format!("{} is in the past: the schedule fires at once, unless --catch-up is none", date(at)))
+            Some(format!("{} is in the past, so the schedule fires immediately unless --catch-up is none", date(at)))
         }
         _ => None,
     }
@@ -135,7 +135,7 @@ fn object(schedule: &Schedule) -> Value {
 }
 
 fn state(schedule: &Schedule) -> &'static str {
-    if schedule.paused { "paused" } else { "runs" }
+    if schedule.paused { "paused" } else { "active" }
 }
 
 fn list(schedules: &[Schedule], output: &mut Output) -> Result<(), Failure> {
@@ -166,12 +166,12 @@ fn describe(description: &ScheduleDescription, output: &mut Output) -> Result<()
         when(&schedule),
         state(&schedule)
     ))?;
-    let next = next_ms.map_or_else(|| "it does not fire any more".to_owned(), |next| format!("next at {}", date(next)));
-    let next = if schedule.paused { "next when it is resumed".to_owned() } else { next };
+    let next = next_ms.map_or_else(|| "no further runs".to_owned(), |next| format!("next run at {}", date(next)));
+    let next = if schedule.paused { "no runs until resumed".to_owned() } else { next };
     let so_far = match ticks {
-        None => "the owner of its partition does not answer".to_owned(),
-        Some(0) => "it has not fired yet".to_owned(),
-        Some(ticks) => format!("fired {ticks} times, last for {}", date(*last_ms)),
+        None => "the partition's owner is unreachable".to_owned(),
+        Some(0) => "not fired yet".to_owned(),
+        Some(ticks) => format!("fired {}, last for {}", plural(ticks, "time"), date(*last_ms)),
     };
     output.line(format_args!("partition {partition}; {so_far}; {next}"))
 }

@@ -21,20 +21,20 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
     match command {
         Command::Set { topic, schema } => {
             let set = schemas.set(&topic, definition(&schema)?, rule(&schema)).await?;
-            let text = format!("events of {topic} fit version {} of its schema from now on", set.version);
+            let text = format!("topic {topic} now validates events against schema version {}", set.version);
             output.say(&object(&set), text)
         }
         Command::Show { topic, version } => show(&schemas.describe(&topic, version).await?, output),
         Command::List => list(&schemas.list().await?, output),
         Command::Delete { topic } => {
             schemas.delete(&topic).await?;
-            output.say(&json!({"deleted": topic}), format_args!("{topic} has no schema any more"))
+            output.say(&json!({"deleted": topic}), format_args!("deleted the schema of topic {topic}"))
         }
         Command::Check { topic, is_schema: true, file, .. } => {
             let version = schemas.check_next(&topic, definition(&file)?, rule(&file)).await?;
             let text = match version {
-                0 => format!("it can be the first schema of {topic}"),
-                version => format!("it can follow version {version} of the schema of {topic}"),
+                0 => format!("the schema is valid as the first schema of topic {topic}"),
+                version => format!("the schema is compatible with version {version} of topic {topic}"),
             };
             output.say(&json!({"fits": true, "version": version}), text)
         }
@@ -43,8 +43,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let event = Event { data: read(&file.file)?.into(), datacontenttype, ..Event::default() };
             let version = schemas.check(&topic, event).await?;
             let text = match version {
-                0 => format!("{topic} has no schema: it takes any event"),
-                version => format!("it fits version {version} of the schema of {topic}"),
+                0 => format!("topic {topic} has no schema and accepts any event"),
+                version => format!("the data is valid for schema version {version} of topic {topic}"),
             };
             output.say(&json!({"fits": true, "version": version}), text)
         }
@@ -67,12 +67,12 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
         Some("-") => std::io::stdin().read_to_end(&mut bytes).map(drop),
         _ => std::fs::read(file).map(|read| bytes = read),
     };
-    read.map_err(|error| Failure::invalid(format!("read {}: {error}", file.display())))?;
+    read.map_err(|error| Failure::invalid(format!("cannot read {}: {error}", file.display())))?;
     Ok(bytes)
 }
 
 fn read_text(file: &Path) -> Result<String, Failure> {
-    String::from_utf8(read(file)?).map_err(|_| Failure::invalid(format!("{} is no text in UTF-8", file.display())))
+    String::from_utf8(read(file)?).map_err(|_| Failure::invalid(format!("{} is not valid UTF-8", file.display())))
 }
 
 fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
@@ -197,7 +197,9 @@ fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
 
 /// The messages of a protobuf schema's own file, field by field.
 fn outline(schema: &ProtobufSchema) -> Result<String, Failure> {
-    let unreadable = |error: &dyn std::fmt::Display| Failure::failed(format!("the topic's descriptors: {error}"));
+    let unreadable = |error: &dyn std::fmt::Display| {
+        Failure::failed(format!("cannot read the topic's protobuf descriptors: {error}"))
+    };
     let pool = DescriptorPool::decode(&schema.descriptors[..]).map_err(|error| unreadable(&error))?;
     let message = pool.get_message_by_name(&schema.message);
     let file = message.ok_or_else(|| unreadable(&"the message is missing"))?.parent_file();

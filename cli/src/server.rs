@@ -16,6 +16,8 @@ const NAMESPACE: &str = "default";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection for calls is tried at one node.
 const CHANNEL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long refused connections are retried, so that a script can run a command right after it starts a node.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// A question is tried for so long in any case.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A person is told what a command waits for after this.
@@ -63,8 +65,26 @@ impl Target {
         if tells_waits {
             tokio::spawn(tell_waits(client.clone()));
         }
-        client.connected().await?;
+        let mut connected = client.connected().await;
+        let grace = timeout.min(STARTUP_GRACE);
+        let deadline = Instant::now() + grace;
+        if tells_waits && self.is_not_listening(&connected) {
+            eprintln!("weft: waiting up to {grace:?} for a node to accept connections");
+        }
+        while self.is_not_listening(&connected) && Instant::now() < deadline {
+            tokio::time::sleep(LOOK_EVERY).await;
+            connected = client.connected().await;
+        }
+        connected?;
         Ok(client)
+    }
+
+    /// Whether a server refused the TCP connection. Unlike a TLS error, that may resolve by itself.
+    fn is_not_listening(&self, connected: &Result<(), Error>) -> bool {
+        let Err(Error::Unreachable(reason)) = connected else { return false };
+        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let mut addresses = self.servers.iter().map(|server| server.trim_start_matches("https://"));
+        addresses.any(|address| reason.contains(&weft_sdk::explain(address, &refused)))
     }
 
     /// A client of nodes that may not listen yet: its questions wait for them, each at most so long.
@@ -128,7 +148,7 @@ async fn tell_waits(client: Client) {
             continue;
         };
         if since.get_or_insert_with(Instant::now).elapsed() >= TELL_AFTER && why != told {
-            eprintln!("weft: waits: {why}");
+            eprintln!("weft: waiting: {why}");
             told = why;
         }
     }

@@ -1,5 +1,6 @@
 //! `weft service`.
 
+mod idempotent;
 mod register;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +13,12 @@ use weft_sdk::health_check::Kind;
 use weft_sdk::{Balance, HealthCheck, Instance, Service, ServiceDescription, ServiceSettings};
 
 use super::args::{BalanceBy, Service as Command};
-use super::call;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::schedule::date;
 use super::schema;
 use super::server::Target;
 use weft_node::wire::checks::thrift_text;
-
-/// How long a service may take to describe itself.
-const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let Command::Register(register) = &command {
@@ -55,10 +52,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 has_routes(&name)?;
             }
             let changes = !add_idempotent.is_empty() || !remove_idempotent.is_empty();
-            let new: Vec<String> = idempotent.iter().chain(&add_idempotent).cloned().collect();
-            if !force {
-                known_methods(target, &new).await?;
-            }
+            let warnings =
+                if force { Vec::new() } else { idempotent::verify(target, &idempotent, &add_idempotent).await? };
             let methods = if changes {
                 let present = client.services().describe(&name).await?.service.unwrap_or_default().idempotent_methods;
                 Some(changed(present, &add_idempotent, &remove_idempotent)?)
@@ -76,18 +71,23 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let wanted =
                 ServiceSettings { balance, idempotent_methods: methods, call_keys, routes, descriptors, timeout };
             let service = client.services().configure(&name, wanted).await?;
+            for warning in warnings {
+                eprintln!("weft: warning: {warning}");
+            }
             output.say(&service_json(&service), format_args!("configured {name}: {}", settings(&service)))
         }
         Command::Delete { name, force } => {
             let described = client.services().describe(&name).await?;
             let (instances, name) = (described.instances.len(), described.service.unwrap_or_default().name);
+            let counted = plural(instances, "instance");
             if instances > 0 && !force {
-                let message = format!("service {name} has {instances} instances: deregister them, or give --force");
+                let message =
+                    format!("service {name} still has {counted}; use `weft service deregister` first, or pass --force");
                 return Err(Failure::failed(message));
             }
             client.services().delete(&name).await?;
             let object = json!({"deleted": name, "instances": instances});
-            output.say(&object, format_args!("deleted service {name} and {instances} instances"))
+            output.say(&object, format_args!("deleted service {name} and {counted}"))
         }
     }
 }
@@ -97,7 +97,7 @@ fn has_routes(name: &str) -> Result<(), Failure> {
     match name.starts_with(HTTP) {
         true => Ok(()),
         false => Err(Failure::invalid(format!(
-            "--host and --path are for HTTP services, whose names begin with {HTTP}: write {HTTP}{name}"
+            "--host and --path require an HTTP service, whose name starts with {HTTP}; use {HTTP}{name}"
         ))),
     }
 }
@@ -113,7 +113,7 @@ fn routes(hosts: &[String], paths: &[String]) -> Vec<String> {
 fn changed(present: Vec<String>, add: &[String], remove: &[String]) -> Result<Vec<String>, Failure> {
     if let Some(missing) = remove.iter().find(|method| !present.contains(method)) {
         let have = if present.is_empty() { "none".to_owned() } else { present.join(", ") };
-        return Err(Failure::invalid(format!("{missing} is not in the list, which holds: {have}")));
+        return Err(Failure::invalid(format!("{missing} is not marked idempotent; idempotent methods: {have}")));
     }
     let mut methods: Vec<String> = present.into_iter().filter(|method| !remove.contains(method)).collect();
     for method in add {
@@ -122,31 +122,6 @@ fn changed(present: Vec<String>, add: &[String], remove: &[String]) -> Result<Ve
         }
     }
     Ok(methods)
-}
-
-/// Asks the services, by reflection, whether they have these methods: a slip of the pen would protect no call.
-async fn known_methods(target: &Target, methods: &[String]) -> Result<(), Failure> {
-    if methods.is_empty() {
-        return Ok(());
-    }
-    let channel = target.channel().await?;
-    let metadata = call::metadata(&[], &target.namespace)?;
-    for entry in methods {
-        // What is no SERVICE/METHOD is the node's to refuse; SERVICE/* names no method.
-        let Some((service, method)) = entry.split_once('/').filter(|(_, method)| *method != "*") else { continue };
-        // Only gRPC has reflection.
-        if !names::is_grpc(service) {
-            continue;
-        }
-        let asking = call::describe(channel.clone(), service, &metadata);
-        let described = tokio::time::timeout(REFLECTION_TIMEOUT, asking).await;
-        let described =
-            described.unwrap_or_else(|_| Err(Failure::late("its reflection did not answer", REFLECTION_TIMEOUT)));
-        let hint = format!("{entry} is not checked against the service; --force takes it as it is");
-        let described = described.map_err(|failure| failure.and(&hint))?;
-        call::find(&described, method).map_err(|failure| failure.and("--force takes it all the same"))?;
-    }
-    Ok(())
 }
 
 impl From<BalanceBy> for Balance {
@@ -175,7 +150,7 @@ fn balance_name(service: &Service) -> &'static str {
 fn settings(service: &Service) -> String {
     let methods = &service.idempotent_methods;
     let methods = if methods.is_empty() { "none".to_owned() } else { methods.join(", ") };
-    let mut text = format!("{}; may run more than once: {methods}", balance_name(service));
+    let mut text = format!("{}; idempotent methods: {methods}", balance_name(service));
     if !service.call_keys.is_empty() {
         text.push_str(&format!("; keys: {}", service.call_keys.join(", ")));
     }
@@ -183,7 +158,7 @@ fn settings(service: &Service) -> String {
         text.push_str(&format!("; timeout: {:?}", Duration::from_millis(service.timeout_ms.into())));
     }
     if service.name.starts_with(HTTP) {
-        text.push_str(&format!("; takes {}", service.grpc_services.join(", ")));
+        text.push_str(&format!("; routes: {}", service.grpc_services.join(", ")));
     }
     if service.descriptors_bytes > 0 {
         text.push_str(&format!("; descriptors: {} bytes", service.descriptors_bytes));
@@ -269,27 +244,26 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
         description.instances.iter().filter_map(|it| it.thrift.as_ref()).map(thrift_text).collect();
     let speaks = match service.name.starts_with(THRIFT) {
         true => format!("Thrift {}", Vec::from_iter(speaks).join(" and ")),
-        false if service.name.starts_with(HTTP) => format!("HTTP, takes {}", service.grpc_services.join(", ")),
+        false if service.name.starts_with(HTTP) => format!("HTTP, routes: {}", service.grpc_services.join(", ")),
         false => format!("gRPC {}", service.grpc_services.join(", ")),
     };
     output.line(format_args!("{}: {}, {speaks}", service.name, balance_name(&service)))?;
     if !service.idempotent_methods.is_empty() {
-        output.line(format_args!("may run more than once: {}", service.idempotent_methods.join(", ")))?;
+        output.line(format_args!("idempotent methods: {}", service.idempotent_methods.join(", ")))?;
     }
     if !service.call_keys.is_empty() {
-        output.line(format_args!("keys of calls: {}", service.call_keys.join(", ")))?;
+        output.line(format_args!("routing keys: {}", service.call_keys.join(", ")))?;
     }
     if service.timeout_ms > 0 {
         let timeout = Duration::from_millis(service.timeout_ms.into());
-        output.line(format_args!("calls without a deadline may take {timeout:?}"))?;
+        output.line(format_args!("timeout for calls without a deadline: {timeout:?}"))?;
     }
     if service.descriptors_bytes > 0 {
         let bytes = service.descriptors_bytes;
-        output
-            .line(format_args!("registered with its descriptors ({bytes} bytes): its instances need no reflection"))?;
+        output.line(format_args!("descriptors: {bytes} bytes (instances do not need gRPC reflection)"))?;
     }
     if description.instances.is_empty() {
-        return output.line("no instances: weft service register adds one");
+        return output.line("no instances; add one with `weft service register`");
     }
     output.line("")?;
     let row = |instance: &Instance| {
@@ -318,7 +292,7 @@ mod tests {
         let both = changed(of(&["a.B/C", "a.B/D"]), &of(&["a.B/E", "a.B/D"]), &of(&["a.B/C"]));
         assert_eq!(both.expect("it holds what is removed"), of(&["a.B/D", "a.B/E"]));
         let missing = changed(of(&["a.B/C"]), &[], &of(&["a.B/X"])).expect_err("it is not there").message;
-        assert_eq!(missing, "a.B/X is not in the list, which holds: a.B/C");
+        assert_eq!(missing, "a.B/X is not marked idempotent; idempotent methods: a.B/C");
     }
 
     #[test]

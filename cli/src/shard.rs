@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::args::Shard as Command;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use weft_host::Disk;
 use weft_host::disk::OsDisk;
 use weft_storage::{DumpReport, dump};
@@ -17,7 +17,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
     let report = dump(&OsDisk, &dir)?;
     if output.json {
         let object = serde_json::to_value(&report);
-        return output.line(object.map_err(|error| Failure::failed(format!("print the report: {error}")))?);
+        return output.line(object.map_err(|error| Failure::failed(format!("cannot print the report: {error}")))?);
     }
     print(&report, output)
 }
@@ -34,7 +34,8 @@ pub(super) fn hold(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> 
     match OsDisk.lock(&path) {
         Ok(held) => Ok(Some(held)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Failure::failed(format!(
-            "a node runs on {}: stop it first, or dump a copy of the folder",
+            "data directory {} is in use by a running node; stop the node first, or use a copy of the \
+             directory",
             dir.display()
         ))),
         // A copy that may only be read is nobody's to run on.
@@ -44,11 +45,15 @@ pub(super) fn hold(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> 
 
 fn print(report: &DumpReport, output: &mut Output) -> Result<(), Failure> {
     let cluster = report.cluster.as_deref().unwrap_or("none yet");
-    output.line(format_args!("node {}, cluster {cluster}, opened {} times", report.node, report.generation))?;
+    output.line(format_args!(
+        "node {}, cluster {cluster}, opened {}",
+        report.node,
+        plural(report.generation, "time")
+    ))?;
     let (first, last) = report.journal_frames;
     output.line(format_args!(
-        "journal: frames {first} to {last} in {} files of {} together, {} torn; manifest {}",
-        report.journal_files,
+        "journal: frames {first} to {last} in {} ({} in total), {} torn; manifest {}",
+        plural(report.journal_files, "file"),
         bytesize::ByteSize(report.journal_bytes),
         report.journal_torn,
         report.manifest,
@@ -99,7 +104,7 @@ mod tests {
         assert!(hold(folder.path()).is_ok_and(|held| held.is_none()), "a folder without a lock is no node's");
         let node = OsDisk.lock(&folder.path().join("LOCK")).expect("lock");
         let refused = hold(folder.path()).err().expect("it is held");
-        assert!(refused.message.starts_with("a node runs on "), "{}", refused.message);
+        assert!(refused.message.contains("is in use by a running node"), "{}", refused.message);
         drop(node);
         assert!(hold(folder.path()).is_ok_and(|held| held.is_some()));
     }

@@ -26,6 +26,9 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
     let (supervisor, look) = (Supervisor::default(), Arc::new(Notify::new()));
     let reload = Reload { start, config: config.clone(), levels, look: look.clone(), supervisor: supervisor.clone() };
     tokio::spawn(reload.mind(hangups));
+    for warning in &config.deprecations {
+        tracing::warn!("{warning}");
+    }
     if let Some(cut) = shares.cut(&config) {
         tracing::warn!("{cut}");
     }
@@ -34,7 +37,8 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
         let zone = &config.node.zone;
         tracing::warn!(
             zone,
-            "WEFT_NODE__ZONE is empty, as where a machine of Kubernetes has no zone: replicas are not spread over zones"
+            "WEFT_NODE__ZONE is empty (the Kubernetes node may have no zone label), so replicas are \
+             not spread across zones"
         );
     }
     let stop = CancellationToken::new();
@@ -43,11 +47,11 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
         let (stop, supervisor) = (stop.clone(), supervisor.clone());
         async move {
             stops.next().await;
-            tracing::info!("stopping; once more to stop at once");
+            tracing::info!("stopping gracefully; send the signal again to exit immediately");
             supervisor.stopping();
             stop.cancel();
             if tokio::time::timeout(stop_max, stops.next()).await.is_err() {
-                tracing::error!("the stop did not end in {stop_max:?}: the process ends as it is");
+                tracing::error!("graceful shutdown did not finish within {stop_max:?}; exiting");
             }
             std::process::exit(1);
         }

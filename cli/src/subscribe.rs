@@ -85,10 +85,12 @@ fn start(subscribe: &Subscribe) -> Option<StartAt> {
 /// Tells a person why nothing comes: it was asked for from beyond the end.
 fn tell_end(observer: &Observer, offset: u64, partition: Option<u32>) {
     let asked = observer.ended().iter().filter(|(index, _)| partition.is_none_or(|partition| partition == **index));
-    let before: Vec<String> =
-        asked.filter(|(_, end)| **end < offset).map(|(index, end)| format!("{index} at {end}")).collect();
+    let before: Vec<String> = asked
+        .filter(|(_, end)| **end < offset)
+        .map(|(index, end)| format!("partition {index} ends at {end}"))
+        .collect();
     if !before.is_empty() {
-        eprintln!("weft: offset {offset} is not there yet: partitions end before it ({})", before.join(", "));
+        eprintln!("weft: offset {offset} does not exist yet ({})", before.join(", "));
     }
 }
 

@@ -69,7 +69,10 @@ impl Supervisor {
 
     /// The node was told to stop, and drains.
     pub(super) fn stopping(&self) {
-        tell(&[NotifyState::Stopping, NotifyState::Status("stopping: hands over, ends what is under way")]);
+        tell(&[
+            NotifyState::Stopping,
+            NotifyState::Status("stopping: transferring leadership and finishing in-flight requests"),
+        ]);
     }
 }
 
@@ -84,6 +87,6 @@ async fn give_signs(every: Duration) {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "tell the service manager");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }

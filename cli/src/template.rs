@@ -27,15 +27,16 @@ impl std::str::FromStr for Template {
             rest = &rest[letter.len_utf8()..];
             match letter {
                 '{' => {
-                    let (name, after) = rest.split_once('}').ok_or("a `{` has no `}`; a brace itself is `\\{`")?;
+                    let (name, after) =
+                        rest.split_once('}').ok_or("unclosed `{`; add `}`, or use `\\{` for a literal brace")?;
                     let known = FIELDS.into_iter().find(|field| *field == name);
-                    let known =
-                        known.ok_or_else(|| format!("there is no field {{{name}}}; use {}", FIELDS.join(", ")))?;
+                    let known = known
+                        .ok_or_else(|| format!("unknown field {{{name}}}; expected one of {}", FIELDS.join(", ")))?;
                     pieces.extend([Piece::Text(std::mem::take(&mut plain)), Piece::Field(known)]);
                     rest = after;
                 }
                 '\\' => {
-                    let escaped = rest.chars().next().ok_or("it ends with a lone `\\`")?;
+                    let escaped = rest.chars().next().ok_or("the template ends with an unescaped `\\`")?;
                     rest = &rest[escaped.len_utf8()..];
                     plain.push(match escaped {
                         't' => '\t',

@@ -1,6 +1,8 @@
 //! The command line as people type it.
 
 mod chart;
+mod compatibility;
+mod help;
 mod reference;
 
 use clap::{CommandFactory, Parser};
@@ -19,7 +21,7 @@ fn the_commands_are_well_formed() {
 #[test]
 fn health_refuses_a_server_that_it_would_not_ask() {
     let said = |line: &str| {
-        let cli = command().try_get_matches_from(line.split_whitespace()).and_then(|matches| understood(&matches));
+        let cli = command().try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
         cli.err().map(|error| error.to_string())
     };
     for line in ["weft health --server n2:7400", "weft --server n2:7400 health", "weft health --context prod"] {
@@ -33,7 +35,7 @@ fn a_token_file_that_is_named_goes_before_the_variable() {
     let file = |line: &str| {
         // This variable is set wherever tests run.
         let command = Cli::command().mut_arg("node_token", |arg| arg.env("PATH"));
-        let cli = command.try_get_matches_from(line.split_whitespace()).and_then(|matches| understood(&matches));
+        let cli = command.try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
         let cli = cli.unwrap_or_else(|error| panic!("{line}: {error}"));
         cli.target.token.file().map(|file| file.display().to_string())
     };
@@ -201,6 +203,7 @@ fn wrong_commands_are_refused_on_one_line() {
         ("weft publish flights --csv f --key k", "cannot be used with"),
         ("weft publish flights --csv f --content-type text/csv", "cannot be used with"),
         ("weft publish flights --data d --from-row 2", "cannot be used with"),
+        ("weft publish flights --data d --timeout 1s --patience 1s", "cannot be used with"),
         ("weft publish flights --data d --timeout soon", "5s, 500ms or 1m"),
         ("weft publish flights --data d --timeout 18446744073709551615", "100 years"),
         ("weft request prices --data d --timeout soon", "5s, 500ms or 1m"),
@@ -251,6 +254,11 @@ fn a_thrift_service_is_called_with_or_without_its_prefix() {
 fn servers_come_as_lists_or_repeated() {
     let cli = parse("weft --server a:1,b:1 --server c:1 version").unwrap();
     assert_eq!(cli.target.server, ["a:1", "b:1", "c:1"]);
+}
+
+#[test]
+fn only_a_count_of_one_is_singular() {
+    assert_eq!([0, 1, 11].map(|count| output::plural(count, "replica")), ["0 replicas", "1 replica", "11 replicas"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use weft_sdk::{Client, ErrorCode, Retention, StartAt, Topic, TopicDescription};
 use super::args::Topic as Command;
 use super::encode;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::owners::Owners;
 use super::retention;
 use super::server::Target;
@@ -25,25 +25,26 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
                 Err(error) if if_not_exists && error.code() == ErrorCode::TopicExists => {
                     let topic = client.topics().describe(&name).await?.topic.unwrap_or_default();
                     let differs = differs(&topic, partitions, event_bytes_max, dedup_window, kept);
-                    let sentence = format!("topic {name} exists with {} partitions{differs}", topic.partitions);
+                    let sentence =
+                        format!("topic {name} already exists with {}{differs}", plural(topic.partitions, "partition"));
                     return output.say(&topic_json(&topic), sentence);
                 }
                 Err(error) => return Err(error.into()),
             };
-            let sentence = format!("created topic {} with {} partitions", topic.name, topic.partitions);
+            let sentence = format!("created topic {} with {}", topic.name, plural(topic.partitions, "partition"));
             output.say(&topic_json(&topic), sentence)
         }
         Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
             let (mut topic, mut told) = (Topic::default(), Vec::new());
             if let Some(bytes) = event_bytes_max {
                 topic = client.topics().event_bytes_max(&name, bytes).await?;
-                told.push(format!("takes events of up to {}", size(&topic)));
+                told.push(format!("accepts events of up to {}", size(&topic)));
             }
             if let Some(ms) = dedup_window {
                 topic = client.topics().dedup_window(&name, Duration::from_millis(u64::from(ms))).await?;
                 told.push(match topic.dedup_window_ms {
-                    0 => "stores every event, whatever its id".to_owned(),
-                    _ => format!("knows the ids of its events for {}", window(&topic)),
+                    0 => "does not deduplicate events".to_owned(),
+                    _ => format!("deduplicates events by ID for {}", window(&topic)),
                 });
             }
             let kept = retention::of(flags);
@@ -81,21 +82,22 @@ fn window(topic: &Topic) -> humantime::FormattedDuration {
 fn differs(topic: &Topic, partitions: u32, event_bytes_max: u32, dedup_window: u32, retention: Retention) -> String {
     let mut asked = Vec::new();
     if topic.partitions != partitions {
-        asked.push(format!("{partitions} partitions"));
+        asked.push(plural(partitions, "partition"));
     }
     if topic.event_bytes_max != event_bytes_max {
-        asked.push(format!(
-            "events of {event_bytes_max} bytes, where it takes {} (`weft topic configure` raises it)",
-            topic.event_bytes_max
-        ));
+        asked.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
     }
     if topic.dedup_window_ms != dedup_window {
-        asked.push("another window for ids (`weft topic configure` sets it)".to_owned());
+        asked.push("a different deduplication window".to_owned());
     }
     if topic.retention != weft_cluster::retention::changed(None, Some(retention)) {
-        asked.push("another retention (`weft topic configure` sets it)".to_owned());
+        asked.push("different retention settings".to_owned());
     }
-    if asked.is_empty() { String::new() } else { format!("; it is left so, though asked for {}", asked.join(" and ")) }
+    if asked.is_empty() {
+        String::new()
+    } else {
+        format!("; it was not changed, although you requested {}", asked.join(" and "))
+    }
 }
 
 /// Asks a person who sits at a terminal whether a topic may go. Scripts mean what they say.
@@ -109,11 +111,12 @@ async fn agreed(client: &Client, name: &str, output: &Output) -> Result<(), Fail
         .iter()
         .map(|place| place.end_offset.unwrap_or(0).saturating_sub(place.start_offset.unwrap_or(0)))
         .sum();
-    eprint!("delete topic {name} with its {events} events and {} groups? y/N ", description.groups.len());
+    let groups = plural(description.groups.len(), "consumer group");
+    eprint!("delete topic {name} with {} and {groups}? [y/N] ", plural(events, "event"));
     let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
     match answer {
         Ok(Some(Ok(line))) if is_yes(&line) => Ok(()),
-        _ => Err(Failure::failed(format!("topic {name} is not deleted; --yes deletes without asking"))),
+        _ => Err(Failure::failed(format!("topic {name} was not deleted; use --yes to skip the confirmation"))),
     }
 }
 
@@ -136,7 +139,7 @@ fn list(topics: &[Topic], output: &mut Output) -> Result<(), Failure> {
     let row = |topic: &Topic| {
         vec![topic.name.clone(), topic.partitions.to_string(), size(topic).to_string(), topic.pool.clone()]
     };
-    output.table(&["name", "partitions", "event max", "pool"], topics.iter().map(row).collect())
+    output.table(&["name", "partitions", "max event size", "pool"], topics.iter().map(row).collect())
 }
 
 fn observer_json(observer: &Observer) -> Value {
@@ -154,7 +157,7 @@ fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure>
         return output.line(Value::from_iter(observers.iter().map(observer_json)));
     }
     if observers.is_empty() {
-        return output.line("nobody observes the topic");
+        return output.line("the topic has no observers");
     }
     let date = |ms: i64| {
         let since = Duration::from_millis(u64::try_from(ms).unwrap_or(0));
@@ -164,12 +167,12 @@ fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure>
         let GroupMember { id, node, address, principal } = observer.subscriber.clone().unwrap_or_default();
         let (id, since) = match observer.subscriber.is_some() {
             true => (format!("{id:016x}"), date(observer.since_ms)),
-            false => ("away".to_owned(), format!("last seen {}", date(observer.seen_ms))),
+            false => ("disconnected".to_owned(), format!("last seen {}", date(observer.seen_ms))),
         };
         let (name, partitions, behind) = (observer.name.clone(), observer.partitions, observer.behind);
         vec![id, name, address, node, principal, partitions.to_string(), behind.to_string(), since]
     };
-    let columns = ["observer", "name", "address", "at node", "principal", "partitions", "behind", "since"];
+    let columns = ["observer", "name", "address", "node", "principal", "partitions", "behind", "since"];
     output.table(&columns, observers.iter().map(row).collect())
 }
 
@@ -195,8 +198,8 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
             "topic": topic_json(&topic), "partitions": partitions, "groups": groups, "observers": observers,
         }));
     }
-    let (name, partitions, kept) = (&topic.name, topic.partitions, retention::text(&topic));
-    output.line(format_args!("{name}: {partitions} partitions, pool {}; it {kept}\n", topic.pool))?;
+    let (name, partitions, kept) = (&topic.name, plural(topic.partitions, "partition"), retention::text(&topic));
+    output.line(format_args!("{name}: {partitions}, pool {}; {kept}\n", topic.pool))?;
     let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
     let rows = description.partitions.iter().map(|place| {
         let owner = if place.owner.is_empty() { "none" } else { &place.owner };
@@ -215,7 +218,7 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
     output.table(&columns, rows.collect())?;
     let observers = description.observers.iter().filter(|observer| observer.subscriber.is_some()).count();
     if observers > 0 {
-        output.line(format_args!("\nobserved by {observers}: weft topic observers {} lists them", topic.name))?;
+        output.line(format_args!("\n{}; see `weft topic observers {name}`", plural(observers, "observer")))?;
     }
     if description.groups.is_empty() {
         return Ok(());
@@ -225,7 +228,7 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
         .groups
         .iter()
         .map(|group| vec![group.name.clone(), known(super::group::lag(&group.cursors, topic.partitions))]);
-    output.table(&["group", "waiting"], rows.collect())
+    output.table(&["group", "lag"], rows.collect())
 }
 
 /// Prints all that is stored now, one partition after the other.
@@ -236,7 +239,10 @@ async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut 
         None => 0..count,
         Some(partition) if partition < count => partition..partition + 1,
         Some(partition) => {
-            return Err(Failure::invalid(format!("{name} has partitions 0 to {}, not {partition}", count.max(1) - 1)));
+            return Err(Failure::invalid(format!(
+                "topic {name} has no partition {partition}; its partitions are 0 to {}",
+                count.max(1) - 1
+            )));
         }
     };
     for partition in partitions {
@@ -272,13 +278,13 @@ mod tests {
         let topic = Topic { partitions: 4, event_bytes_max: 1 << 20, ..Topic::default() };
         let all = Retention::default();
         assert_eq!(differs(&topic, 4, 1 << 20, 0, all), "");
-        assert!(differs(&topic, 8, 1 << 20, 0, all).ends_with("asked for 8 partitions"));
-        assert!(differs(&topic, 4, 1 << 20, 5, all).contains("another window for ids"));
+        assert!(differs(&topic, 8, 1 << 20, 0, all).ends_with("you requested 8 partitions"));
+        assert!(differs(&topic, 4, 1 << 20, 5, all).contains("a different deduplication window"));
         let week = Retention { age_ms: Some(7 * 86_400_000), ..all };
-        assert!(differs(&topic, 4, 1 << 20, 0, week).contains("another retention"));
+        assert!(differs(&topic, 4, 1 << 20, 0, week).contains("different retention"));
         assert!(
             differs(&topic, 8, 1, 0, Retention::default())
-                .contains("8 partitions and events of 1 bytes, where it takes 1048576")
+                .contains("8 partitions and --event-bytes-max 1 instead of 1048576")
         );
     }
 

@@ -50,13 +50,13 @@ fn tell(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
     }
     if found.decisions.is_empty() {
         output.line(
-            "no decision about it is known: nodes remember the latest ones for as long as they run, and of calls some that \
-             failed and a few others",
+            "no decisions are recorded; nodes keep only recent decisions, until they restart, and \
+             record only a sample of calls",
         )?;
     }
     if !found.silent.is_empty() {
         let silent = found.silent.join(", ");
-        output.line(format_args!("no answer from {silent}: what was decided only there is missing"))?;
+        output.line(format_args!("no response from {silent}; decisions recorded only there are missing"))?;
     }
     Ok(())
 }

@@ -12,8 +12,8 @@ use weft_sdk::Error;
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TokenFlags {
-    /// The token that says who asks, as `weft token create` has printed it. Others on this machine can read arguments: a file or the
-    /// variable is better.
+    /// Authentication token. Other users of this machine can see command-line arguments, so prefer --token-file or the
+    /// environment variable.
     #[arg(
         id = "node_token",
         long = "token",
@@ -24,7 +24,7 @@ pub(crate) struct TokenFlags {
     )]
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
-    /// A file with the token.
+    /// File that contains the authentication token.
     #[arg(id = "node_token_file", long = "token-file", global = true, value_name = "FILE", env = "WEFT_TOKEN_FILE")]
     #[serde(rename = "token_file", skip_serializing_if = "Option::is_none")]
     file: Option<PathBuf>,
@@ -84,75 +84,81 @@ impl TokenFlags {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Make a token for somebody, and print it. It is shown this once.
+    /// Create a token and print it once.
     #[command(after_help = "Examples:
   weft token create alice --role admin
   weft token create cart-service --group services > /etc/shop/weft.token
   weft token create ci --role deployer --expires 30d")]
     Create {
-        /// Whose it is: a person or a program.
+        /// Name of the user or program that the token identifies (the principal).
         name: String,
-        /// A group that its holder is in. Repeat it for several.
+        /// User group that the principal belongs to. Roles granted to group:NAME apply to it. Repeatable.
         #[arg(long = "group", value_name = "NAME")]
         groups: Vec<String>,
-        /// A role that its holder is given as well. Repeat it for several.
+        /// Role to grant to the principal. Repeatable.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
-        /// Refuse it after so long, also what was opened with it. Without this it is good until it is revoked.
+        /// Lifetime of the token, such as 30d. Open subscriptions and calls are terminated when it expires. Default:
+        /// valid until revoked.
         #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         expires: Option<Duration>,
     },
-    /// List the tokens: whose they are, when they end, and by what they are revoked.
+    /// List tokens with their IDs, principals and expiry times.
     List,
-    /// Revoke a token. What was opened with it ends within a second.
+    /// Revoke a token.
+    ///
+    /// Subscriptions and calls that use the token are terminated within one second.
     Revoke {
-        /// Its id, which stands in the list and, behind weft_, in the token. Or the whole token.
+        /// Token ID from `weft token list`, or the token itself.
         id: String,
-        /// Also if no administrator has a token then: those that are left have certificates.
+        /// Allow revoking the last administrator token. Use this only if administrators can authenticate with
+        /// certificates.
         #[arg(long)]
         last: bool,
     },
-    /// Print a new token for access.admin_token_file. No node is asked.
+    /// Generate a token for `access.admin_token_file`, without contacting a node.
     #[command(after_help = "Example:\n  (umask 077; weft token generate > /etc/weft/admin.token)")]
     Generate,
 }
 
-/// For how long a token is good.
+/// Parses a token lifetime.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = humantime::parse_duration(text).ok().filter(|ttl| !ttl.is_zero());
     ttl.ok_or_else(|| {
-        "write a number and a unit, for example 30d or 12h; leave it out for a token without an end".to_owned()
+        "expected a duration such as 30d or 12h; omit --expires for a token that never expires".to_owned()
     })
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Role {
-    /// Make a role, or replace what it allows. In patterns * stands for any text.
+    /// Create a role or replace its permissions.
+    ///
+    /// In patterns, * matches any text. Without --topic and --service, the role applies to all topics and services.
     #[command(after_help = "Examples:
   weft role set order-writer --allow publish --topic 'orders*'
   weft role set shop --allow publish,subscribe,call,register --in 'shop-*'
   weft role set operator --allow admin --in '*'")]
     Set {
-        /// Its name.
+        /// Role name.
         name: String,
-        /// What it allows.
+        /// Permissions, separated by commas.
         #[arg(long, value_enum, value_delimiter = ',', required = true)]
         allow: Vec<Permission>,
-        /// In which namespaces; if none is given, in that of --namespace.
+        /// Namespace pattern that the role applies to. Repeatable. Default: the value of --namespace.
         #[arg(long = "in", value_name = "PATTERN")]
         namespaces: Vec<String>,
-        /// With which topics. Without topics and services it is for all of them.
+        /// Topic pattern that the role applies to. Repeatable.
         #[arg(long = "topic", value_name = "PATTERN")]
         topics: Vec<String>,
-        /// With which services, as they are registered.
+        /// Pattern of registered service names that the role applies to. Repeatable.
         #[arg(long = "service", value_name = "PATTERN")]
         services: Vec<String>,
     },
-    /// List the roles, and what they allow.
+    /// List roles and their permissions.
     List,
-    /// Delete a role, and take it from all who have it.
+    /// Delete a role and all its grants.
     Delete {
-        /// Its name.
+        /// Role name.
         name: String,
     },
 }
@@ -162,36 +168,39 @@ pub(crate) enum Role {
 pub(crate) enum Permission {
     /// Publish to topics.
     Publish,
-    /// Observe topics and consume from groups.
+    /// Subscribe to topics, with or without a consumer group.
     Subscribe,
     /// Call services.
     Call,
-    /// Register instances of services.
+    /// Register service instances.
     Register,
-    /// Create, change and delete topics; for all namespaces, topics and services: everything.
+    /// Create, configure and delete topics. If the role covers all namespaces, topics and services, it allows
+    /// everything.
     Admin,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Grant {
-    /// Give a role to somebody.
+    /// Grant a role to a principal or user group.
     #[command(after_help = "Examples:
   weft grant add order-writer alice
   weft grant add shop group:services
   weft grant add visitor anonymous")]
     Add {
-        /// The role.
+        /// Role name.
         role: String,
-        /// Who gets it: the name in a token or a certificate, group:NAME, or anonymous, which is everybody.
+        /// Grantee: the name in a token or client certificate, group:NAME, or `anonymous` for everyone.
         to: String,
     },
-    /// Take a role from somebody. What it alone has allowed ends within a second.
+    /// Revoke a role from a principal or user group.
+    ///
+    /// Subscriptions and calls that depend on the role are terminated within one second.
     Remove {
-        /// The role.
+        /// Role name.
         role: String,
-        /// Who has it.
+        /// Grantee, as shown by `weft grant list`.
         from: String,
     },
-    /// List who has which roles.
+    /// List all grants.
     List,
 }

@@ -2,82 +2,86 @@
 
 use clap::Subcommand;
 
-/// What a place is, for the help of each command.
-const PLACES: &str = "A place is a folder or s3://BUCKET/PREFIX. Keys, region and endpoint of S3 come from the usual variables: \
-AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL. With \
-AWS_EC2_METADATA_DISABLED=false the machine is asked for its keys.";
+/// Explains backup locations in the help of each command.
+const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX. S3 is configured with the environment \
+ variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
+ AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Copy everything that the cluster holds, or some topics, to a folder or an S3 store. What is there already is not written
-    /// again.
-    #[command(after_help = format!("{PLACES}
+    /// Back up the cluster or selected topics.
+    ///
+    /// Backups are incremental: data that is already at the location is not written again.
+    #[command(after_help = format!("{LOCATIONS}
 
 Examples:
   weft backup create --to /backup/weft
   weft backup create --to s3://company-backups/weft
   weft backup create --to /backup/orders --topic orders --topic payments"))]
     Create {
-        /// Where it goes; a folder is made if it is not there.
-        #[arg(long, value_name = "PLACE")]
+        /// Backup location. A directory is created if it does not exist.
+        #[arg(long, value_name = "LOCATION")]
         to: String,
-        /// This topic alone. Repeat it for several; roles, grants and services are left out then.
+        /// Back up only this topic, without roles, grants and services. Repeatable. Default: the whole cluster.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
     },
-    /// List the backups of a place.
-    #[command(after_help = PLACES)]
+    /// List the backups at a location.
+    #[command(after_help = LOCATIONS)]
     List {
-        /// Where they are.
-        #[arg(long, value_name = "PLACE")]
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
         from: String,
     },
-    /// Read everything in the backups of a place, and say what is damaged or missing: the exit code is 1 then.
-    #[command(after_help = PLACES)]
+    /// Check backups for corrupt or missing files.
+    ///
+    /// Reads every file, and exits with status 1 if any is corrupt or missing.
+    #[command(after_help = LOCATIONS)]
     Verify {
-        /// Where they are.
-        #[arg(long, value_name = "PLACE")]
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
         from: String,
-        /// This backup alone.
+        /// Verify only the backup with this ID. Default: all backups.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
     },
-    /// Restore a backup, into a new cluster or under other names. If that broke off, it goes on when it is run again.
-    #[command(after_help = format!("{PLACES}
+    /// Restore a backup into a new cluster or under new topic names.
+    ///
+    /// If a restore is interrupted, run the same command again to resume it.
+    #[command(after_help = format!("{LOCATIONS}
 
 Examples:
   weft backup restore --from /backup/weft
   weft backup restore --from /backup/weft --backup 20261220T020000Z-3f9a
-  weft backup restore --from /backup/weft --topic orders --as orders-of-monday
+  weft backup restore --from /backup/weft --topic orders --as orders-monday
   weft backup restore --from /backup/weft --prefix monday."))]
     Restore {
-        /// Where it is.
-        #[arg(long, value_name = "PLACE")]
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
         from: String,
-        /// Its id; the newest if not given.
+        /// ID of the backup to restore. Default: the newest.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
-        /// This topic alone. Repeat it for several.
+        /// Restore only this topic. Repeatable. Default: everything in the backup.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
-        /// Leave this topic out, for example that of the audit. May be given several times.
+        /// Do not restore this topic, for example the audit topic. Repeatable.
         #[arg(long, value_name = "TOPIC", conflicts_with = "topics")]
         exclude: Vec<String>,
-        /// Another name for that topic. It gets no handlers and no schedules.
+        /// Restore the single --topic under this name, without its handlers and schedules.
         #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with = "prefix")]
         name: Option<String>,
-        /// What the names of topics begin with then, as `monday.`, so that they stand beside those that are there. They get no
-        /// handlers and no schedules.
+        /// Add this prefix, such as `monday.`, to the names of restored topics. Handlers and schedules are not
+        /// restored.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<String>,
-        /// Another namespace for all these topics. They get no handlers and no schedules.
+        /// Restore the topics into this namespace, without their handlers and schedules.
         #[arg(long, value_name = "NAMESPACE")]
         into: Option<String>,
-        /// Put the events behind those that topics hold. Settings and groups stay as they are.
+        /// Append the events to existing topics. Their settings and consumer groups are not changed.
         #[arg(long)]
         append: bool,
-        /// Do not read all events once before anything is changed, as after `weft backup verify`. A damaged one then ends the
-        /// restore half-way.
+        /// Skip verifying the backup before restoring. A corrupt file then stops the restore partway.
         #[arg(long)]
         no_verify: bool,
     },

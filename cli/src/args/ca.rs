@@ -7,92 +7,98 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ca {
-    /// Make a new CA: DIR/ca.pem and DIR/ca.key.
+    /// Create a CA as ca.pem and ca.key.
+    ///
+    /// Any certificate from the cluster CA can join the cluster as a node. Create a separate CA with --for-clients for
+    /// client-facing ports and client certificates.
     #[command(after_help = "Examples:
-  weft ca init --dir ca                           for the cluster's nodes
-  weft ca init --dir clients-ca --for-clients     for the certificates that their ports show to clients (api.tls)
-
-Each certificate of the cluster's CA is a node, so ports for clients need another one.")]
+  weft ca init --dir ca                         # for node certificates
+  weft ca init --dir clients-ca --for-clients   # for client-facing ports (api.tls)")]
     Init {
-        /// The folder.
+        /// Directory to write the CA to.
         #[arg(long, default_value = ".")]
         dir: PathBuf,
-        /// The cluster's name, for people.
+        /// Cluster name to put in the CA certificate. Informational only.
         #[arg(long, default_value = "weft")]
         cluster: String,
-        /// A CA for ports that clients connect to, and for clients: its keys are such as browsers and every gRPC library take.
+        /// Create a CA for client-facing ports and client certificates. It uses P-256 keys, which browsers and all gRPC
+        /// libraries support, instead of Ed25519.
         #[arg(long)]
         for_clients: bool,
     },
-    /// Make a certificate for a node, a port or a client: NAME.pem and NAME.key.
+    /// Issue a certificate as NAME.pem and NAME.key.
     #[command(after_help = "Examples:
   weft ca issue n1 --dir ca --ip 10.0.0.1
   weft ca issue ports --dir clients-ca --dns weft.example.com --dns n1.example.com")]
     Issue {
-        /// The name of the node, the port or the client.
+        /// Name of the node, server or client that the certificate identifies.
         name: String,
-        /// The folder with the CA.
+        /// Directory that contains ca.pem and ca.key.
         #[arg(long, default_value = ".")]
         dir: PathBuf,
-        /// The folder for the certificate and its key; the CA's if not given.
+        /// Output directory for the certificate and key. Default: the value of --dir.
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
-        /// Write over those that are there.
+        /// Overwrite an existing certificate and key.
         #[arg(long)]
         replace: bool,
-        /// An address that it is reached by.
-        #[arg(long = "ip")]
+        /// IP address to include as a subject alternative name. Repeatable.
+        #[arg(long = "ip", value_name = "IP")]
         ips: Vec<IpAddr>,
-        /// A DNS name that it is reached by.
-        #[arg(long = "dns")]
+        /// DNS name to include as a subject alternative name. Repeatable.
+        #[arg(long = "dns", value_name = "NAME")]
         dns: Vec<String>,
-        /// For how many days from now it is good.
+        /// Validity in days from now, 1 to 36,500.
         #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Make what is missing of a CA and of nodes' certificates. What is there stays, so it may run at every start.
+    /// Create the CA and node certificates if they do not exist.
+    ///
+    /// Existing files are kept, so the command is safe to run at every start.
     #[command(after_help = "Example:\n  weft ca ensure n1 n2 n3 --dir ca --out certificates")]
     Ensure {
-        /// The nodes' names, which become their DNS names too.
+        /// Node names. Each is also used as the certificate's DNS name.
         #[arg(required = true)]
         names: Vec<String>,
-        /// The folder with the CA.
+        /// Directory that contains ca.pem and ca.key.
         #[arg(long, default_value = ".")]
         dir: PathBuf,
-        /// The folder for what nodes need: ca.pem, NAME.pem and NAME.key; the CA's if not given.
+        /// Output directory for the files that nodes need: ca.pem, NAME.pem and NAME.key. Default: the value of --dir.
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
-    /// Have a new authority take the place of the old one while all nodes run.
+    /// Rotate the cluster CA without downtime.
     #[command(
         subcommand,
-        after_help = "Three steps. Each says what to copy to the nodes, and how to see that all have it; go on when they do. A step may be repeated.
+        after_help = "Each step prints which files to copy to the nodes and how to verify that they are in use. \
+         Finish a step on all nodes before you start the next. Steps are safe to repeat.
 
-  weft ca rotate begin  --dir ca --out certificates     nodes believe two authorities
-  weft ca rotate renew  --dir ca --out certificates     nodes get certificates of the new one
-  weft ca rotate finish --dir ca --out certificates     nodes believe the new one alone"
+Example:
+  weft ca rotate begin --dir ca --out certificates
+  weft ca rotate renew --dir ca --out certificates
+  weft ca rotate finish --dir ca --out certificates"
     )]
     Rotate(Rotate),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rotate {
-    /// First: make a new authority, and have it believed beside the old one.
+    /// Step 1: create a new CA and trust it alongside the old one.
     Begin {
         #[command(flatten)]
         folders: CaFolders,
     },
-    /// Then, once all nodes believe both: make new certificates, for the same names and addresses.
+    /// Step 2: once all nodes trust both CAs, reissue their certificates from the new CA.
     Renew {
-        /// Whose; if not given, all that are in the folder for certificates.
+        /// Names of the certificates to reissue. Default: all certificates in the output directory.
         names: Vec<String>,
         #[command(flatten)]
         folders: CaFolders,
-        /// For how many days from now they are good.
+        /// Validity in days from now, 1 to 36,500.
         #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Last, once all nodes show new certificates: have the new authority alone believed.
+    /// Step 3: once all nodes use new certificates, stop trusting the old CA.
     Finish {
         #[command(flatten)]
         folders: CaFolders,
@@ -101,10 +107,10 @@ pub(crate) enum Rotate {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CaFolders {
-    /// The folder with the CA.
+    /// Directory that contains ca.pem and ca.key.
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// The folder for what nodes need: ca.pem, NAME.pem and NAME.key; the CA's if not given.
+    /// Output directory for the files that nodes need: ca.pem, NAME.pem and NAME.key. Default: the value of --dir.
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
 }

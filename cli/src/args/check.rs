@@ -9,15 +9,9 @@ use clap::Args;
 use super::{ConfigSource, parse_listen, parse_time};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The exit code is 1 if something is bad. `warn` is what works, but not for ever, or not if something else fails.
-
-Examples:
-  weft check                  on the machine of a node: the cluster, and this machine
-  weft check --json           a list of {\"verdict\", \"about\", \"node\", \"found\", \"mend\"}
-
-Of other machines only that is known which their nodes tell each other: run it on each of them."
-)]
+#[command(after_help = "Examples:
+  weft check
+  weft check --json   # a list of {\"verdict\", \"about\", \"node\", \"found\", \"mend\"}")]
 pub(crate) struct Check {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
@@ -26,15 +20,12 @@ pub(crate) struct Check {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   weft support-bundle --config /etc/weft/weft.toml
-  weft support-bundle --log node.log --out fault.tar.gz
-
-What cannot be had is named in missing.txt. Look into the archive before you give it away: names of topics, services and nodes are
-in it.")]
+  weft support-bundle --log node.log --out bundle.tar.gz")]
 pub(crate) struct SupportBundle {
-    /// The archive; weft-support-TIME.tar.gz if not given.
+    /// Archive to create. Default: weft-support-TIME.tar.gz.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// A log to take the end of; the journal of systemd if none is given.
+    /// Log file whose last 16 MiB are included. Repeatable. Default: the systemd journal of the `weft` unit.
     #[arg(long, value_name = "FILE")]
     pub(crate) log: Vec<PathBuf>,
     #[command(flatten)]
@@ -44,20 +35,14 @@ pub(crate) struct SupportBundle {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Calls are counted by the nodes that clients are connected to: those of --admin-listen are asked.
-
-On a terminal it takes the whole screen: Tab goes to the next table, the arrows scroll, q ends it.
-
-Examples:
+#[command(after_help = "Examples:
   weft top
-  weft top --once --json      one picture for a script"
-)]
+  weft top --once --json")]
 pub(crate) struct Top {
-    /// Print one picture and end.
+    /// Print one sample and exit.
     #[arg(long)]
     pub(crate) once: bool,
-    /// The time between two pictures, over which rates are taken.
+    /// Refresh interval, at least 200ms. Rates are averaged over it.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_time)]
     pub(crate) interval: Duration,
     #[command(flatten)]
@@ -66,7 +51,7 @@ pub(crate) struct Top {
 
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
-    /// Where nodes on this machine listen for operators, as it was given to `weft start`; several with commas.
+    /// Admin port addresses of the nodes on this machine, separated by commas.
     #[arg(
         long,
         value_name = "ADDR",

@@ -9,113 +9,125 @@ use super::parse_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// List the members as the answering node sees them.
+    /// List the nodes and their state, as seen by the node that responds.
     Members,
-    /// Show whether all is well, what is wrong, and how many more failures the cluster bears.
+    /// Show cluster health, problems and remaining fault tolerance.
     #[command(after_help = "Example:\n  weft cluster status --check --wait 60s")]
     Status {
-        /// Exit with code 1 unless all is well.
+        /// Exit with status 1 if the cluster is not healthy.
         #[arg(long)]
         check: bool,
-        /// Wait for so long until all is well; implies --check.
+        /// Wait up to this long for the cluster to become healthy, such as 60s. Implies --check.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         wait: Option<Duration>,
     },
-    /// Move all that a node holds to others: replicas, what it leads, its vote in the registry, the instances whose
-    /// home it is. It goes on serving clients and gets nothing new.
+    /// Move all replicas and responsibilities off a node.
+    ///
+    /// Moves the node's replicas, shard leaderships, registry vote and service instances to other nodes. The node keeps
+    /// serving clients but is assigned nothing new.
+    ///
+    /// Draining continues if this command is interrupted; run it again to resume waiting. `weft cluster remove` drains
+    /// automatically.
     #[command(after_help = "Examples:
   weft cluster drain n4
-  weft cluster drain n4 --undo
-
-It goes on if this command is ended; the same command waits for it again. `weft cluster remove` drains by itself.")]
+  weft cluster drain n4 --undo")]
     Drain {
-        /// The node's name.
+        /// Node name.
         node: String,
-        /// Let it take its share again.
+        /// Cancel the drain, so that the node is assigned replicas again.
         #[arg(long)]
         undo: bool,
-        /// Do not wait until it holds nothing any more.
+        /// Start the drain and return without waiting for it to finish.
         #[arg(long, conflicts_with = "undo")]
         detach: bool,
-        /// Wait at most so long; the exit code is 1 then, and the node is drained all the same.
+        /// Maximum time to wait, such as 10m. On timeout the command exits with status 1 and the drain continues.
+        /// Default: no limit.
         #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["undo", "detach"])]
         timeout: Option<Duration>,
     },
-    /// Take a node out of the cluster for good. One that runs is drained first and stops then; of one that does not, the
-    /// replicas are placed on others at once. Refused where a shard needs it for its last copy or a majority.
+    /// Permanently remove a node from the cluster.
+    ///
+    /// A running node is drained first and then exits. If the node is down, its replicas are rebuilt on other nodes
+    /// immediately. The command fails if a shard would lose its last replica or its quorum.
     Remove {
-        /// The node's name.
+        /// Node name.
         node: String,
-        /// Wait at most so long until it holds nothing any more; it is not removed then.
+        /// Maximum time to wait for the drain, such as 10m. On timeout the node is not removed. Default: no limit.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         timeout: Option<Duration>,
     },
-    /// Have a new node take the place of another, which is removed then. Each replica moves once.
+    /// Replace a node with a new one, moving each replica only once.
+    ///
+    /// You can start the new node before or after this command. If you run the command first, nothing moves until the
+    /// new node joins, and replicas then move only from OLD to NEW.
     #[command(after_help = "Example:
-  weft cluster replace n2 n5      then start n5, or the other way round
-
-Given before NEW joins, nothing moves until it has, and then only from OLD to it.")]
+  weft cluster replace n2 n5")]
     Replace {
-        /// The name of the node that goes.
+        /// Name of the node to remove.
         old: String,
-        /// The name of the node that comes.
+        /// Name of the replacement node.
         new: String,
-        /// Wait at most so long; the old node goes on being drained, and is not removed then.
+        /// Maximum time to wait, such as 10m. On timeout the drain continues and the old node is not removed. Default:
+        /// no limit.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         timeout: Option<Duration>,
     },
-    /// Spread the shards' leaders evenly, also those that were chosen by hand. Replicas are spread by themselves when nodes
-    /// join or go.
+    /// Spread shard leaders evenly across the nodes.
+    ///
+    /// This also undoes `weft cluster transfer`. Replicas are rebalanced automatically when nodes join or leave.
     Rebalance {
-        /// Print what moves, replicas too, until nothing does.
+        /// Print leader and replica moves until none are in progress.
         #[arg(long)]
         watch: bool,
     },
-    /// Show at which feature level the cluster runs, or end an upgrade.
+    /// Show or finalize a rolling upgrade.
     #[command(subcommand)]
     Upgrade(Upgrade),
-    /// List the shards with their owners and replicas.
+    /// List shards with their owners (leaders) and replicas.
     Shards,
-    /// Hand a shard's leadership to a node that has a replica. It stays there, also after a restart of that node, until
-    /// the cluster places replicas anew because nodes join or are gone for good.
+    /// Transfer a shard's leadership to another replica.
+    ///
+    /// The node remains the preferred leader, even after a restart, until replicas are rebalanced because nodes join or
+    /// are removed.
     Transfer {
-        /// The shard's number.
+        /// Shard number.
         shard: u32,
-        /// The node's name.
+        /// Name of a node that has a replica of the shard.
         node: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Upgrade {
-    /// Show each node's version, and the feature level at which the cluster runs.
+    /// Show each node's version and the cluster's feature level.
     Status,
-    /// Let the cluster use all that its nodes know, once all are upgraded. Older versions are refused from then on.
+    /// Raise the feature level after all nodes are upgraded (irreversible).
+    ///
+    /// Nodes that run an older version can no longer join the cluster.
     Finalize,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  weft recover --dir /var/lib/weft                   says what is left, changes nothing
-  weft recover --dir /var/lib/weft --yes             the cluster goes on with this node alone
+#[command(after_help = "Examples with one surviving node:
+  weft recover --dir /var/lib/weft         # print the plan
+  weft recover --dir /var/lib/weft --yes
 
-Where several nodes are left, all of them go on together, each with its folder:
-  weft recover --dir /var/lib/weft --survey n1.json                          on n1; the same on n4
-  weft recover --dir /var/lib/weft --with n1.json --with n4.json --yes       on n1 and on n4, with both files
-
-What is there before is kept in DIR/before-recovery. Nodes that are not named are out for good: their folders are refused, so
-that they can do no harm if they come back. They may join again with empty ones.")]
+Example with the surviving nodes n1 and n4:
+  weft recover --dir /var/lib/weft --survey n1.json                      # on n1
+  weft recover --dir /var/lib/weft --survey n4.json                      # on n4
+  weft recover --dir /var/lib/weft --with n1.json --with n4.json --yes   # on both")]
 pub(crate) struct Recover {
-    /// The data folder of this node, which is stopped.
+    /// Data directory of this node. The node must be stopped.
     #[arg(long)]
     pub(crate) dir: PathBuf,
-    /// Write what this folder still has to a file, for the other nodes; change nothing.
+    /// Write a survey of this node's replicas to a file, for --with. Changes nothing.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["with", "yes"])]
     pub(crate) survey: Option<PathBuf>,
-    /// What a node that goes on still has, this one included.
+    /// Survey file of a surviving node. Pass one for every surviving node, including this one. Default: recover with
+    /// this node alone.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) with: Vec<PathBuf>,
-    /// Do it. Without it is only said what would be.
+    /// Apply the recovery. Without this flag, only print the plan.
     #[arg(long)]
     pub(crate) yes: bool,
 }

@@ -7,59 +7,66 @@ use super::{Since, parse_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
-    /// List the groups of a topic, or of all.
+    /// List consumer groups.
     List {
-        /// The topic; all if not given.
+        /// Topic name. Default: all topics.
         topic: Option<String>,
     },
-    /// Show a group and how many events wait for it on each partition.
+    /// Show a consumer group's settings, lag per partition and members.
     Describe {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
     },
-    /// Create a group before it has a consumer; else its first one does.
+    /// Create a consumer group.
+    ///
+    /// A group is also created automatically, with default settings, by its first consumer.
     #[command(after_help = "Example:\n  weft group create orders billing --start now --max-deliveries 5")]
     Create(Box<CreateGroup>),
-    /// Change how a group's events are given out. What is not named stays as it is.
+    /// Change a consumer group's delivery and retry settings.
+    ///
+    /// Settings that you omit are not changed.
     #[command(after_help = "Example:
   weft group configure orders billing --max-deliveries 5 --backoff 200ms --backoff-max 1m")]
     Configure(Box<ConfigureGroup>),
-    /// Mark events as handled, whoever has them.
-    #[command(after_help = "Example, events 17 to 20 of partition 3:\n  weft group skip orders billing 3/17-20")]
+    /// Mark events as processed, even if they are in flight.
+    #[command(after_help = "Example:
+  weft group skip orders billing 3/17-20   # offsets 17 to 20 of partition 3")]
     Skip {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
-        /// PARTITION/OFFSET or PARTITION/FIRST-LAST.
+        /// Events to skip, as PARTITION/OFFSET or PARTITION/FIRST-LAST.
         #[arg(required = true, value_parser = parse_events)]
         events: Vec<(u32, u64, u64)>,
     },
-    /// Have a group go on from another offset or time. What it has handled from there on comes again.
+    /// Move a consumer group to an offset or time (replay).
+    ///
+    /// Events from that position on are delivered, even if the group has already processed them.
     #[command(after_help = "Examples:
   weft group seek orders billing --to-time 2h
   weft group seek orders billing --to-offset 1042 --partition 3")]
     Seek(SeekGroup),
-    /// Give handled events out once more, to this group only.
+    /// Redeliver processed events to one consumer group.
     Redeliver {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
-        /// PARTITION/OFFSET or PARTITION/FIRST-LAST; at most 10,000 events of a partition.
+        /// Events to redeliver, as PARTITION/OFFSET or PARTITION/FIRST-LAST. At most 10,000 per partition.
         #[arg(required = true, value_parser = parse_events)]
         events: Vec<(u32, u64, u64)>,
     },
-    /// What to do with the events that a group has given up.
+    /// Inspect, retry and drop parked (dead-lettered) events.
     #[command(subcommand)]
     Parked(Parked),
-    /// Delete a group: where it was is forgotten, and its consumers are told to go.
+    /// Delete a consumer group and its offsets, and disconnect its consumers.
     Delete {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
     },
 }
@@ -67,34 +74,35 @@ pub(crate) enum Group {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("to").required(true).args(["to_offset", "to_time", "to_start", "to_end"]))]
 pub(crate) struct SeekGroup {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The group.
+    /// Consumer group name.
     pub(crate) group: String,
-    /// Go on at this offset, or at the next that is held.
+    /// Move to this offset, or to the next stored event if it was deleted.
     #[arg(long, value_name = "OFFSET")]
     pub(crate) to_offset: Option<u64>,
-    /// Go on at what was stored since then: a time ago, as 10m or 2h, or a date, as 2026-03-01T08:00:00Z.
+    /// Move to the first event stored since this time: a duration ago, such as 10m, or a UTC time, such as
+    /// 2026-03-01T08:00:00Z.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since)]
     pub(crate) to_time: Option<Since>,
-    /// Go on at the first event held.
+    /// Move to the oldest stored event.
     #[arg(long)]
     pub(crate) to_start: bool,
-    /// Go on after the last event.
+    /// Move past the newest event.
     #[arg(long)]
     pub(crate) to_end: bool,
-    /// On this partition alone; else on all.
+    /// Move only this partition. Default: all partitions.
     #[arg(long)]
     pub(crate) partition: Option<u32>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateGroup {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// 1 to 128 characters of a-z A-Z 0-9 . _ - ; the first is a letter or digit.
+    /// Consumer group name: 1 to 128 letters, digits, dots, underscores or hyphens, starting with a letter or digit.
     pub(crate) group: String,
-    /// Where it begins, for good.
+    /// Start position of the group.
     #[arg(long, value_enum, default_value = "earliest")]
     pub(crate) start: GroupStart,
     #[command(flatten)]
@@ -104,9 +112,9 @@ pub(crate) struct CreateGroup {
 /// Where a group begins.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum GroupStart {
-    /// At the first event held.
+    /// The oldest stored event.
     Earliest,
-    /// After the last event stored when it is created.
+    /// The first event published after the group is created.
     Now,
 }
 
@@ -116,54 +124,57 @@ pub(crate) enum GroupStart {
     "pause", "resume", "dead_letter_topic", "filter", "accept",
 ]))]
 pub(crate) struct ConfigureGroup {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The group.
+    /// Consumer group name.
     pub(crate) group: String,
     #[command(flatten)]
     pub(crate) settings: GroupFlags,
 }
 
-/// How a group's events are given out.
+/// The delivery settings of a consumer group.
 #[derive(Debug, Args)]
 pub(crate) struct GroupFlags {
-    /// A delivery that is not acked in time has failed: 10ms to 1h.
+    /// Time a consumer has to acknowledge an event before the delivery fails, 10ms to 1h. Default for a new group: 30s.
     #[arg(long, value_name = "TIME", value_parser = parse_ms)]
     pub(crate) ack_deadline: Option<u32>,
-    /// Park an event whose deliveries have failed so often; 0: never.
+    /// Park (dead-letter) an event after this many failed deliveries, up to 10,000. 0 means no limit, the default for a
+    /// new group.
     #[arg(long, value_name = "COUNT")]
     pub(crate) max_deliveries: Option<u32>,
-    /// How long an event waits after its first nack.
+    /// Delay before redelivery after the first nack, 1ms to 1d. Default for a new group: 100ms.
     #[arg(long, value_name = "TIME", value_parser = parse_ms)]
     pub(crate) backoff: Option<u32>,
-    /// The longest such wait.
+    /// Maximum delay before redelivery. Default for a new group: 30s.
     #[arg(long, value_name = "TIME", value_parser = parse_ms)]
     pub(crate) backoff_max: Option<u32>,
-    /// Each failure multiplies the wait by this, 1 to 10.
+    /// Factor by which the redelivery delay grows after each failure, 1 to 10. Default for a new group: 2.
     #[arg(long, value_name = "FACTOR")]
     pub(crate) backoff_factor: Option<u32>,
-    /// The share of each wait that is random, 0 to 1.
-    #[arg(long, value_name = "SHARE")]
+    /// Fraction of the redelivery delay that is randomized, 0 to 1. Default for a new group: 0.5.
+    #[arg(long, value_name = "FRACTION")]
     pub(crate) backoff_jitter: Option<f64>,
-    /// Events of each partition that may be out unacked; 0: as many as consumers take.
+    /// Maximum number of unacknowledged events per partition, up to 10,000. 0, the default for a new group, leaves only
+    /// the consumers' prefetch limits.
     #[arg(long, value_name = "COUNT")]
     pub(crate) max_in_flight: Option<u32>,
-    /// Which events wait for others.
+    /// Delivery order. Default for a new group: keyed.
     #[arg(long, value_enum)]
     pub(crate) order: Option<Order>,
-    /// Give nothing out until --resume.
+    /// Pause delivery until --resume.
     #[arg(long, conflicts_with = "resume")]
     pub(crate) pause: bool,
-    /// Go on after --pause.
+    /// Resume delivery after --pause.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Where parked events go; '': TOPIC.GROUP.parked.
+    /// Topic that receives parked events. '' selects the default, TOPIC.GROUP.parked.
     #[arg(long, value_name = "TOPIC")]
     pub(crate) dead_letter_topic: Option<String>,
-    /// Pass over events that do not match; see weft subscribe --help. '': none.
+    /// Skip events that do not match these conditions (syntax: `weft subscribe --help`). '' removes the filter.
     #[arg(long, value_name = "CONDITIONS")]
     pub(crate) filter: Option<String>,
-    /// The format in which handlers, webhooks and consumers over HTTP get data, as application/json. '': as it was published.
+    /// Convert event data to this media type, such as application/json, for handlers, webhooks and HTTP consumers. ''
+    /// disables conversion, the default for a new group.
     #[arg(long, value_name = "MEDIA_TYPE")]
     pub(crate) accept: Option<String>,
 }
@@ -171,49 +182,49 @@ pub(crate) struct GroupFlags {
 /// Which events of a group wait for others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Order {
-    /// Events of one key are given out one after the other.
+    /// Deliver events with the same key one at a time, in order.
     Keyed,
-    /// No event waits for another.
+    /// Deliver events without ordering.
     None,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Parked {
-    /// List parked events.
+    /// List parked (dead-lettered) events.
     List {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
-        /// Only those that match; see weft subscribe --help.
+        /// List only events that match these conditions (syntax: `weft subscribe --help`).
         #[arg(long, value_name = "CONDITIONS")]
         filter: Option<String>,
     },
     /// Print parked events with their data and headers.
     Show(ParkedEvents),
-    /// Give parked events out to the group once more.
+    /// Redeliver parked events to the consumer group.
     Retry(ParkedEvents),
-    /// Take parked events off the list; they stay in the dead-letter topic.
+    /// Remove events from the parked list. They remain in the dead-letter topic.
     Drop(ParkedEvents),
 }
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).args(["events", "all"]))]
 pub(crate) struct ParkedEvents {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The group.
+    /// Consumer group name.
     pub(crate) group: String,
-    /// PARTITION/OFFSET or PARTITION/FIRST-LAST in the topic, as listed.
+    /// Events as PARTITION/OFFSET or PARTITION/FIRST-LAST, as shown by `weft group parked list`.
     #[arg(value_parser = parse_events)]
     pub(crate) events: Vec<(u32, u64, u64)>,
-    /// All that are listed.
+    /// Select all parked events.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Only those whose reason contains this.
+    /// Select only events whose failure reason contains this text.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
-    /// With --all: only those that match; see weft subscribe --help.
+    /// With --all: select only events that match these conditions (syntax: `weft subscribe --help`).
     #[arg(long, value_name = "CONDITIONS", conflicts_with = "events")]
     pub(crate) filter: Option<String>,
 }
@@ -226,8 +237,10 @@ fn parse_events(text: &str) -> Result<(u32, u64, u64), String> {
         Some((partition.parse().ok()?, first.parse().ok()?, last.parse().ok()?))
     };
     match parse() {
-        Some((_, first, last)) if first > last => Err(format!("{first} comes after {last}")),
+        Some((_, first, last)) if first > last => {
+            Err(format!("the first offset ({first}) is greater than the last ({last})"))
+        }
         Some(events) => Ok(events),
-        None => Err("write PARTITION/OFFSET or PARTITION/FIRST-LAST, for example 3/17 or 3/17-20".into()),
+        None => Err("expected PARTITION/OFFSET or PARTITION/FIRST-LAST, such as 3/17 or 3/17-20".into()),
     }
 }

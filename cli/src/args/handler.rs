@@ -6,49 +6,50 @@ use super::subscribe::parse_start;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Handler {
-    /// Push a group's events to a service or a webhook; a group that is new is created.
+    /// Push a consumer group's events to a service or webhook.
+    ///
+    /// The group is created if it does not exist. A gRPC service must implement weft.v1.EventHandler, and a Thrift
+    /// service EventHandler from weft.thrift. Events wait while the service has no instance.
+    ///
+    /// A webhook must first pass the CloudEvents validation handshake (an OPTIONS request). It then receives each event
+    /// as a POST request and acknowledges it with a 2xx status.
     Bind(Bind),
-    /// Stop pushing a group's events. The group stays where it is.
+    /// Stop pushing a consumer group's events. The group keeps its offsets.
     Unbind {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The group.
+        /// Consumer group name.
         group: String,
     },
-    /// List the handlers of a topic, or of all, and whether they work.
+    /// List handlers (push subscriptions) and their state.
     List {
-        /// The topic; all if not given.
+        /// Topic name. Default: all topics.
         topic: Option<String>,
     },
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
+#[command(after_help = "Examples:
   weft handler bind orders billing shop.Billing/HandleBatch
-
   weft handler bind orders billing thrift:Billing/handle
-
-  weft handler bind orders billing https://billing.example/events
-
-The service's instances serve weft.v1.EventHandler, beside their own methods; those of a Thrift service EventHandler of
-weft.thrift. Events wait while there is no instance. A webhook gets each event by POST, as a CloudEvent, and a status of 2xx acks it; it
-is asked first whether it takes them.")]
+  weft handler bind orders billing https://billing.example/events")]
 pub(crate) struct Bind {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The group.
+    /// Consumer group name.
     pub(crate) group: String,
-    /// The service's gRPC name, and Handle (one event at a time) or HandleBatch; thrift:NAME/handle for a Thrift service; or the
-    /// URL of a webhook.
+    /// Destination: SERVICE/Handle (one event per call) or SERVICE/HandleBatch for gRPC, thrift:NAME/handle for Thrift,
+    /// or a webhook URL.
     #[arg(value_name = "SERVICE/METHOD|URL")]
     pub(crate) handler: String,
-    /// Where a group that is new begins.
+    /// Start position if the group is new. Default: earliest.
     #[arg(long, value_name = "earliest|now", value_parser = parse_start)]
     pub(crate) from: Option<weft_sdk::StartAt>,
-    /// Push only events that match; see weft subscribe --help.
-    #[arg(long, value_name = "CONDITIONS", default_value = "")]
+    /// Push only events that match these conditions (syntax: `weft subscribe --help`).
+    #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub(crate) filter: String,
-    /// Send a webhook JSON documents (application/cloudevents+json), not the data with the attributes in headers.
+    /// Webhooks: use CloudEvents structured mode (application/cloudevents+json). Default: binary mode, with the
+    /// attributes in HTTP headers.
     #[arg(long)]
     pub(crate) structured: bool,
 }

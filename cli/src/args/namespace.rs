@@ -5,70 +5,74 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Namespace {
-    /// Say how much the clients of a namespace may take.
+    /// Set, list and delete namespace quotas.
     #[command(subcommand)]
     Quota(Quota),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Set all quotas of a namespace. What is left out has no bound.
+    /// Replace all quotas of a namespace. Omitted quotas are unlimited.
+    ///
+    /// Rate and connection limits apply to the whole cluster and are divided equally among its nodes.
     #[command(
-        after_help = "Rates and connections are of the whole cluster: each node gives its own clients an equal part.
-
-Example:
-  weft namespace quota set shop --topics 100 --publish-bytes 50MB/s --calls 1000/s --connections 500",
+        after_help = "Example:
+  weft namespace quota set shop --topics 100 --publish-bytes 50MB/s --calls 1000/s",
         group = clap::ArgGroup::new("bounds")
             .required(true)
             .multiple(true)
             .args(["topics", "publish_bytes", "calls", "connections", "stored_bytes"])
     )]
     Set {
-        /// The namespace.
+        /// Namespace name.
         name: String,
-        /// Topics that it may have. Those that are there stay.
+        /// Maximum number of topics. Existing topics are kept.
         #[arg(long, value_name = "N", value_parser = parse_count)]
         topics: Option<u32>,
-        /// Bytes of events that are published in a second.
+        /// Maximum publish rate in bytes per second, such as 50MB/s.
         #[arg(long, value_name = "SIZE/s", value_parser = parse_bytes)]
         publish_bytes: Option<u64>,
-        /// Calls of services in a second.
+        /// Maximum number of service calls per second, such as 1000/s.
         #[arg(long, value_name = "N/s", value_parser = parse_rate)]
         calls: Option<u32>,
-        /// Connections of clients that publish, subscribe or call there first. Those that are there stay.
+        /// Maximum number of client connections. A connection counts against the first namespace in which it publishes,
+        /// subscribes or calls. Existing connections are kept.
         #[arg(long, value_name = "N", value_parser = parse_count)]
         connections: Option<u32>,
-        /// Bytes that its topics may hold, of one copy. With more, publishes are refused.
+        /// Maximum size of all topics, counting one replica, such as 10GiB. Above it, publishes are rejected.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         stored_bytes: Option<u64>,
     },
-    /// List the quotas.
+    /// List the quotas of all namespaces.
     List,
-    /// Delete the quotas of a namespace: nothing bounds it any more.
+    /// Remove all quotas of a namespace.
     Delete {
-        /// The namespace.
+        /// Namespace name.
         name: String,
     },
 }
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
-    parse_size(text.trim_end_matches("/s")).map_err(|_| wrong("a size above 0 for each second, for example 50MB/s"))
+    parse_size(text.trim_end_matches("/s")).map_err(|_| invalid_limit("a rate above 0, such as 50MB/s"))
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
     let size = text.parse::<ByteSize>().ok().map(|size| size.as_u64());
-    size.filter(|bytes| *bytes > 0).ok_or_else(|| wrong("a size above 0, for example 10GiB"))
+    size.filter(|bytes| *bytes > 0).ok_or_else(|| invalid_limit("a size above 0, such as 10GiB"))
 }
 
 fn parse_rate(text: &str) -> Result<u32, String> {
-    parse_count(text.trim_end_matches("/s")).map_err(|_| wrong("a number above 0 for each second, for example 1000/s"))
+    parse_count(text.trim_end_matches("/s")).map_err(|_| invalid_limit("a rate above 0, such as 1000/s"))
 }
 
 fn parse_count(text: &str) -> Result<u32, String> {
-    text.parse().ok().filter(|count| *count > 0).ok_or_else(|| wrong("a number above 0"))
+    text.parse().ok().filter(|count| *count > 0).ok_or_else(|| invalid_limit("a number above 0"))
 }
 
-/// Some write 0 to allow all, and some to allow nothing.
-fn wrong(wanted: &str) -> String {
-    format!("write {wanted}; for no bound leave it out, and to allow nothing take roles away (`weft grant`)")
+/// Rejects 0 with both alternatives, because it could mean either unlimited or nothing.
+fn invalid_limit(wanted: &str) -> String {
+    format!(
+        "expected {wanted}; omit the flag for no limit, or revoke roles with `weft grant remove` to deny \
+     access"
+    )
 }

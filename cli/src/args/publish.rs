@@ -11,107 +11,120 @@ use super::schedule::parse_date;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   weft publish orders --key customer-7 --data 'one espresso'
-  weft publish flights --csv flights.csv --key-column tailnum
-  tail -f log.json | weft publish logs --json-lines -
   weft publish orders --data 'one espresso' --ack handled --groups billing,kitchen
+  weft publish flights --csv flights.csv --key-column tailnum
   seq 100 | weft publish numbers --lines -
-  weft publish logs --json-lines log.json --compression lz4
+  tail -f log.json | weft publish logs --json-lines - --compression lz4
 
---csv: each row becomes one event of type csv.row, whose data is a JSON object of strings under the names of the header.
---json-lines: each line is {\"key\": \"…\", \"data\": …, \"type\": \"…\", \"headers\": {…}}; all but data may be left out. Data that
-  is a string is published as it is, all else as the bytes that stand there; key_base64 and data_base64 stand for bytes. Also taken: id, source,
-  subject, datacontenttype, and time_ms (milliseconds since 1970). partition, offset, epoch and attempt are passed over:
-  lines of `weft subscribe --json` may be published as they are.
+Input format of --json-lines:
+  {\"key\": \"…\", \"data\": …, \"type\": \"…\", \"headers\": {…}}
+Only data is required. A string is published without its quotes, and any other JSON value byte for \
+ byte. Use key_base64 and data_base64 for binary values. Optional fields are id, source, subject, \
+ datacontenttype and time_ms (Unix time in milliseconds). The fields partition, offset, epoch and \
+ attempt are ignored, so the output of `weft subscribe --json` can be published again.
 
-With --json, one line per event, in the order of the input:
-  {\"row\":1,\"key\":\"…\",\"partition\":0,\"offset\":0,\"epoch\":1,\"ack\":\"committed\",\"duplicate\":false,\"fsynced_nodes\":[…],\"fsynced_zones\":[…]}
-or, if it failed, {\"row\":1,\"key\":\"…\",\"error\":{\"code\":\"…\",\"message\":\"…\",\"retry\":\"…\"}}.")]
+Output with --json, one line per event in input order:
+  {\"row\":1,\"key\":\"…\",\"partition\":0,\"offset\":0,\"epoch\":1,\"ack\":\"committed\",\"duplicate\":false,
+   \"fsynced_nodes\":[…],\"fsynced_zones\":[…]}
+  {\"row\":2,\"key\":\"…\",\"error\":{\"code\":\"…\",\"message\":\"…\",\"retry\":\"…\"}}")]
 #[command(group = clap::ArgGroup::new("input").required(true).args(["data", "file", "csv", "json_lines", "lines"]))]
 pub(crate) struct Publish {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The key: events of one key are delivered in order.
+    /// Event key. Events with the same key are delivered in order.
     #[arg(long, conflicts_with_all = ["csv", "json_lines"])]
     pub(crate) key: Option<String>,
-    /// The data of one event.
+    /// Publish one event with this text as its data.
     #[arg(long)]
     pub(crate) data: Option<String>,
-    /// A file whose bytes are the data of one event; - is stdin.
+    /// Publish one event with the contents of this file as its data. Use - for stdin.
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
-    /// A CSV file with a header; - is stdin.
-    #[arg(long)]
+    /// Publish one event per row of a CSV file with a header row. The data is a JSON object that maps column names to
+    /// strings. Use - for stdin.
+    #[arg(long, value_name = "FILE")]
     pub(crate) csv: Option<PathBuf>,
-    /// The column that holds the key of each row.
+    /// With --csv: the column that contains the event key.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) key_column: Option<String>,
-    /// A file of JSON lines; - is stdin.
+    /// Publish one event per line of a JSON Lines file (format below). Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) json_lines: Option<PathBuf>,
-    /// A file each of whose lines is the data of one event; - is stdin.
+    /// Publish each non-blank line of a file as one event. Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) lines: Option<PathBuf>,
-    /// The events' type.
+    /// Event type, such as order.placed. Default with --csv: csv.row.
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// What the data is, as application/json: the events' datacontenttype. With --json-lines a line may say another.
+    /// Media type of the data (datacontenttype), such as application/json. A line of --json-lines can override it.
     #[arg(long, value_name = "TYPE", conflicts_with = "csv")]
     pub(crate) content_type: Option<String>,
-    /// A header of every event.
+    /// Header to add to every event. Repeatable.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pub(crate) headers: Vec<String>,
-    /// Deliver the events so much later. The receipt is a ticket: see `weft event ticket`.
+    /// Delay delivery by this long, such as 10m. Prints a ticket, the ID of the delayed event, for `weft event ticket`.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub(crate) delay: Option<Duration>,
-    /// Deliver the events then, as 2035-03-01T08:00:00Z.
+    /// Delay delivery until this UTC time, such as 2035-03-01T08:00:00Z.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) deliver_at: Option<i64>,
-    /// Groups skip the events that are older than this, in whole seconds.
+    /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events. Default: no expiry.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) ttl: Option<Duration>,
-    /// When a publish is answered.
+    /// Acknowledgement level to wait for.
     #[arg(long, value_enum, default_value = "committed")]
     pub(crate) ack: AckLevel,
-    /// With --ack handled: the groups that are waited for; all that the topic has if not given.
+    /// With --ack handled: consumer groups to wait for, separated by commas. Default: all groups of the topic.
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     pub(crate) groups: Vec<String>,
-    /// With --ack handled: how long they are waited for, at most 1h.
+    /// With --ack handled: maximum time to wait for the groups, up to 1h. On timeout the event is reported as
+    /// committed.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_time)]
     pub(crate) handled_timeout: Duration,
-    /// Bytes at which a batch is sent without waiting for more.
+    /// Batch size in bytes at which a batch is sent immediately.
     #[arg(long, default_value_t = 128 << 10, value_name = "BYTES")]
     pub(crate) batch_bytes: usize,
-    /// Compress batches that get smaller by it, on their way and on the disks of the nodes.
+    /// Compression for batches, on the network and on disk. A batch that does not shrink is sent uncompressed.
     #[arg(long, value_enum, default_value = "none")]
     pub(crate) compression: Compression,
-    /// How long an event is tried before it fails.
+    /// Maximum time to retry an event before reporting a failure.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = parse_time)]
     pub(crate) timeout: Duration,
-    /// Begin at this row of --csv (the one after the header is 1) or this line of --json-lines. To go on after a failure:
-    /// one in the input names its row; for others --json says what became of each row.
+    /// Deprecated alias of --timeout.
+    #[arg(long, hide = true, value_name = "TIME", value_parser = parse_time, conflicts_with = "timeout")]
+    pub(crate) patience: Option<Duration>,
+    /// Start at this row of --csv (1 is the row after the header) or this line of --json-lines or --lines. Use it to
+    /// resume after a failure.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["data", "file"])]
     pub(crate) from_row: u64,
 }
 
-/// When a publish is answered.
+impl Publish {
+    /// The value of `--timeout`, or of its deprecated alias.
+    pub(crate) fn retry_timeout(&self) -> Duration {
+        self.patience.unwrap_or(self.timeout)
+    }
+}
+
+/// The acknowledgement level of a publish.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum AckLevel {
-    /// The owner has it in memory; it can be lost.
+    /// In the shard leader's memory. Can be lost if that node fails.
     Accepted,
-    /// It is on the disks of a majority of its replicas.
+    /// Written to disk on a majority of replicas.
     Committed,
-    /// Groups have handled it, too.
+    /// Committed, and processed by the consumer groups.
     Handled,
 }
 
 /// How batches are compressed.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
-    /// Fast; events that are alike take a fraction.
+    /// Fast compression.
     Lz4,
-    /// Smaller than lz4, for more processor time.
+    /// Smaller than lz4, but uses more CPU time.
     Zstd,
 }
 
@@ -119,32 +132,32 @@ pub(crate) enum Compression {
 #[command(after_help = "Example:
   weft request prices --data '{\"sku\": 7}' --timeout 2s
 
-A program replies with Events.Reply, or with Client::reply of the Rust SDK.")]
+Responders reply with the Events.Reply RPC, or with Client::reply in the Rust SDK.")]
 pub(crate) struct Request {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// The event's data.
+    /// Data of the request event.
     #[arg(long)]
     pub(crate) data: String,
-    /// The event's key.
+    /// Key of the request event.
     #[arg(long)]
     pub(crate) key: Option<String>,
-    /// How long replies are waited for, at most 10m.
+    /// Maximum time to wait for replies, up to 10m.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub(crate) timeout: Duration,
-    /// Wait for so many replies, at most 1,000.
+    /// Number of replies to wait for, 1 to 1,000.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) replies: u32,
-    /// How safe the request is before replies are waited for.
+    /// Acknowledgement level of the request event.
     #[arg(long, value_enum, default_value = "accepted")]
     pub(crate) ack: RequestAck,
 }
 
-/// How safe a request is.
+/// The acknowledgement level of a request.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum RequestAck {
-    /// The owner has it in memory; it can be lost.
+    /// In the shard leader's memory. Can be lost if that node fails.
     Accepted,
-    /// It is on the disks of a majority of its replicas.
+    /// Written to disk on a majority of replicas.
     Committed,
 }

@@ -8,37 +8,37 @@ use super::parse_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schedule {
-    /// Create a schedule.
+    /// Create a schedule that publishes an event once or repeatedly.
     #[command(after_help = "Examples:
-  weft schedule create nightly --topic reports --cron '0 2 * * *' --time-zone Europe/Zurich --data '{\"kind\": \"full\"}'
+  weft schedule create nightly --topic reports --cron '0 2 * * *' --time-zone Europe/Zurich
   weft schedule create pulse --topic health --every 30s
   weft schedule create launch --topic news --at 2035-03-01T08:00:00Z --data go")]
     Create(Box<CreateSchedule>),
-    /// List all schedules.
+    /// List schedules.
     List,
-    /// Show a schedule, how often it has fired, and when it does next.
+    /// Show a schedule, how often it has fired and when it fires next.
     Describe {
-        /// The schedule.
+        /// Schedule name.
         name: String,
     },
-    /// Stop a schedule for a while.
+    /// Pause a schedule.
     Pause {
-        /// The schedule.
+        /// Schedule name.
         name: String,
     },
-    /// Have a paused schedule go on. What would have fired meanwhile does not.
+    /// Resume a paused schedule. Runs missed while paused are skipped.
     Resume {
-        /// The schedule.
+        /// Schedule name.
         name: String,
     },
-    /// Delete a schedule. What it has published stays.
+    /// Delete a schedule. Its published events are kept.
     Delete {
-        /// The schedule.
+        /// Schedule name.
         name: String,
     },
-    /// Publish a schedule's event now, beside its ticks.
+    /// Publish a schedule's event now, in addition to its scheduled runs.
     Fire {
-        /// The schedule.
+        /// Schedule name.
         name: String,
     },
 }
@@ -46,82 +46,83 @@ pub(crate) enum Schedule {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("when").required(true).args(["cron", "every", "at"]))]
 pub(crate) struct CreateSchedule {
-    /// 1 to 128 characters of a-z A-Z 0-9 . _ - ; the first is a letter or digit.
+    /// Schedule name: 1 to 128 letters, digits, dots, underscores or hyphens, starting with a letter or digit.
     pub(crate) name: String,
-    /// Where its events go.
+    /// Topic to publish to.
     #[arg(long)]
     pub(crate) topic: String,
-    /// Minute, hour, day of the month, month and day of the week; with seconds before them if there are six.
+    /// Cron expression: minute, hour, day of month, month and day of week. With six fields, the first is seconds.
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: Option<String>,
-    /// Whose clocks --cron goes by, as Europe/Zurich. Default: UTC.
+    /// Time zone for --cron, such as Europe/Zurich. Default: UTC.
     #[arg(long, value_name = "NAME", requires = "cron")]
     pub(crate) time_zone: Option<String>,
-    /// Fire at this interval.
+    /// Fire at this interval, such as 30s. The minimum is the nodes' `events.schedule_interval_min` (default 10s).
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Option<Duration>,
-    /// Fire once, as 2035-03-01T08:00:00Z; at once if that is past.
+    /// Fire once at this UTC time, such as 2035-03-01T08:00:00Z. A time in the past fires immediately.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) at: Option<i64>,
-    /// The event's data.
-    #[arg(long, default_value = "")]
+    /// Event data. Default: empty.
+    #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) data: String,
-    /// The event's key.
+    /// Event key.
     #[arg(long)]
     pub(crate) key: Option<String>,
-    /// The event's type.
+    /// Event type.
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// A header of the event; with weft-reply-to=topic/NAMESPACE/TOPIC, replies are published there.
+    /// Event header. Repeatable. Set weft-reply-to=topic/NAMESPACE/TOPIC to publish replies to a topic.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pub(crate) headers: Vec<String>,
-    /// What to do about ticks that nobody could publish for more than 10 s: none, last, or the newest COUNT, at most 1,000.
+    /// Which runs to publish late if an outage delayed them by more than 10 seconds: none, only the last, or the newest
+    /// COUNT (up to 1,000).
     #[arg(long, value_name = "none|last|COUNT", default_value = "last")]
     pub(crate) catch_up: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Event {
-    /// Look at a delayed event, or cancel it.
+    /// Show or cancel a delayed event by its ticket (ID).
     #[command(subcommand)]
     Ticket(TicketCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TicketCommand {
-    /// Show what has become of a delayed event.
+    /// Show whether a delayed event is waiting, delivered or cancelled.
     Show {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// PARTITION/TICKET, as `weft publish --delay` tells it.
+        /// ID of the delayed event, as PARTITION/TICKET from `weft publish --delay`.
         #[arg(value_parser = parse_ticket)]
         ticket: (u32, u64),
     },
-    /// Cancel a delayed event, unless it has been delivered.
+    /// Cancel a delayed event that has not been delivered yet.
     Cancel {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// PARTITION/TICKET, as `weft publish --delay` tells it.
+        /// ID of the delayed event, as PARTITION/TICKET from `weft publish --delay`.
         #[arg(value_parser = parse_ticket)]
         ticket: (u32, u64),
     },
 }
 
-/// Milliseconds since 1970 of a date in UTC.
+/// Parses a UTC time into Unix milliseconds.
 pub(super) fn parse_date(text: &str) -> Result<i64, String> {
     let date = humantime::parse_rfc3339_weak(text);
-    let date = date.map_err(|_| "write a date in UTC, as 2035-03-01T08:00:00Z".to_owned())?;
-    let since = date.duration_since(UNIX_EPOCH).map_err(|_| "that is before 1970".to_owned())?;
-    i64::try_from(since.as_millis()).map_err(|_| "that is too far ahead".to_owned())
+    let date = date.map_err(|_| "expected a UTC time such as 2035-03-01T08:00:00Z".to_owned())?;
+    let since = date.duration_since(UNIX_EPOCH).map_err(|_| "the time must not be before 1970".to_owned())?;
+    i64::try_from(since.as_millis()).map_err(|_| "the time is too far in the future".to_owned())
 }
 
-/// The nodes know their limit, and name it for all but an interval that comes to them as 0.
+/// Rejects only an interval that would be sent as 0. The nodes enforce their own minimum.
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let refusal = || "write at least 10s, or what the nodes have as events.schedule_interval_min".to_owned();
+    let refusal = || "the interval must be at least 10s, or the nodes' events.schedule_interval_min".to_owned();
     Some(parse_time(text)?).filter(|time| time.as_millis() > 0).ok_or_else(refusal)
 }
 
 fn parse_ticket(text: &str) -> Result<(u32, u64), String> {
     let parse = |(partition, ticket): (&str, &str)| Some((partition.parse().ok()?, ticket.parse().ok()?));
-    text.split_once('/').and_then(parse).ok_or_else(|| "write PARTITION/TICKET, for example 3/17".to_owned())
+    text.split_once('/').and_then(parse).ok_or_else(|| "expected PARTITION/TICKET, such as 3/17".to_owned())
 }

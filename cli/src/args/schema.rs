@@ -6,44 +6,48 @@ use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {
-    /// Give a topic a schema, or a new version of it. From then on events that do not fit it are refused.
+    /// Set a topic's schema, or add a new version.
+    ///
+    /// From then on, events that violate the schema are rejected.
     #[command(after_help = "Examples:
   weft schema set orders order.json
   weft schema set orders order.json --compatibility none
   weft schema set orders shop.proto --type protobuf --message shop.Order
   weft schema set orders shop.thrift --type thrift --struct Order")]
     Set {
-        /// The topic.
+        /// Topic name.
         topic: String,
         #[command(flatten)]
         schema: SchemaFile,
     },
-    /// Print a topic's schema. Of protobuf that is what its message and those in it have, of Thrift the description of its IDL.
+    /// Print a topic's schema.
+    ///
+    /// A protobuf schema is printed as an outline of its messages, and a Thrift schema as its JSON description.
     Show {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// An older version.
+        /// Schema version. Default: the latest.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         version: Option<u32>,
     },
     /// List the topics that have a schema.
     List,
-    /// Delete a topic's schema with all its versions: the topic takes any event again.
+    /// Delete all versions of a topic's schema, so that it accepts any event.
     Delete {
-        /// The topic.
+        /// Topic name.
         topic: String,
     },
-    /// Say whether an event's data would be taken, or, with --schema, a new schema. Nothing is changed.
+    /// Validate event data or a new schema version without changing anything.
     #[command(after_help = "Examples:
   echo '{\"total\": 5}' | weft schema check orders -
   weft schema check orders order-2.json --schema")]
     Check {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// Whether FILE is a schema, not an event's data.
+        /// Treat FILE as a new schema version instead of event data.
         #[arg(long = "schema")]
         is_schema: bool,
-        /// The datacontenttype of the data; if none is given, that which the topic's schema is of.
+        /// Media type of the event data. Default: the media type of the topic's schema.
         #[arg(long, value_name = "TYPE", conflicts_with = "is_schema")]
         content_type: Option<String>,
         #[command(flatten)]
@@ -53,17 +57,17 @@ pub(crate) enum Schema {
 
 #[derive(Debug, Args)]
 pub(crate) struct SchemaFile {
-    /// The file; - is stdin.
+    /// File to read. Use - for stdin.
     pub(crate) file: PathBuf,
-    /// What the file is. Protobuf is a .proto file, which may import others beside it, or descriptors as protoc writes them; Thrift
-    /// a .thrift file, or what `thrift --gen json:merge` writes of it.
+    /// Schema language.
     #[arg(long = "type", value_enum, value_name = "TYPE", default_value = "json-schema")]
     pub(crate) kind: SchemaType,
-    /// With protobuf or Thrift: the full name of the message, or the struct, that events are.
+    /// Fully qualified name of the protobuf message or Thrift struct that events contain. Required for those types.
     #[arg(long, visible_alias = "struct", value_name = "NAME")]
     #[arg(required_if_eq_any([("kind", "protobuf"), ("kind", "thrift")]))]
     pub(crate) message: Option<String>,
-    /// What a new version must have in common with the one before. If not given, it is as the topic has it: backward at first.
+    /// Compatibility rule between consecutive versions. Default: the topic's current rule, or backward for its first
+    /// schema.
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) compatibility: Option<CompatibilityRule>,
 }
@@ -72,20 +76,20 @@ pub(crate) struct SchemaFile {
 pub(crate) enum SchemaType {
     /// JSON Schema, draft 4 to 2020-12.
     JsonSchema,
-    /// A protobuf message.
+    /// A .proto file (imports are resolved in its directory) or a descriptor set from protoc.
     Protobuf,
-    /// A Thrift struct.
+    /// A .thrift file or the output of `thrift --gen json:merge`.
     Thrift,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum CompatibilityRule {
-    /// Nothing.
+    /// No compatibility check.
     None,
-    /// Who knows the new version can read events of the old one.
+    /// Consumers that use the new version can read events written with the old one.
     Backward,
-    /// Who knows the old version can read events of the new one.
+    /// Consumers that use the old version can read events written with the new one.
     Forward,
-    /// Both.
+    /// Both backward and forward.
     Full,
 }

@@ -12,74 +12,86 @@ use weft_node::wire::checks::{check_kind, thrift};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Service {
-    /// Register an instance, or change its settings; the node that is asked becomes its home.
+    /// Register a service instance, or update its settings.
+    ///
+    /// The node that handles this command becomes the instance's home node, which health-checks it and proxies calls to
+    /// it. Registering an instance again resets the settings that you omit to their defaults.
+    ///
+    /// To register from the application itself and renew a TTL, use the SDK or the weft.v1.Services API.
     Register(Box<RegisterService>),
-    /// Take an instance out: no new call is sent to it.
+    /// Deregister an instance, so that it receives no new calls.
     Deregister {
-        /// The service.
+        /// Service name.
         name: String,
-        /// The instance's address.
+        /// Address of the instance.
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
     },
-    /// List all services.
+    /// List services.
     List,
-    /// Show a service and its instances.
+    /// Show a service's settings and the health of its instances.
     Describe {
-        /// The service, or one of its gRPC service names.
+        /// Service name, or one of the service's gRPC service names.
         name: String,
     },
-    /// Set how calls are balanced, which methods may run more than once for one call, where calls have their key, and which requests
-    /// an HTTP service takes.
-    #[command(
-        after_help = "Example:\n  weft service configure shop.Cart --balance round-robin --idempotent shop.Cart/Get --idempotent shop.Cart/List\n  weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1\n  weft service configure http:shop --balance keyed --key http:shop=header:x-user\n  weft service configure http:shop --host shop.example --host www.shop.example\n  weft service configure shop.Cart --descriptors shop.proto"
-    )]
+    /// Configure load balancing, retries, timeouts and HTTP routes.
+    ///
+    /// Settings that you omit are not changed.
+    #[command(after_help = "Examples:
+  weft service configure shop.Cart --balance round-robin --idempotent shop.Cart/Get
+  weft service configure shop.Cart --descriptors shop.proto
+  weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1
+  weft service configure http:shop --balance keyed --key http:shop=header:x-user
+  weft service configure http:shop --host shop.example --host www.shop.example")]
     Configure {
-        /// The service.
+        /// Service name.
         name: String,
-        /// How an instance is chosen; as it is if not given.
+        /// Load-balancing policy. Default for a new service: least-request.
         #[arg(long, value_enum)]
         balance: Option<BalanceBy>,
-        /// A method that may be retried after it has reached an instance, as SERVICE/METHOD or SERVICE/*. What is given
-        /// replaces the list.
+        /// Method that is safe to retry after it has reached an instance, as SERVICE/METHOD or SERVICE/*. Repeatable;
+        /// replaces the list of idempotent methods. Prints a warning if gRPC reflection cannot confirm the method.
         #[arg(long, value_name = "METHOD", conflicts_with_all = ["add_idempotent", "remove_idempotent"])]
         idempotent: Vec<String>,
-        /// A method to add to the list.
+        /// Add a method to the list of idempotent methods. Fails if gRPC reflection shows that the method does not
+        /// exist. Repeatable.
         #[arg(long, value_name = "METHOD")]
         add_idempotent: Vec<String>,
-        /// A method to take out of the list.
+        /// Remove a method from the list of idempotent methods. Repeatable.
         #[arg(long, value_name = "METHOD")]
         remove_idempotent: Vec<String>,
-        /// Where calls of a Thrift method have the key for `--balance keyed`, as thrift:SERVICE/METHOD=ID: the id of the argument
-        /// in the IDL, then of fields in it (2.1); or requests to an HTTP service, as http:SERVICE=header:NAME or http:SERVICE=path:2 for
-        /// the second segment of the path. What is given replaces the list; '' empties it.
-        #[arg(long = "key", value_name = "METHOD=PLACE")]
+        /// Location of the routing key for `--balance keyed`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
+        /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
+        /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it.
+        #[arg(long = "key", value_name = "METHOD=LOCATION")]
         call_keys: Vec<String>,
-        /// Of an HTTP service: a host whose requests it takes; any if only --path is given. What is given replaces all that it took.
+        /// HTTP services: host name to route to the service. Repeatable. --host and --path replace all existing routes;
+        /// with only --path, any host matches.
         #[arg(long = "host", value_name = "NAME")]
         hosts: Vec<String>,
-        /// Of an HTTP service: what the path of its requests begins with, at each --host.
+        /// HTTP services: path prefix to route to the service, on each --host. Repeatable.
         #[arg(long = "path", value_name = "/PATH")]
         paths: Vec<String>,
-        /// What a gRPC service is, so that its instances need no reflection to be called with JSON: a .proto file, or what `protoc
-        /// --include_imports --descriptor_set_out` writes; - reads that from stdin. '' has the instances asked again.
+        /// gRPC services: descriptors for JSON calls, so that instances do not need reflection. Pass a .proto file or
+        /// the output of `protoc --include_imports --descriptor_set_out` (- reads that from stdin). '' switches back to
+        /// reflection.
         #[arg(long, value_name = "FILE")]
         descriptors: Option<String>,
-        /// How long a call may take whose client names no deadline, like 5s; 0s: the service sets no limit.
+        /// Timeout for calls that have no client deadline, 1ms to 49d. 0s removes the service's timeout.
         #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
         timeout: Option<Duration>,
-        /// No method may.
+        /// Clear the list of idempotent methods.
         #[arg(long, conflicts_with_all = ["idempotent", "add_idempotent", "remove_idempotent"])]
         none_idempotent: bool,
-        /// Take methods that the service does not know of, or cannot be asked about.
+        /// Do not verify idempotent methods with gRPC reflection.
         #[arg(long)]
         force: bool,
     },
-    /// Delete a service with its settings. One that has instances is kept, unless they are to go too.
+    /// Delete a service and its settings.
     Delete {
-        /// The service.
+        /// Service name.
         name: String,
-        /// Take its instances out too: no new call is sent to them.
+        /// Also deregister the service's instances. Without this flag, a service that has instances is not deleted.
         #[arg(long)]
         force: bool,
     },
@@ -87,98 +99,94 @@ pub(crate) enum Service {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  weft service register shop.Cart --address 10.0.0.7:8080
-  weft service register shop --grpc-service shop.Cart --grpc-service shop.Orders --address 10.0.0.7:8080 --check grpc
-  weft service register shop.Cart --address 10.0.0.7:8443 --tls --tls-ca ca.pem --check http:/healthz --weight 50
-  weft service register thrift:Cart --address 10.0.0.7:9090 --thrift compact,framed --check thrift:ping
-  weft service register http:shop --address 10.0.0.7:8080 --host shop.example --check http:/healthz
-
---tls-ca is of the instance here; whom to believe of nodes is said by --node-tls-ca, or by WEFT_TLS_CA as everywhere.
-Without --ttl the instance stays registered until it is deregistered, and its check says whether it is called. A program
-that registers itself, and renews, uses the SDK or weft.v1.Services.")]
+  weft service register shop.Cart --address 10.0.0.7:8080 --check grpc --weight 50
+  weft service register shop.Cart --address 10.0.0.7:8443 --tls --tls-ca ca.pem
+  weft service register shop --address 10.0.0.7:8080 --grpc-service shop.Cart
+  weft service register thrift:Cart --address 10.0.0.7:9090 --thrift compact,framed
+  weft service register http:shop --address 10.0.0.7:80 --host shop.example --check http:/healthz")]
 #[command(arg = node_ca())]
 pub(crate) struct RegisterService {
-    /// The full gRPC service name, or an alias with --grpc-service; thrift:NAME for a Thrift service, http:NAME for
-    /// an HTTP service.
+    /// Service name: a fully qualified gRPC service name, an alias (with --grpc-service), thrift:NAME or http:NAME.
     pub(crate) name: String,
-    /// Where it listens, as the nodes reach it.
+    /// Address at which the nodes can reach the instance.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: String,
-    /// A full gRPC service name that it serves.
+    /// Fully qualified name of a gRPC service that the instance serves. Repeatable.
     #[arg(long = "grpc-service", value_name = "NAME")]
     pub(crate) grpc_services: Vec<String>,
-    /// Its share of the calls, relative to the others'; exact with `--balance weighted`, under load with
-    /// least-request; round-robin and random do not mind it.
+    /// Relative share of calls, 1 to 10,000. The weighted policy follows it exactly, least-request follows it under
+    /// load, and round-robin and random ignore it.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) weight: u32,
-    /// Where it runs; the zone of its home node if not given.
+    /// Availability zone of the instance. Default: the zone of its home node.
     #[arg(long)]
     pub(crate) zone: Option<String>,
-    /// An entry of its metadata.
+    /// Metadata entry of the instance. Repeatable.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub(crate) metadata: Vec<(String, String)>,
-    /// What an instance of a Thrift service speaks: binary, compact or json, and framed, unframed, header or http:/PATH, with a
-    /// comma between; multiplexed beside them. Its home node finds out what is left out.
-    #[arg(long, value_name = "WORDS", value_parser = thrift)]
+    /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header or
+    /// http:/PATH) and optionally `multiplexed`. Default: detected by the home node.
+    #[arg(long, value_name = "PROTOCOL,TRANSPORT", value_parser = thrift)]
     pub(crate) thrift: Option<ThriftInstance>,
-    /// Of an HTTP service: the host whose requests it takes; any if not given.
+    /// HTTP services: host name to route to the service. Default: any host.
     #[arg(long, value_name = "NAME")]
     pub(crate) host: Option<String>,
-    /// Of an HTTP service: what the path of its requests begins with. Without --host and --path the service takes what it took
-    /// before; a new one takes /NAME of any host.
+    /// HTTP services: path prefix to route to the service. Without --host and --path, an existing service keeps its
+    /// routes and a new one gets /NAME on any host.
     #[arg(long, value_name = "/PATH")]
     pub(crate) path: Option<String>,
-    /// How its home node checks it: tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD. Like all settings, it is set anew when an
-    /// instance is registered again.
+    /// Health check: tcp, grpc, grpc:NAME, http:/PATH or thrift:METHOD.
     #[arg(long, default_value = "tcp", value_parser = check_kind)]
     pub(crate) check: Kind,
-    /// Between two checks; 2 s if not given.
+    /// Interval between health checks. Default: 2s.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) check_interval: Option<Duration>,
-    /// Take it out when it is not renewed for so long; 0s: never.
+    /// Deregister the instance if its registration is not renewed within this time. 0s keeps it registered until `weft
+    /// service deregister`.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
     pub(crate) ttl: Duration,
-    /// It speaks TLS.
+    /// Connect to the instance with TLS.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// Who has signed its certificate; the nodes' `calls.tls_ca` if not given.
+    /// CA certificate (PEM) that signed the instance's certificate. Requires --tls. To set the CA for Weft nodes, use
+    /// --node-tls-ca. Default: the nodes' `calls.tls_ca`.
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// The name in its certificate; the host of its address if not given.
+    /// Server name to verify in the instance's certificate. Default: the host of --address.
     #[arg(long, value_name = "NAME", requires = "tls")]
     pub(crate) tls_name: Option<String>,
 }
 
-/// `--tls-ca` of all other commands, by a name that the instance has left free.
+/// The global `--tls-ca` under another name, because here `--tls-ca` is the instance's CA.
 fn node_ca() -> Arg {
     let arg = Arg::new("node_ca").long("node-tls-ca").value_name("FILE").env("WEFT_TLS_CA");
-    let help = "Nodes speak TLS: a PEM file of the authorities that may have signed their certificates";
-    arg.value_parser(clap::value_parser!(PathBuf)).help(help)
+    let help = "Connect to the nodes with TLS and trust the CA certificates in this PEM file";
+    arg.value_parser(clap::value_parser!(PathBuf)).help(help).help_heading(crate::help::GLOBAL_HEADING)
 }
 
 /// How an instance is chosen for a call.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum BalanceBy {
-    /// Of two at random, the one with the smaller latency times calls in flight.
+    /// Pick two instances at random and use the one with the lower latency times calls in flight.
     LeastRequest,
-    /// One after the other.
+    /// Use each instance in turn.
     RoundRobin,
-    /// At random.
+    /// Pick an instance at random.
     Random,
-    /// At random, in proportion to the weights.
+    /// Pick an instance at random, in proportion to its weight.
     Weighted,
-    /// Calls with the same key (metadata `weft-key`, or --key) go to the same instance.
+    /// Send calls with the same key (`weft-key` metadata, or --key) to the same instance.
     Keyed,
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    pair.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "write NAME=VALUE".to_owned())
+    pair.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
 }
 
-/// A service's timeout, which is kept as milliseconds in 32 bits.
+/// Parses a service timeout, which is stored as 32-bit milliseconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = parse_time(text)?;
     let is_kept = time.is_zero() || (1..=u128::from(u32::MAX)).contains(&time.as_millis());
-    if is_kept { Ok(time) } else { Err("write 1ms to 49d, or 0s for no limit".to_owned()) }
+    if is_kept { Ok(time) } else { Err("expected 1ms to 49d, or 0s for no limit".to_owned()) }
 }

@@ -6,9 +6,9 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Shard {
-    /// Print what a data folder holds: groups, logs, segments.
+    /// Print the Raft groups, logs and segments in a data directory.
     Dump {
-        /// The data folder.
+        /// Data directory of a stopped node.
         #[arg(long)]
         dir: PathBuf,
     },

@@ -10,71 +10,77 @@ use clap::{Args, Subcommand};
     after_help = "Examples:\n  weft dev\n  weft dev --nodes 1 --dir ./data --port 9000\n  weft dev --tls --access\n  weft dev --cors-origin http://localhost:5173"
 )]
 pub(crate) struct Dev {
-    /// How many nodes.
+    /// Number of nodes, 1 to 9.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) nodes: u16,
-    /// The folder for data and certificates, kept after the exit; a temporary one if not given.
+    /// Directory for data and certificates, kept after exit. Default: a temporary directory that is deleted on exit.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Node i (from 0) listens for clients on BASE + 10 i, and on the next three ports for links, Thrift clients and
-    /// operators.
+    /// Client port of the first node. Each node also uses the next three ports (peer, Thrift and admin), and each
+    /// further node starts 10 ports higher.
     #[arg(long, value_name = "BASE", default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub(crate) port: u16,
-    /// Serve clients and operators with TLS; their CA and certificate are made in the folder.
+    /// Enable TLS on the client, Thrift and admin ports. A CA and a certificate are generated in the data directory.
     #[arg(long = "tls")]
     pub(crate) tls: bool,
-    /// Let clients do only what their roles allow. An administrator's token is made, and printed.
+    /// Enable authentication and authorization, and print an administrator token.
     #[arg(long)]
     pub(crate) access: bool,
-    /// Let pages of this origin use the nodes, as http://localhost:5173; * for all.
+    /// Allow browser requests from this origin (CORS), such as http://localhost:5173, or * for any origin. Repeatable.
     #[arg(long = "cors-origin", value_name = "ORIGIN")]
     pub(crate) cors_origins: Vec<String>,
-    /// Log more: levels as `info` or `weft_node=debug`.
+    /// Log filter, such as `info` or `weft_node=debug`.
     #[arg(long, default_value = "error")]
     pub(crate) log: String,
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Flags win over WEFT_* variables, these over the file. Example:\n  weft start --config /etc/weft/weft.toml --name n1 --seed 10.0.0.2:7401 --bootstrap-expect 3"
+    after_help = "Flags override WEFT_* environment variables, which override the configuration file. All keys are \
+     described in docs/reference/configuration.md.
+
+Example:
+  weft start --config /etc/weft/weft.toml --name n1 --seed 10.0.0.2:7401 --bootstrap-expect 3"
 )]
 pub(crate) struct Start {
     #[command(flatten)]
     pub(crate) source: ConfigSource,
-    /// This node's name: the one in its certificate.
+    /// Node name. Must match the node certificate. Default: the name in the certificate.
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// The data folder.
+    /// Data directory. Default: /var/lib/weft.
     #[arg(long)]
     pub(crate) dir: Option<String>,
-    /// The zone that the node is in.
+    /// Availability zone of the node. Replicas are spread across zones. Default: `default`.
     #[arg(long)]
     pub(crate) zone: Option<String>,
-    /// Where clients connect.
+    /// Listen address for gRPC and HTTP clients. Default: 0.0.0.0:7400.
     #[arg(long, value_name = "ADDR")]
     pub(crate) listen: Option<String>,
-    /// Where other nodes connect.
+    /// Listen address for other nodes (UDP and TCP). Default: 0.0.0.0:7401.
     #[arg(long, value_name = "ADDR")]
     pub(crate) peer_listen: Option<String>,
-    /// Where operators connect.
+    /// Listen address of the admin port (health probes, metrics and console). Default: 127.0.0.1:7403.
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin_listen: Option<String>,
-    /// The links of nodes to join through.
+    /// Peer addresses (host:port) of the nodes to join, separated by commas or spaces.
     #[arg(long = "seed", value_name = "ADDR", num_args = 1.., value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,
-    /// Found a new cluster when this many empty nodes have met.
+    /// Bootstrap a new cluster once this many empty nodes are connected. Default: 0, which only joins an existing
+    /// cluster.
     #[arg(long, value_name = "N")]
     pub(crate) bootstrap_expect: Option<u32>,
-    /// The CA's certificate.
+    /// Cluster CA certificate (PEM). Default: /etc/weft/ca.pem.
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_cert: Option<String>,
-    /// This node's certificate.
+    /// Node certificate (PEM). Default: /etc/weft/node.pem.
     #[arg(long, value_name = "FILE")]
     pub(crate) cert: Option<String>,
-    /// This node's private key.
+    /// Private key (PEM) of the node certificate. Default: /etc/weft/node.key.
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<String>,
-    /// Serve clients of other machines without TLS or access control: the network keeps others out.
+    /// Allow clients on other machines even if TLS or access control is disabled. Without this flag, such a node does
+    /// not start. Use it only on a trusted network.
     #[arg(long)]
     pub(crate) insecure: bool,
 }
@@ -82,23 +88,25 @@ pub(crate) struct Start {
 /// Where a configuration comes from.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ConfigSource {
-    /// The configuration file.
+    /// Node configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// Any key of the configuration, as link.mtu=1400.
+    /// Set a configuration key, such as link.mtu=1400. Repeatable.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
-    /// Check file, variables, flags and the files they name as `weft start` would, and tell all that is wrong.
+    /// Validate the configuration and report all errors.
+    ///
+    /// Reads the file, environment variables, flags and certificates as `weft start` does.
     Check(Box<Start>),
-    /// Print every key with the value that `weft start` would use.
+    /// Print the effective configuration, including defaults.
     Show(ConfigSource),
 }
 
-/// The address of a `weft dev` node's door.
+/// The loopback address with this port.
 pub(crate) fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from((std::net::Ipv4Addr::LOCALHOST, port))
 }

@@ -10,54 +10,58 @@ use crate::template::Template;
 #[command(after_help = "Examples:
   weft subscribe orders --from earliest
   weft subscribe orders --group billing --count 100 --json
+  weft subscribe orders --filter 'type = order.placed and header.tenant = acme'
 
---filter takes conditions joined by `and`: type = T, subject = PATTERN (* is any text), key = K, header.NAME = V, header.NAME.
-A value with spaces stands in double quotes.
+Filter conditions, joined with `and` (put values that contain spaces in double quotes):
+  type = TYPE
+  subject = PATTERN     * matches any text
+  key = KEY
+  header.NAME = VALUE
+  header.NAME           the header is present
 
-Without --group nothing is acked and every subscriber sees every event. With --group the members share the events, and
-each is acked after it is printed.
-
-With --json, one line per event:
-  {\"partition\":0,\"offset\":0,\"epoch\":1,\"attempt\":1,\"key\":\"…\",\"type\":\"…\",\"time_ms\":0,\"headers\":{…},\"data\":\"…\"}
-Data of the content type application/json is given as JSON where it is an object, a list, a number, true, false or null on
-one line. Bytes that are not UTF-8 are given as key_base64 and data_base64. attempt is there for groups only.")]
+Output with --json, one line per event:
+  {\"partition\":0,\"offset\":0,\"epoch\":1,\"attempt\":1,\"key\":\"…\",\"time_ms\":0,\"data\":\"…\"}
+Data with the content type application/json is embedded as JSON if it fits on one line and is not a \
+ JSON string. Values that are not UTF-8 are printed as key_base64 and data_base64. attempt is present \
+ only with --group. id, source, type, subject, datacontenttype and headers are present if set.")]
 pub(crate) struct Subscribe {
-    /// The topic.
+    /// Topic name.
     pub(crate) topic: String,
-    /// Join this group; it is created if it is new.
+    /// Consume as a member of this consumer group, creating it if necessary.
     #[arg(long)]
     pub(crate) group: Option<String>,
-    /// Where to begin: earliest, now, or an offset (with --partition, if the topic has several). Default: now; for a new
-    /// group earliest. Groups that exist go on where they are.
+    /// Start position. An offset requires --partition if the topic has several partitions. An existing group resumes
+    /// from its own position. Default: now, or earliest for a new group.
     #[arg(long, value_name = "earliest|now|OFFSET", value_parser = parse_start)]
     pub(crate) from: Option<weft_sdk::StartAt>,
-    /// Begin with the last N events of each partition.
+    /// Start with the last N events of each partition.
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     pub(crate) last: Option<u64>,
-    /// Begin with what was stored since then: a time ago, as 10m or 2h, or a date, as 2026-03-01T08:00:00Z.
+    /// Start with the events stored since this time: a duration ago, such as 10m, or a UTC time, such as
+    /// 2026-03-01T08:00:00Z.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since, conflicts_with_all = ["from", "last", "group"])]
     pub(crate) since: Option<Since>,
-    /// Only events that match, as 'type = order.placed and header.tenant = acme'. Of a group, only the one that creates it
-    /// sets it.
-    #[arg(long, value_name = "CONDITIONS", default_value = "")]
+    /// Receive only events that match these conditions (syntax below). With --group, the filter is set only if this
+    /// command creates the group.
+    #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub(crate) filter: String,
-    /// Observe under this name: weft topic observers says when it was connected last.
+    /// Name of this observer. `weft topic observers` shows when it was last connected.
     #[arg(long, conflicts_with = "group")]
     pub(crate) name: Option<String>,
-    /// End after so many events.
+    /// Exit after this many events.
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// This partition alone.
+    /// Read only this partition. Default: all partitions.
     #[arg(long, conflicts_with = "group")]
     pub(crate) partition: Option<u32>,
-    /// End when all that is stored now has been printed.
+    /// Exit after printing the events that are stored now.
     #[arg(long, conflicts_with = "group")]
     pub(crate) until_end: bool,
-    /// Print each event's data alone, byte for byte, and a newline after it.
+    /// Print only each event's data, unmodified, followed by a newline.
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Print each event in this form, for example '{offset} {key} {data}'; also {partition}, {epoch}, {time}, {id}, {type},
-    /// {source} and {subject}. \\t is a tab.
+    /// Output template, such as '{offset} {key} {data}'. Other fields are {partition}, {epoch}, {time}, {id}, {type},
+    /// {source} and {subject}. \t is a tab.
     #[arg(long, value_name = "TEXT", conflicts_with = "raw")]
     pub(crate) format: Option<Template>,
 }
@@ -91,7 +95,7 @@ pub(super) fn parse_start(text: &str) -> Result<weft_sdk::StartAt, String> {
         offset => offset
             .parse()
             .map(weft_sdk::StartAt::Offset)
-            .map_err(|_| "write `earliest`, `now` or an offset, for example 0".to_owned()),
+            .map_err(|_| "expected `earliest`, `now` or an offset".to_owned()),
     }
 }
 
@@ -101,7 +105,8 @@ pub(super) fn parse_since(text: &str) -> Result<Since, String> {
     }
     let date = humantime::parse_rfc3339_weak(text);
     let date =
-        date.map_err(|_| "write how long ago, as 10m or 2h, or a date in UTC, as 2026-03-01T08:00:00Z".to_owned())?;
-    let since = date.duration_since(std::time::UNIX_EPOCH).map_err(|_| "that is before 1970".to_owned())?;
+        date.map_err(|_| "expected a duration such as 10m, or a UTC time such as 2026-03-01T08:00:00Z".to_owned())?;
+    let since =
+        date.duration_since(std::time::UNIX_EPOCH).map_err(|_| "the time must not be before 1970".to_owned())?;
     Ok(Since::At(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
 }

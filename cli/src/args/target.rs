@@ -11,8 +11,8 @@ use super::{TlsFlags, TokenFlags, parse_server};
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TargetFlags {
-    /// Nodes to connect to, as host:port or https://host:port; the first that answers is used. Without it those of the context, or
-    /// else 127.0.0.1:7400.
+    /// Nodes to connect to, as comma-separated host:port or https://host:port. The first reachable node is used.
+    /// Default: the context's servers, or 127.0.0.1:7400.
     #[arg(
         long,
         global = true,
@@ -28,7 +28,7 @@ pub(crate) struct TargetFlags {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) token: TokenFlags,
-    /// The namespace of the topics, groups and services that are named. Without it that of the context, or else `default`.
+    /// Namespace of the topics, groups and services. Default: the context's namespace, or `default`.
     #[arg(long, global = true, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) namespace: Option<String>,

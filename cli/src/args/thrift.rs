@@ -10,15 +10,19 @@ use super::parse_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Thrift {
-    /// Call a method of a Thrift service, with JSON.
+    /// Call a Thrift method with JSON arguments.
+    ///
+    /// The result is printed as one line of JSON. Fields are identified by name, enums by name or number, and binary
+    /// values are base64. A map with struct or container keys is a list of pairs. If the method throws an exception,
+    /// the command fails and prints the exception's fields.
     Call(ThriftCall),
-    /// Print weft.thrift: the IDL of Weft's own API for Thrift clients.
+    /// Print weft.thrift, the IDL of Weft's Thrift API.
     #[command(after_help = "Example:\n  weft thrift idl > weft.thrift")]
     Idl,
-    /// Say what captured bytes of a Thrift connection are.
+    /// Decode the messages in a captured Thrift connection.
     #[command(after_help = "Example:\n  weft thrift sniff --file captured.bin")]
     Sniff {
-        /// What one end has sent, from its first byte on; - is stdin.
+        /// File with the bytes that one side sent, from the start of the connection. Use - for stdin.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
@@ -27,26 +31,24 @@ pub(crate) enum Thrift {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   weft thrift call Cart get --idl cart.thrift --json '{\"user\": \"u1\"}'
-  weft thrift call Cart get --idl cart.thrift --address node2:7402 --tls-ca ca.pem
-
-The answer is printed as one line of JSON. Fields have their names, enums theirs or a number, binary is base64, and a map whose keys are
-structs or containers is a list of pairs. An exception of the IDL is a failure with its fields.")]
+  weft thrift call Cart get --idl cart.thrift --address node2:7402 --tls-ca ca.pem")]
 pub(crate) struct ThriftCall {
-    /// The service, as it is registered, with or without `thrift:`, and as the IDL has it; if that has one alone, it is that.
+    /// Registered service name, with or without `thrift:`. Must match a service in the IDL, unless the IDL defines only
+    /// one.
     #[arg(value_parser = |name: &str| Ok::<_, String>(name.strip_prefix(THRIFT).unwrap_or(name).to_owned()))]
     pub(crate) service: String,
-    /// Its method.
+    /// Method name.
     pub(crate) method: String,
-    /// The file that has the service; those that it includes are found beside it.
+    /// The .thrift file that defines the service. Includes are resolved in its directory.
     #[arg(long, value_name = "FILE")]
     pub(crate) idl: PathBuf,
-    /// The arguments, by their names. Default {}.
+    /// Method arguments as a JSON object, keyed by name. Also prints errors as JSON. Default: {}.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "")]
     pub(crate) json: Vec<String>,
-    /// The Thrift port of a node.
+    /// Address of a node's Thrift listener.
     #[arg(long, value_name = "ADDR", env = "WEFT_THRIFT_ADDRESS", default_value = "127.0.0.1:7402")]
     pub(crate) address: String,
-    /// The deadline of the call. It takes the place of the service's own timeout, also when it is the default.
+    /// Deadline of the call. Always overrides the service's own timeout.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub(crate) timeout: Duration,
 }

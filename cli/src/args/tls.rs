@@ -10,16 +10,15 @@ use weft_sdk::Tls;
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TlsFlags {
-    /// Nodes speak TLS: a PEM file of the authorities that may have signed their certificates. For https:// without it, those of
-    /// the system may.
+    /// Connect with TLS and trust the CA certificates in this PEM file. Default for https:// servers: the system's CAs.
     #[arg(id = "node_ca", long = "tls-ca", global = true, value_name = "FILE", env = "WEFT_TLS_CA")]
     #[serde(rename = "tls_ca", skip_serializing_if = "Option::is_none")]
     node_ca: Option<PathBuf>,
-    /// A certificate to show to nodes that ask for one.
+    /// Client certificate (PEM) for mutual TLS. Requires --tls-key.
     #[arg(id = "node_cert", long = "tls-cert", global = true, value_name = "FILE", env = "WEFT_TLS_CERT")]
     #[serde(rename = "tls_cert", skip_serializing_if = "Option::is_none")]
     node_cert: Option<PathBuf>,
-    /// Its private key.
+    /// Private key (PEM) of the client certificate.
     #[arg(id = "node_key", long = "tls-key", global = true, value_name = "FILE", env = "WEFT_TLS_KEY")]
     #[serde(rename = "tls_key", skip_serializing_if = "Option::is_none")]
     node_key: Option<PathBuf>,
@@ -62,7 +61,7 @@ impl TlsFlags {
         match (&self.node_cert, &self.node_key) {
             (None, None) => Ok(tls),
             (Some(cert), Some(key)) => Ok(tls.certificate_files(cert, key)),
-            _ => Err("--tls-cert and --tls-key belong together: name both".to_owned()),
+            _ => Err("--tls-cert and --tls-key must be set together".to_owned()),
         }
     }
 }

@@ -12,24 +12,27 @@ pub(crate) enum Topic {
   weft topic create clicks --retention 7d --retention-bytes 10GiB
   weft topic create prices --compacted")]
     Create {
-        /// 1 to 128 characters of a-z A-Z 0-9 . _ - ; the first is a letter or digit.
+        /// Topic name: 1 to 128 letters, digits, dots, underscores or hyphens, starting with a letter or digit.
         name: String,
-        /// Partitions, 1 to 1,024, fixed for the topic's life.
+        /// Number of partitions, 1 to 1,024. Cannot be changed later.
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
         partitions: u32,
-        /// The largest event accepted, with its key and headers: bytes, or a size as 64KiB; 8 MiB at most.
+        /// Maximum event size, including key and headers, up to 8MiB.
         #[arg(long, default_value = "1MiB", value_name = "SIZE", value_parser = parse_size)]
         event_bytes_max: u32,
-        /// Leave a topic of this name as it is; that it has other partitions or sizes is said.
+        /// Succeed if the topic already exists. The topic is not changed, and differing settings are reported.
         #[arg(long)]
         if_not_exists: bool,
-        /// Do not store an event again whose id came within this time, at most a day; 0s: ids mean nothing.
+        /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
+        /// time. 0s disables deduplication.
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_ms)]
         dedup_window: u32,
         #[command(flatten)]
         retention: RetentionFlags,
     },
-    /// Change a topic. What is not named stays as it is.
+    /// Change a topic's retention, size limit or deduplication window.
+    ///
+    /// Settings that you omit are not changed.
     #[command(
         visible_alias = "alter",
         after_help = "Examples:
@@ -40,82 +43,88 @@ pub(crate) enum Topic {
         ])
     )]
     Configure {
-        /// The topic.
+        /// Topic name.
         name: String,
-        /// The largest event accepted, with its key and headers: more than before; 8 MiB at most.
+        /// Maximum event size, including key and headers, up to 8MiB. Can only be increased.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         event_bytes_max: Option<u32>,
-        /// Do not store an event again whose id came within this time, at most a day; 0s: ids mean nothing.
+        /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
+        /// time. 0s disables deduplication.
         #[arg(long, value_name = "TIME", value_parser = parse_ms)]
         dedup_window: Option<u32>,
         #[command(flatten)]
         retention: RetentionFlags,
     },
-    /// List all topics.
+    /// List topics.
     List,
-    /// Show a topic, where its partitions are, and its groups.
+    /// Show a topic's partitions, replicas and consumer groups.
     Describe {
-        /// The topic.
+        /// Topic name.
         name: String,
     },
-    /// List who observes a topic: subscribers without a group.
+    /// List a topic's observers (subscribers without a consumer group).
     Observers {
-        /// The topic.
+        /// Topic name.
         name: String,
     },
-    /// Print every event that a topic holds now, with a SHA-256 of its data, partition by partition.
-    #[command(
-        after_help = "With --json, one line per event:\n  {\"partition\":0,\"offset\":0,\"epoch\":1,\"key\":\"N14228\",\"sha256\":\"…\"}\nA key that is not UTF-8 is given as \"key_base64\"."
-    )]
+    /// Print the offset, key and SHA-256 of every stored event.
+    #[command(after_help = "Output with --json, one line per event:
+  {\"partition\":0,\"offset\":0,\"epoch\":1,\"key\":\"N14228\",\"sha256\":\"…\"}
+A key that is not UTF-8 is printed as key_base64.")]
     Dump {
-        /// The topic.
+        /// Topic name.
         name: String,
-        /// This partition alone.
+        /// Read only this partition. Default: all partitions.
         #[arg(long)]
         partition: Option<u32>,
     },
-    /// Delete a topic and its events. On a terminal you are asked first.
+    /// Delete a topic and its events.
+    ///
+    /// Prompts for confirmation when run on a terminal.
     Delete {
-        /// The topic.
+        /// Topic name.
         name: String,
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
 }
 
-/// When a topic's events go: once any of these lets them. By default all stay.
+/// Retention settings. An event is deleted as soon as any of them allows it.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct RetentionFlags {
-    /// Let events go after this time, as 7d: 1s to 10 years; 0s: never.
+    /// Delete events older than this, such as 7d (1s to 10 years), even if they are not consumed yet. 0s means no
+    /// limit, the default for a new topic.
     #[arg(long = "retention", value_name = "TIME", value_parser = parse_age)]
     pub(crate) age: Option<u64>,
-    /// Let the oldest events of a partition go when it holds more, as 10GiB: at least 64KiB; 0: never.
+    /// Delete a partition's oldest events when it exceeds this size, such as 10GiB (at least 64KiB), even if they are
+    /// not consumed yet. 0 means no limit, the default for a new topic.
     #[arg(long = "retention-bytes", value_name = "SIZE", value_parser = parse_bytes)]
     pub(crate) bytes: Option<u64>,
-    /// Let events go once all groups of the topic have handled them; --retention-acked=false ends that.
+    /// Delete events once all consumer groups have processed them. Disable with --retention-acked=false.
     #[arg(long = "retention-acked", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acked: Option<bool>,
-    /// Keep each key's newest event, and let the older ones go; --compacted=false ends that.
+    /// Enable log compaction: keep only the newest event of each key, and reject events without a key. Disable with
+    /// --compacted=false.
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) compacted: Option<bool>,
-    /// With --compacted: leave events alone for this time, as 1h; 0s: do not.
+    /// With --compacted: minimum age before an event is compacted, such as 1h. Default for a new topic: 0s.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     pub(crate) compact_after: Option<u64>,
-    /// With --compacted: keep tombstones for this time, 1s to 10 years; 0s: a day.
+    /// With --compacted: how long to keep tombstones (deletion markers), 1s to 10 years. 0s selects the default, 1d.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     pub(crate) tombstones: Option<u64>,
 }
 
-/// Milliseconds of a time as `7d`.
+/// Parses a duration such as `7d` into milliseconds.
 fn parse_age(text: &str) -> Result<u64, String> {
-    let time = humantime::parse_duration(text).map_err(|error| format!("{error}; write 12h, 7d or 1year"))?;
-    u64::try_from(time.as_millis()).map_err(|_| "too long".to_owned())
+    let time = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; expected a duration such as 12h, 7d or 1year"))?;
+    u64::try_from(time.as_millis()).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// Bytes of a size as `10GiB`.
+/// Parses a size such as `10GiB` into bytes.
 fn parse_bytes(text: &str) -> Result<u64, String> {
     let size = text.parse::<bytesize::ByteSize>();
-    size.map(|size| size.as_u64())
-        .map_err(|_| "write a number of bytes, or one with a unit, for example 10GiB".to_owned())
+    size.map(|size| size.as_u64()).map_err(|_| "expected a size such as 65536 or 10GiB".to_owned())
 }

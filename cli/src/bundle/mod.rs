@@ -20,7 +20,7 @@ use super::check::{self, machine};
 use super::cluster::{member_json, shard_json, status_json};
 use super::config;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::server::Target;
 use weft_node::VERSION;
 
@@ -53,9 +53,9 @@ pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Out
     let out = wanted.out.unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     let unwritable = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => {
-            Failure::failed(format!("{} is there already: --out says where the archive may go", out.display()))
+            Failure::failed(format!("{} already exists; choose another path with --out", out.display()))
         }
-        _ => Failure::failed(format!("write {}: {error}", out.display())),
+        _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
     };
     let (files, missing) = (bundle.files.len(), bundle.missing.len());
     let mut options = File::options();
@@ -63,8 +63,8 @@ pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Out
     bundle.write(file).map_err(unwritable)?;
     let shown = out.display().to_string();
     let sentence = match missing {
-        0 => format!("{shown}: {files} files"),
-        _ => format!("{shown}: {files} files; {missing} could not be had, and missing.txt says why"),
+        0 => format!("wrote {shown} with {}", plural(files, "file")),
+        _ => format!("wrote {shown} with {}; {missing} could not be collected, see missing.txt", plural(files, "file")),
     };
     output.say(&json!({"file": shown, "files": files, "missing": missing}), sentence)
 }
@@ -147,7 +147,10 @@ fn configuration(source: &ConfigSource) -> Result<String, String> {
 async fn journal() -> Result<String, String> {
     let mut command = Command::new("journalctl");
     command.args(["--unit", "weft", "--no-pager", "--output", "short-iso", "--lines", JOURNAL_LINES]);
-    let said = command.output().await.map_err(|error| format!("journalctl: {error}; name a file by --log"))?;
+    let said = command
+        .output()
+        .await
+        .map_err(|error| format!("cannot run journalctl: {error}; pass a log file with --log"))?;
     match said.status.success() {
         true => Ok(String::from_utf8_lossy(&said.stdout).into_owned()),
         false => Err(format!("journalctl: {}", String::from_utf8_lossy(&said.stderr).trim())),

@@ -32,11 +32,11 @@ pub(super) fn run(host: &dyn Host, command: Rotate, output: &mut Output) -> Resu
         return output.line(json!({"authority": authority, "done": done, "copy": copy, "seen": seen, "next": next}));
     }
     output.line(done)?;
-    output.line(format_args!("copy:  {copy}"))?;
-    output.line("       nodes read it within a minute, at once at SIGHUP: systemctl reload weft")?;
-    output.line(format_args!("look:  {LOOK}"))?;
-    output.line(format_args!("       {seen}"))?;
-    output.line(format_args!("then:  {}", next.as_deref().unwrap_or("nothing more: the old authority is out of use")))
+    output.line(format_args!("copy:    {copy}"))?;
+    output.line("         nodes reload it within a minute, or immediately on SIGHUP (systemctl reload weft)")?;
+    output.line(format_args!("verify:  {LOOK}"))?;
+    output.line(format_args!("         {seen}"))?;
+    output.line(format_args!("next:    {}", next.as_deref().unwrap_or("nothing; the rotation is complete")))
 }
 
 fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
@@ -44,9 +44,9 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
         Rotate::Begin { folders } => {
             let authority = Rollover::new(host, &folders.dir).begin()?;
             Ok(Guide {
-                done: format!("the new authority {authority} is believed beside the old one, which still signs"),
+                done: format!("the new CA {authority} is trusted alongside the old CA, which still signs certificates"),
                 copy: authorities(&folders)?,
-                seen: format!("every node has a line with {authority}"),
+                seen: format!("every node must show a line with {authority}"),
                 next: Some(command_of("renew", &folders)),
                 authority,
             })
@@ -58,13 +58,14 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             Ok(Guide {
                 done: match made.is_empty() {
                     true => format!(
-                        "no certificate was made: {} has none of the old authority. For other nodes, name them",
+                        "no certificates were issued: {} has none from the old CA; pass the names of \
+                         other nodes as arguments",
                         out.display()
                     ),
-                    false => format!("made certificates of the new authority {authority} for {}", made.join(", ")),
+                    false => format!("issued certificates from the new CA {authority} for {}", made.join(", ")),
                 },
                 copy: format!("{0}/NAME.pem and {0}/NAME.key to each node, as its tls.cert and tls.key", out.display()),
-                seen: format!("at every node the line with {authority} ends with 2"),
+                seen: format!("on every node, the line with {authority} must end in 2"),
                 next: Some(command_of("finish", &folders)),
                 authority,
             })
@@ -72,9 +73,9 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
         Rotate::Finish { folders } => {
             let authority = Rollover::new(host, &folders.dir).finish(out(&folders))?;
             Ok(Guide {
-                done: format!("the new authority {authority} alone is believed"),
+                done: format!("only the new CA {authority} is trusted now"),
                 copy: authorities(&folders)?,
-                seen: format!("every node has one line, with {authority}"),
+                seen: format!("every node must show only one line, with {authority}"),
                 next: None,
                 authority,
             })

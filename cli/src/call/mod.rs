@@ -34,8 +34,9 @@ pub(crate) async fn run(call: Call, target: &Target, output: &mut Output) -> Res
         return Err(of_http(service, target).await);
     }
     if let Some(name) = service.strip_prefix(THRIFT) {
-        return Err(Failure::invalid(format!("{service} is a Thrift service: weft thrift call {name} calls it")));
+        return Err(Failure::invalid(format!("{service} is a Thrift service; use `weft thrift call {name}`")));
     }
+    let requests = Requests::of(&call)?;
     let metadata = metadata(&call.headers, &target.namespace)?;
     let channel = target.channel().await?;
     let service = match &call.proto {
@@ -43,14 +44,35 @@ pub(crate) async fn run(call: Call, target: &Target, output: &mut Output) -> Res
         None => {
             let described = describe(channel.clone(), service, &metadata);
             let described = tokio::time::timeout(call.timeout, described).await;
-            described.map_err(|_| Failure::late("its reflection did not answer", call.timeout))??
+            described.map_err(|_| Failure::late("the service did not respond to gRPC reflection", call.timeout))??
         }
     };
     match method {
         None | Some("") => list(&service, output),
         Some(method) => {
             let method = find(&service, method)?;
-            make(&call, &method, channel, metadata, output).await
+            make(&call, requests, &method, channel, metadata, output).await
+        }
+    }
+}
+
+/// The request messages on the command line.
+struct Requests {
+    /// The flag that they were given with, for error messages.
+    flag: &'static str,
+    bodies: Vec<String>,
+}
+
+impl Requests {
+    fn of(call: &Call) -> Result<Requests, Failure> {
+        // `--json` without a value only selects the error format.
+        let non_empty = |values: &[String]| Vec::from_iter(values.iter().filter(|it| !it.trim().is_empty()).cloned());
+        let data = non_empty(&call.data);
+        let json = non_empty(&call.json);
+        match (data.is_empty(), json.is_empty()) {
+            (_, true) => Ok(Requests { flag: "--data", bodies: data }),
+            (true, false) => Ok(Requests { flag: "--json", bodies: json }),
+            (false, false) => Err(Failure::invalid("--data and --json both contain a request; use only --data")),
         }
     }
 }
@@ -66,7 +88,7 @@ async fn of_http(service: &str, target: &Target) -> Failure {
             let routes = described.service.unwrap_or_default().grpc_services;
             let server = target.servers.first().map_or("", String::as_str);
             let route = routes.first().map_or("", String::as_str);
-            Failure::invalid(format!("{service} is an HTTP service: use {}", curl(server, route)))
+            Failure::invalid(format!("{service} is an HTTP service; use {}", curl(server, route)))
         }
         Err(failure) => failure,
     }
@@ -96,7 +118,7 @@ pub(super) async fn describe(
         Undescribed::Refused(status) => Failure::status(&status).context("reflection"),
         Undescribed::Told(code, message) => Failure::told(code, &message).context("reflection"),
         Undescribed::Unknown(message) => Failure::unknown_service(message),
-        Undescribed::Silent(message) => Failure::failed(message).and("else name its file with --proto"),
+        Undescribed::Silent(message) => Failure::failed(message).and("or pass its .proto file with --proto"),
         Undescribed::Misnamed(message) => Failure::invalid(message),
         Undescribed::Unusable(message) => Failure::failed(message),
     })
@@ -110,7 +132,11 @@ fn chain(error: tonic::transport::Error) -> String {
 pub(super) fn find(service: &ServiceDescriptor, name: &str) -> Result<MethodDescriptor, Failure> {
     service.methods().find(|method| method.name() == name).ok_or_else(|| {
         let known: Vec<String> = service.methods().map(|method| method.name().to_owned()).collect();
-        Failure::invalid(format!("{} has no method {name:?}; it has {}", service.full_name(), known.join(", ")))
+        Failure::invalid(format!(
+            "{} has no method {name:?}; available methods: {}",
+            service.full_name(),
+            known.join(", ")
+        ))
     })
 }
 
@@ -125,21 +151,20 @@ fn list(service: &ServiceDescriptor, output: &mut Output) -> Result<(), Failure>
             side(method.output(), method.is_server_streaming()),
         ]
     };
-    output.table(&["method", "takes", "answers"], service.methods().map(row).collect())
+    output.table(&["method", "request", "response"], service.methods().map(row).collect())
 }
 
 /// Makes the call and prints each message of the answer as one line of JSON.
 async fn make(
     call: &Call,
+    input: Requests,
     method: &MethodDescriptor,
     channel: Channel,
     metadata: MetadataMap,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let (messages, requests) = tokio::sync::mpsc::channel(WAITING_MAX);
-    // `--json` without a value asks for JSON of failures, and brings no message.
-    let bodies = call.json.iter().filter(|text| !text.trim().is_empty()).cloned().collect();
-    let feeding = feed(bodies, method.clone(), messages);
+    let feeding = feed(input, method.clone(), messages);
     let mut request = tonic::Request::from_parts(metadata, http::Extensions::new(), ReceiverStream::new(requests));
     request.set_timeout(call.timeout);
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
@@ -153,7 +178,9 @@ async fn make(
         let mut answers = answer.into_inner();
         while let Some(message) = answers.message().await.map_err(|it| Failure::status(&it))? {
             let json = serde_json::to_value(&message);
-            output.line(json.map_err(|error| Failure::failed(format!("the answer as JSON: {error}")))?)?;
+            output.line(
+                json.map_err(|error| Failure::failed(format!("cannot convert the response to JSON: {error}")))?,
+            )?;
             output.flush()?;
         }
         Ok(())
@@ -169,13 +196,13 @@ async fn make(
         tokio::select! { biased; failed = feeding => failed, called = calling => called }
     };
     let ended = tokio::time::timeout(call.timeout, both).await;
-    ended.unwrap_or_else(|_| Err(Failure::late("the call has not ended", call.timeout)))
+    ended.unwrap_or_else(|_| Err(Failure::late("the call did not finish", call.timeout)))
 }
 
 /// Sends the messages of `bodies`, each JSON values one after the other, or those of stdin if it is `-`. Without any, or with an
 /// empty stdin alone, a method that takes one message gets an empty one.
 async fn feed(
-    bodies: Vec<String>,
+    Requests { flag, bodies }: Requests,
     method: MethodDescriptor,
     messages: tokio::sync::mpsc::Sender<DynamicMessage>,
 ) -> Result<(), Failure> {
@@ -188,7 +215,7 @@ async fn feed(
                 sent += 1;
                 if sent > 1 && !streams {
                     return Err(Failure::invalid(format!(
-                        "{} takes one message, and {place} brings another",
+                        "{} accepts only one request message, but {place} contains another",
                         method.name()
                     )));
                 }
@@ -203,7 +230,7 @@ async fn feed(
         for body in bodies {
             if body != "-" {
                 empty = false;
-                if !send(&body, "--json")? {
+                if !send(&body, flag)? {
                     return Ok(());
                 }
                 continue;
@@ -216,7 +243,7 @@ async fn feed(
                 }
             }
         }
-        if empty && !(streams && given) { send("{}", "no --json").map(drop) } else { Ok(()) }
+        if empty && !(streams && given) { send("{}", "the default request").map(drop) } else { Ok(()) }
     });
     reading.await.map_err(|error| Failure::failed(error.to_string()))?
 }
@@ -224,28 +251,31 @@ async fn feed(
 fn message(of: &MessageDescriptor, value: Value) -> Result<DynamicMessage, Failure> {
     let options = DeserializeOptions::new().deny_unknown_fields(true);
     DynamicMessage::deserialize_with_options(of.clone(), value, &options)
-        .map_err(|error| Failure::invalid(format!("not a {}: {error}", of.full_name())))
+        .map_err(|error| Failure::invalid(format!("not a valid {}: {error}", of.full_name())))
 }
 
 /// Metadata from NAME=VALUE; the value of a name that ends with -bin is base64.
 pub(super) fn metadata(headers: &[String], namespace: &str) -> Result<MetadataMap, Failure> {
     let mut metadata = MetadataMap::new();
     if namespace != "default" {
-        let value =
-            namespace.parse().map_err(|_| Failure::invalid(format!("--namespace {namespace:?}: not a name")))?;
+        let value = namespace
+            .parse()
+            .map_err(|_| Failure::invalid(format!("--namespace {namespace:?} is not a valid name")))?;
         metadata.insert(NAMESPACE, value);
     }
     for header in headers {
         let wrong = |why: &str| Failure::invalid(format!("--header {header}: {why}"));
-        let (name, value) = header.split_once('=').ok_or_else(|| wrong("write NAME=VALUE"))?;
+        let (name, value) = header.split_once('=').ok_or_else(|| wrong("expected NAME=VALUE"))?;
         let name = name.to_ascii_lowercase();
         if name.ends_with("-bin") {
-            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("not a metadata name"))?;
+            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("invalid metadata name"))?;
             let bytes = super::encode::decode(value).map_err(|error| wrong(&error))?;
             metadata.append_bin(key, MetadataValue::from_bytes(&bytes));
         } else {
-            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("not a metadata name"))?;
-            let value = value.parse().map_err(|_| wrong("the value has characters that metadata cannot hold"))?;
+            let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| wrong("invalid metadata name"))?;
+            let value = value
+                .parse()
+                .map_err(|_| wrong("the value contains characters that are not allowed in gRPC metadata"))?;
             metadata.append(key, value);
         }
     }
@@ -264,7 +294,8 @@ mod tests {
         let events = pool.get_service_by_name("weft.v1.Events").expect("it is there");
         let (messages, mut requests) = tokio::sync::mpsc::channel(WAITING_MAX);
         let bodies = bodies.iter().map(|body| (*body).to_owned()).collect();
-        feed(bodies, find(&events, method).expect("a method"), messages).await.map_err(|failure| failure.message)?;
+        let input = Requests { flag: "--json", bodies };
+        feed(input, find(&events, method).expect("a method"), messages).await.map_err(|failure| failure.message)?;
         let mut count = 0;
         while requests.recv().await.is_some() {
             count += 1;
@@ -279,6 +310,22 @@ mod tests {
         assert_eq!(curl("https://n1:7400", "http://*/cart"), "curl https://n1:7400/cart");
     }
 
+    #[test]
+    fn the_request_comes_from_data_or_json_but_not_both() {
+        let requests = |flags: &str| {
+            let line = format!("weft call a.B/C {flags}");
+            let cli = <crate::Cli as clap::Parser>::try_parse_from(line.split_whitespace()).expect("it parses");
+            let crate::Command::Call(call) = cli.command else { panic!("not a call") };
+            let requests = Requests::of(&call).map_err(|failure| failure.message)?;
+            Ok::<_, String>((requests.flag, requests.bodies.join(" "), !cli.json.is_empty()))
+        };
+        assert_eq!(requests("--data 1 --data 2"), Ok(("--data", "1 2".into(), false)));
+        assert_eq!(requests("--data - --json"), Ok(("--data", "-".into(), true)));
+        assert_eq!(requests("--json --data 1"), Ok(("--data", "1".into(), true)));
+        assert_eq!(requests("--json 1 --json 2"), Ok(("--json", "1 2".into(), true)));
+        assert!(requests("--data 1 --json 2").is_err_and(|message| message.contains("use only --data")));
+    }
+
     #[tokio::test]
     async fn each_json_is_a_message() {
         assert_eq!(fed("PublishStream", &["{}", "{} {}", "{}"]).await, Ok(4));
@@ -286,7 +333,7 @@ mod tests {
         assert_eq!(fed("Publish", &[]).await, Ok(1));
         assert_eq!(fed("Publish", &[r#"{"topic": "t"}"#]).await, Ok(1));
         let more = fed("Publish", &["{}", "{}"]).await.expect_err("it takes one");
-        assert!(more.contains("takes one message, and --json brings another"), "{more}");
+        assert!(more.contains("only one request message, but --json contains another"), "{more}");
         assert!(fed("Publish", &["{"]).await.expect_err("no JSON").contains("--json is not JSON"));
     }
 }

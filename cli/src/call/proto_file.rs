@@ -17,7 +17,7 @@ pub(super) fn read(file: &Path, folders: &[PathBuf], service: &str) -> Result<Se
     pool.get_service_by_name(service).ok_or_else(|| {
         let known: Vec<String> = pool.services().map(|service| service.full_name().to_owned()).collect();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        wrong(&format_args!("it has no service {service}; it has {known}"))
+        wrong(&format_args!("service {service} is not defined; defined services: {known}"))
     })
 }
 

@@ -34,12 +34,12 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
     show(&found, output)?;
     output.flush()?;
     for why in unseen {
-        eprintln!("weft: a machine was not looked at (clocks, certificates, open files, disk, network): {why}");
-        eprintln!("weft: that takes a node of this cluster whose --admin-listen answers here");
+        eprintln!("weft: skipped the machine checks (clocks, certificates, open files, disk, network): {why}");
+        eprintln!("weft: run this command on a node's machine, and set --admin-listen to its admin port");
     }
     let bad = found.iter().filter(|it| it.finding.verdict == Verdict::Bad);
     let bad: Vec<&str> = bad.map(|it| it.finding.about).collect();
-    if bad.is_empty() { Ok(()) } else { Err(Failure::failed(format!("not well: {}", bad.join(", ")))) }
+    if bad.is_empty() { Ok(()) } else { Err(Failure::failed(format!("failed checks: {}", bad.join(", ")))) }
 }
 
 /// What is found of the cluster, and of the machines of the nodes that listen for operators on these addresses; and why nothing is
@@ -102,7 +102,7 @@ fn show(found: &[Found], output: &mut Output) -> Result<(), Failure> {
         let about = if node.is_empty() { finding.about.to_owned() } else { format!("{node}: {}", finding.about) };
         output.line(format_args!("{:<5} {about:<20} {}", word(finding.verdict), finding.said))?;
         if !finding.mend.is_empty() {
-            output.line(format_args!("{:<26} mend: {}", "", finding.mend))?;
+            output.line(format_args!("{:<26} fix: {}", "", finding.mend))?;
         }
     }
     Ok(())

@@ -57,8 +57,8 @@ impl Contexts {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
             Failure::invalid(match known.is_empty() {
-                true => format!("there is no context {name:?}, nor any other: `weft context add` makes one"),
-                false => format!("there is no context {name:?}; there are {}", known.join(", ")),
+                true => format!("context {name:?} does not exist; create it with `weft context add`"),
+                false => format!("context {name:?} does not exist; available contexts: {}", known.join(", ")),
             })
         })
     }
@@ -69,7 +69,7 @@ impl Contexts {
     /// Names the file and why it cannot be written.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         let Some(folder) = self.file.parent() else {
-            return Err(Failure::failed("this user has no folder for contexts: set HOME or XDG_CONFIG_HOME"));
+            return Err(Failure::failed("cannot locate the contexts file; set HOME or XDG_CONFIG_HOME"));
         };
         let text = toml::to_string(self).map_err(|error| wrong(&self.file, error))?;
         self.replace(folder, &text).map_err(|error| wrong(&self.file, error))

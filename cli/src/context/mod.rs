@@ -44,10 +44,10 @@ pub(crate) fn run(
         Command::Add { name, replace } => {
             add(&mut contexts, &name, replace, flags)?;
             let next = match contexts.current.as_deref() == Some(name.as_str()) {
-                true => "commands take it".to_owned(),
-                false => format!("`weft context use {name}` has commands take it"),
+                true => "it is the current context".to_owned(),
+                false => format!("select it with `weft context use {name}`"),
             };
-            output.say(&json!({"context": name}), format_args!("the context {name} is kept; {next}"))
+            output.say(&json!({"context": name}), format_args!("saved context {name}; {next}"))
         }
         Command::List => list(&contexts, named, output),
         Command::Use { name } => {
@@ -55,11 +55,11 @@ pub(crate) fn run(
             contexts.current = Some(name.clone());
             contexts.save()?;
             let first = match (named, flags.server.is_empty()) {
-                (Some(_), _) => ", once WEFT_CONTEXT is unset",
-                (None, false) => ", once WEFT_SERVER is unset",
+                (Some(_), _) => ", but WEFT_CONTEXT overrides it",
+                (None, false) => ", but WEFT_SERVER overrides it",
                 (None, true) => "",
             };
-            output.say(&json!({"current": name}), format_args!("commands take the context {name} from now on{first}"))
+            output.say(&json!({"current": name}), format_args!("the current context is now {name}{first}"))
         }
         Command::Delete { name } => {
             contexts.get(&name)?;
@@ -68,7 +68,7 @@ pub(crate) fn run(
                 contexts.current = None;
             }
             contexts.save()?;
-            output.say(&json!({"deleted": name}), format_args!("deleted the context {name}"))
+            output.say(&json!({"deleted": name}), format_args!("deleted context {name}"))
         }
     }
 }
@@ -77,11 +77,11 @@ pub(crate) fn run(
 fn add(contexts: &mut Contexts, name: &str, replace: bool, flags: TargetFlags) -> Result<(), Failure> {
     names::check("context", name).map_err(Failure::invalid)?;
     if flags.server.is_empty() {
-        return Err(Failure::invalid("name the nodes of the cluster, for example --server n1.example.com:7400"));
+        return Err(Failure::invalid("a context requires --server, such as --server n1.example.com:7400"));
     }
     if contexts.contexts.contains_key(name) && !replace {
         return Err(Failure::invalid(format!(
-            "there is a context {name} already: --replace writes over it, with its token"
+            "context {name} already exists; use --replace to overwrite it and its token"
         )));
     }
     let flags = flags.absolute()?;
@@ -102,7 +102,7 @@ fn list(contexts: &Contexts, named: Option<&str>, output: &mut Output) -> Result
     }
     let row = |(name, flags, is_current): (&String, &TargetFlags, bool)| {
         let path = |file: Option<&Path>| file.map(|file| file.display().to_string());
-        let token = path(flags.token.file()).or_else(|| flags.token.is_given().then(|| "kept".to_owned()));
+        let token = path(flags.token.file()).or_else(|| flags.token.is_given().then(|| "saved".to_owned()));
         vec![
             String::from(if is_current { "*" } else { "" }),
             name.clone(),
@@ -112,7 +112,7 @@ fn list(contexts: &Contexts, named: Option<&str>, output: &mut Output) -> Result
             flags.namespace.clone().unwrap_or_default(),
         ]
     };
-    output.table(&["", "name", "servers", "authority", "token", "namespace"], all.map(row).collect())
+    output.table(&["", "name", "servers", "ca", "token", "namespace"], all.map(row).collect())
 }
 
 /// Without the token.

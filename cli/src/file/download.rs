@@ -23,7 +23,9 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let shown = nodes.show(id).await?;
     let file = &shown["file"];
     if file.is_null() {
-        return Err(Failure::failed(format!("the upload {id} is not complete: weft file describe says how far it is")));
+        return Err(Failure::failed(format!(
+            "upload {id} is not complete; see its progress with `weft file describe {id}`"
+        )));
     }
     let (id, name, sha256) = (text(file, "id"), text(file, "name"), text(file, "sha256"));
     let bytes = file["size"].as_u64().unwrap_or_default();
@@ -34,7 +36,7 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     progress.finish_and_clear();
     let whole = fetched.and_then(|()| {
         let came = encode::hex(&taken.hash.finalize());
-        let wrong = || Failure::failed(format!("its SHA-256 is {came}, and should be {sha256}"));
+        let wrong = || Failure::failed(format!("file {id} is corrupt: its SHA-256 is {came}, expected {sha256}"));
         if came == sha256 { Ok(()) } else { Err(wrong()) }
     });
     if let Err(failure) = whole {
@@ -66,7 +68,7 @@ impl Place {
         let own = Path::new(name).file_name().unwrap_or(id.as_ref());
         let path = match out {
             None if Path::new(own).exists() => {
-                let message = format!("{} is there already: --out says where the file may go", own.display());
+                let message = format!("{} already exists; choose a path with --out", own.display());
                 return Err(Failure::failed(message));
             }
             None => PathBuf::from(own),
@@ -129,7 +131,7 @@ async fn fetch(
             nodes.came_further();
         }
         if taken.bytes < size {
-            nodes.next(failed.unwrap_or_else(|| Failure::lost("the file broke off"))).await?;
+            nodes.next(failed.unwrap_or_else(|| Failure::lost("the download was interrupted"))).await?;
         }
     }
     Ok(taken.to.flush().await?)

@@ -14,7 +14,7 @@ use weft_sdk::StartAt;
 use self::nodes::Nodes;
 use super::args::File as Command;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::schedule::date;
 use super::server::Target;
 
@@ -66,14 +66,15 @@ fn describe(shown: &Value, output: &mut Output) -> Result<(), Failure> {
     if file.is_null() {
         let (at, all) = (shown["offset"].as_u64().unwrap_or_default(), shown["length"].as_u64());
         let all = all.map_or_else(String::new, |all| format!(" of {}", size(all)));
-        return output.line(format_args!("{id} is not complete: {}{all} are stored", size(at)));
+        return output.line(format_args!("upload {id} is not complete: {}{all} stored", size(at)));
     }
     let bytes = file["size"].as_u64().unwrap_or_default();
     output.line(format_args!(
-        "{}: {}, {} ({bytes} bytes)",
+        "{}: {}, {} ({})",
         text(file, "name"),
         text(file, "media_type"),
-        size(bytes)
+        size(bytes),
+        plural(bytes, "byte")
     ))?;
     output.line(format_args!("id {}, sha256 {}", text(file, "id"), text(file, "sha256")))
 }

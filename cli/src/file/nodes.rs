@@ -129,9 +129,9 @@ pub(super) fn unwritable(error: http::Error) -> Failure {
 /// The body of an answer.
 pub(super) async fn json(response: Response<Body>) -> Result<Value, Failure> {
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| Failure::lost(format!("the answer broke off: {error}")))?.to_bytes();
+    let body = body.map_err(|error| Failure::lost(format!("the response was interrupted: {error}")))?.to_bytes();
     serde_json::from_slice(&body)
-        .map_err(|_| Failure::failed("what answers is no node's client port: it sends no JSON"))
+        .map_err(|_| Failure::failed("the server did not return JSON; check that --server is a Weft client port"))
 }
 
 /// Why a node has refused a request.

@@ -1,6 +1,6 @@
 //! `weft file upload`: in one piece, and behind a failure from where the cluster has it on.
 //!
-//! Source: <https://tus.io/protocols/resumable-upload>, and docs/files.md.
+//! Source: <https://tus.io/protocols/resumable-upload>, and docs/events/files.md.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -30,7 +30,7 @@ const READ_BYTES: usize = 256 << 10;
 
 pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if !upload.groups.is_empty() && !matches!(upload.ack, AckLevel::Handled) {
-        return Err(Failure::invalid("--groups goes with --ack handled"));
+        return Err(Failure::invalid("--groups requires --ack handled"));
     }
     // The file is looked at before the cluster is: a wrong name is told at once.
     let local = if upload.path == Path::new("-") { None } else { Some(Local::look(&upload.path)?) };
@@ -57,7 +57,10 @@ impl Local {
         let unreadable = |error: std::io::Error| Failure::from(error).context(&path.display().to_string());
         let metadata = std::fs::metadata(path).map_err(unreadable)?;
         if !metadata.is_file() {
-            let message = format!("{} is no file: pack a folder with tar, and give - to upload stdin", path.display());
+            let message = format!(
+                "{} is not a regular file; archive a directory with tar, or use - to upload stdin",
+                path.display()
+            );
             return Err(Failure::invalid(message));
         }
         std::fs::File::open(path).map_err(unreadable)?;
@@ -68,7 +71,10 @@ impl Local {
     async fn read(&self, at: u64, progress: &ProgressBar) -> Result<Body, Failure> {
         let now = Local::look(&self.path)?;
         if (now.size, now.changed) != (self.size, self.changed) {
-            return Err(Failure::failed(format!("{} has changed while it was uploaded", self.path.display())));
+            return Err(Failure::failed(format!(
+                "{} has changed during the upload; upload it again",
+                self.path.display()
+            )));
         }
         let mut file = tokio::fs::File::open(&self.path).await?;
         file.seek(std::io::SeekFrom::Start(at)).await?;
@@ -105,7 +111,7 @@ async fn send(
         Some(id) => id.clone(),
         None => match begin(nodes, upload, namespace, local.size).await? {
             Told::Stored(file) => return Ok(file),
-            Told::At(_, id) => id.ok_or_else(|| Failure::failed("the node does not say where the upload goes on"))?,
+            Told::At(_, id) => id.ok_or_else(|| Failure::failed("the node did not return an upload ID"))?,
         },
     };
     let path = format!("/v1/uploads/{}?{}", encoded(&id), handling(upload));
@@ -118,10 +124,13 @@ async fn send(
             Ok(Told::Stored(file)) => return Ok(file),
             Ok(Told::At(offset, _)) if offset > local.size => {
                 let (path, size) = (local.path.display(), local.size);
-                return Err(Failure::invalid(format!("{path} has {size} bytes, and the upload {id} has {offset}")));
+                return Err(Failure::invalid(format!(
+                    "{path} ({size} bytes) is shorter than upload {id} ({offset} bytes); resume with the \
+                 original file"
+                )));
             }
             Ok(Told::At(offset, _)) if is_known && offset == at => {
-                return Err(Failure::failed(format!("{} ends before its size says", local.path.display())));
+                return Err(Failure::failed(format!("{} is shorter than its reported size", local.path.display())));
             }
             Ok(Told::At(offset, _)) => {
                 if offset > at {
@@ -131,7 +140,10 @@ async fn send(
             }
             Err(failure) => {
                 is_known = false;
-                nodes.next(failure).await.map_err(|failure| failure.and(&format!("--resume {id} goes on with it")))?;
+                nodes
+                    .next(failure)
+                    .await
+                    .map_err(|failure| failure.and(&format!("resume the upload with --resume {id}")))?;
             }
         }
     }
@@ -151,12 +163,14 @@ async fn begin(nodes: &mut Nodes, upload: &Upload, namespace: &str, size: u64) -
 /// Uploads stdin, which can be read but once.
 async fn pass(nodes: &mut Nodes, upload: &Upload, namespace: &str, progress: &ProgressBar) -> Result<Value, Failure> {
     if upload.resume.is_some() {
-        return Err(Failure::invalid("--resume wants a file: stdin cannot go on where an upload has ended"));
+        return Err(Failure::invalid("--resume requires a file; an upload from stdin cannot be resumed"));
     }
     let request = announce(upload, namespace).header("upload-complete", "?1").body(body(tokio::io::stdin(), progress));
     match tell(nodes, request.map_err(unwritable)?, None).await? {
         Told::Stored(file) => Ok(file),
-        Told::At(offset, _) => Err(Failure::failed(format!("the node has taken {} of stdin", size(offset)))),
+        Told::At(offset, _) => {
+            Err(Failure::failed(format!("the upload is incomplete: the node stored only {} from stdin", size(offset))))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use weft_sdk::{Group, GroupDescription, GroupPosition, StartAt};
 
 use crate::args::{ConfigureGroup, CreateGroup, Group as Command, GroupFlags, GroupStart, Order, SeekGroup};
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, plural};
 use crate::server::Target;
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -28,7 +28,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             };
             let group = client.groups().create(&topic, &name, at, settings(flags)).await?;
             let told = settings_text(&group.settings.clone().unwrap_or_default());
-            let told = format!("created group {name} of topic {topic}, which begins at {}: {told}", start(&group));
+            let told = format!("created group {name} of topic {topic}, starting at {}: {told}", start(&group));
             output.say(&group_json(&group), told)
         }
         Command::Configure(configure) => {
@@ -39,7 +39,10 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Skip { topic, group, events } => {
             let skipped = client.groups().skip(&topic, &group, &events).await?;
-            output.say(&json!({"skipped": skipped}), format_args!("{skipped} events are skipped by group {group}"))
+            output.say(
+                &json!({"skipped": skipped}),
+                format_args!("skipped {} for group {group}", plural(skipped, "event")),
+            )
         }
         Command::Seek(seek) => {
             let to = target_of(&seek);
@@ -49,7 +52,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Redeliver { topic, group, events } => {
             let events = client.groups().redeliver(&topic, &group, &events).await?;
-            output.say(&json!({"redelivered": events}), format_args!("{events} events go to group {group} once more"))
+            let text = format!("redelivering {} to group {group}", plural(events, "event"));
+            output.say(&json!({"redelivered": events}), text)
         }
         Command::Parked(command) => parked::run(command, &client, output).await,
         Command::Delete { topic, group } => {
@@ -72,7 +76,7 @@ fn sought(topic: &str, group: &str, positions: &[GroupPosition], output: &mut Ou
         let position = |at: &GroupPosition| json!({"partition": at.partition, "offset": at.offset});
         return output.line(Value::from_iter(positions.iter().map(position)));
     }
-    output.line(format_args!("group {group} of topic {topic} goes on at:\n"))?;
+    output.line(format_args!("moved group {group} of topic {topic} to:\n"))?;
     let row = |at: &GroupPosition| vec![at.partition.to_string(), at.offset.to_string()];
     output.table(&["partition", "offset"], positions.iter().map(row).collect())
 }
@@ -126,24 +130,24 @@ fn time(ms: u32) -> humantime::FormattedDuration {
 
 fn settings_text(settings: &GroupSettings) -> String {
     let gives_up = match settings.max_deliveries() {
-        0 => "never parks an event".to_owned(),
-        max => format!("parks an event after {max} failed deliveries in {}", settings.dead_letter_topic()),
+        0 => "no delivery limit".to_owned(),
+        max => format!("parks events in {} after {}", settings.dead_letter_topic(), plural(max, "failed attempt")),
     };
     let mut text = format!(
-        "ack deadline {}, {gives_up}, waits {} to {} after a nack, order {}",
+        "ack deadline {}, {gives_up}, backoff {} to {}, order {}",
         time(settings.ack_deadline_ms()),
         time(settings.backoff_first_ms()),
         time(settings.backoff_max_ms()),
         order(settings),
     );
     if settings.max_in_flight() > 0 {
-        text += &format!(", at most {} events of a partition unacked", settings.max_in_flight());
+        text += &format!(", at most {} per partition", plural(settings.max_in_flight(), "unacked event"));
     }
     if !settings.filter().is_empty() {
-        text += &format!(", only {}", settings.filter());
+        text += &format!(", filter: {}", settings.filter());
     }
     if !settings.accept().is_empty() {
-        text += &format!(", as {}", settings.accept());
+        text += &format!(", converted to {}", settings.accept());
     }
     if settings.paused() {
         text += ", PAUSED";
@@ -157,11 +161,11 @@ fn list(groups: &[Group], output: &mut Output) -> Result<(), Failure> {
     }
     let row = |group: &Group| {
         let settings = group.settings.clone().unwrap_or_default();
-        let state = if settings.paused() { "paused" } else { "runs" };
+        let state = if settings.paused() { "paused" } else { "active" };
         let deadline = time(settings.ack_deadline_ms()).to_string();
         vec![group.topic.clone(), group.name.clone(), start(group).to_owned(), deadline, state.to_owned()]
     };
-    output.table(&["topic", "group", "began at", "ack deadline", "state"], groups.iter().map(row).collect())
+    output.table(&["topic", "group", "start", "ack deadline", "state"], groups.iter().map(row).collect())
 }
 
 /// Events that a group has not acked. `None`: not all of the topic's partitions have an owner that says how many.
@@ -192,12 +196,12 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
     }
     let (name, topic) = (&group.name, &group.topic);
     match lag {
-        Some(lag) => output.line(format_args!("{name} of topic {topic}: {lag} events are not acked\n"))?,
+        Some(lag) => output.line(format_args!("group {name} of topic {topic}: {}\n", plural(lag, "unacked event")))?,
         None => {
             let known = description.cursors.len();
             output.line(format_args!(
-                "{name} of topic {topic}: how many events are not acked is not known: the owners of {known} of \
-                 {partitions} partitions answer\n"
+                "group {name} of topic {topic}: lag is unknown; partition owners responding: {known} \
+                 of {partitions}\n"
             ))?;
         }
     }
@@ -215,7 +219,7 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
     output.line("")?;
     let row =
         |member: &GroupMember| vec![id(member), member.address.clone(), member.node.clone(), member.principal.clone()];
-    output.table(&["consumer", "address", "at node", "principal"], description.members.iter().map(row).collect())
+    output.table(&["consumer", "address", "node", "principal"], description.members.iter().map(row).collect())
 }
 
 fn id(member: &GroupMember) -> String {

@@ -7,7 +7,7 @@ use weft_sdk::{Client, Parked, ParkedEvent};
 use crate::args::{Parked as Command, ParkedEvents};
 use crate::encode;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, plural};
 
 pub(super) async fn run(command: Command, client: &Client, output: &mut Output) -> Result<(), Failure> {
     match command {
@@ -21,18 +21,22 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
             let gone = parked.retry().await?.len();
             if gone > 0 {
                 let topic = &which.topic;
+                let gone = plural(gone, "event");
                 eprintln!(
-                    "weft: {topic} does not hold {gone} of them any more: they stay on the list, and in {dead_letters}"
+                    "weft: cannot retry {gone} no longer stored in topic {topic}; the parked copies \
+                     remain listed and in {dead_letters}"
                 );
             }
             let count = count - gone;
-            output.say(&json!({"retried": count}), format_args!("{count} events go to group {} once more", which.group))
+            let text = format!("redelivering {} to group {}", plural(count, "event"), which.group);
+            output.say(&json!({"retried": count}), text)
         }
         Command::Drop(which) => {
             let parked = chosen(client, &which).await?;
             let (count, dead_letters) = (parked.events.len(), parked.dead_letter_topic.clone());
             parked.discard().await?;
-            let told = format_args!("{count} events are off the list; they stay in topic {dead_letters}");
+            let told =
+                format!("removed {} from the parked list; topic {dead_letters} is unchanged", plural(count, "event"));
             output.say(&json!({"dropped": count}), told)
         }
     }
@@ -55,8 +59,7 @@ async fn chosen(client: &Client, which: &ParkedEvents) -> Result<Parked, Failure
         if !parked.events.iter().any(|event| within(event, (partition, first, last))) {
             let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
             let (group, topic) = (&which.group, &which.topic);
-            let message =
-                format!("{partition}/{range} is not parked; `weft group parked list {topic} {group}` lists what is");
+            let message = format!("{partition}/{range} is not parked; see `weft group parked list {topic} {group}`");
             return Err(Failure::invalid(message));
         }
     }
@@ -82,7 +85,7 @@ fn list(events: &[ParkedEvent], output: &mut Output) -> Result<(), Failure> {
         return output.line(Value::from_iter(events.iter().map(object)));
     }
     if events.is_empty() {
-        return output.line("no event is parked");
+        return output.line("no parked events");
     }
     let row = |event: &ParkedEvent| {
         let parked = std::time::UNIX_EPOCH + std::time::Duration::from_millis(event.parked_ms);

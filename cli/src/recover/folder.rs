@@ -95,7 +95,11 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        names.push(name.into_string().map_err(|name| io::Error::other(format!("{} is none of ours", name.display())))?);
+        names.push(
+            name.into_string().map_err(|name| {
+                io::Error::other(format!("unexpected file {} in the data directory", name.display()))
+            })?,
+        );
     }
     names.sort();
     Ok(names)

@@ -18,7 +18,7 @@ use weft_storage::{Storage, StorageConfig};
 
 use super::args::Recover;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural};
 use super::shard;
 use folder::Folder;
 use weft_node::recover::{Plan, Survey, plan, survey};
@@ -32,18 +32,18 @@ pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Fai
     let dir = &command.dir;
     let folder = Folder::new(dir);
     if !dir.join("FORMAT").exists() && !folder.is_unfinished() {
-        return Err(Failure::invalid(format!("{} is no data folder: it has no FORMAT", dir.display())));
+        return Err(Failure::invalid(format!("{} is not a Weft data directory: it has no FORMAT file", dir.display())));
     }
     let _held = shard::hold(dir)?;
     if folder.is_unfinished() {
         folder.finish()?;
-        let text = format_args!("a recovery that was cut short has come to its end: start this node");
+        let text = format_args!("finished an interrupted recovery; start this node");
         return output.say(&json!({"recovered": true, "kept": folder.kept()}), text);
     }
     if command.yes && folder.kept().exists() {
         let kept = folder.kept();
         return Err(Failure::failed(format!(
-            "{} is there from an earlier recovery: move it away first, if nobody needs it any more",
+            "{} exists from an earlier recovery; move or delete it first",
             kept.display()
         )));
     }
@@ -54,7 +54,8 @@ pub(crate) async fn run(command: Recover, output: &mut Output) -> Result<(), Fai
             folder.adopt()?;
             let kept = folder.kept();
             let text = format_args!(
-                "done: start this node, then others with empty folders. What was there is kept in {}",
+                "recovery complete; start this node, then add new nodes with empty data directories. \
+                 The previous state is saved in {}",
                 kept.display()
             );
             output.say(&json!({"recovered": true, "kept": kept}), text)
@@ -96,7 +97,7 @@ async fn decide(
         let text = serde_json::to_vec(here).map_err(|error| Failure::failed(error.to_string()))?;
         std::fs::write(file, text).map_err(|error| Failure::from(error).context(&file.display().to_string()))?;
         let (file, replicas) = (file.display().to_string(), here.survivors.len());
-        let text = format_args!("{file} says what this node still has: {replicas} replicas. Nothing was changed");
+        let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
         output.say(&json!({"survey": file, "replicas": replicas}), text)?;
         return Ok(false);
     }
@@ -108,12 +109,13 @@ async fn decide(
     let lost = registry.map(|state| plan.empty(state)).unwrap_or_default();
     if plan.needless && lost.is_empty() {
         return Err(Failure::failed(
-            "nothing has lost its majority: start these nodes, and remove those that are gone with `weft cluster remove`",
+            "no recovery is needed because quorum was not lost; start these nodes, and remove the \
+             lost ones with `weft cluster remove`",
         ));
     }
     tell(here, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
     if !command.yes {
-        output.say(&json!({"recovered": false}), "nothing was changed: give --yes to do it")?;
+        output.say(&json!({"recovered": false}), "nothing was changed; run again with --yes to apply this plan")?;
         return Ok(false);
     }
     plan.carry_out(storage, here).await?;
@@ -128,15 +130,19 @@ fn surveys(here: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
     let read = |file: &std::path::PathBuf| {
         let name = file.display().to_string();
         let text = std::fs::read(file).map_err(|error| Failure::from(error).context(&name))?;
-        serde_json::from_slice(&text).map_err(|error| Failure::invalid(format!("{name} is no survey: {error}")))
+        serde_json::from_slice(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
     };
     let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
     match surveys.iter().find(|survey| survey.node == here.node) {
         Some(survey) if survey == here => Ok(surveys),
         Some(_) => Err(Failure::failed(
-            "this node has run since its survey was made: make it anew, and give the new one to all nodes",
+            "this node has run since its survey was written; run --survey again and copy the new file \
+             to all surviving nodes",
         )),
-        None => Err(Failure::invalid("none of the surveys is of this folder: make one with --survey, for all nodes")),
+        None => Err(Failure::invalid(
+            "none of the surveys is from this data directory; create one with --survey and pass it to \
+         --with on all surviving nodes",
+        )),
     }
 }
 
@@ -173,17 +179,18 @@ fn tell(
             "partitions_lost": partitions, "damaged": damaged,
         }));
     }
-    output.line(format_args!("{:<12} {} (now cluster {cluster})", "goes on", stay.join(", ")))?;
-    let none = || "none that is known".to_owned();
+    output.line(format_args!("{:<12} {} (new cluster ID {cluster})", "surviving", stay.join(", ")))?;
+    let none = || "none known".to_owned();
     let gone = if given_up.is_empty() { none() } else { given_up.join(", ") };
-    output.line(format_args!("{:<12} {gone}: their data folders are refused from then on", "given up"))?;
-    let nodes = after.map_or_else(String::new, |state| format!(", {} topics", state.topics_count()));
-    output.line(format_args!("{:<12} as {registry_of} has it, up to entry {}{nodes}", "registry", plan.registry.1))?;
-    output.line(format_args!("{:<12} {whole} have their majority and lose nothing", "shards"))?;
+    output.line(format_args!("{:<12} {gone}: their data directories can no longer be used", "excluded"))?;
+    let nodes = after.map_or_else(String::new, |state| format!(", {}", plural(state.topics_count(), "topic")));
+    output.line(format_args!("{:<12} from {registry_of}, up to entry {}{nodes}", "registry", plan.registry.1))?;
+    output.line(format_args!("{:<12} {} with quorum and no data loss", "intact", plural(whole, "shard")))?;
     output.line(format_args!(
-        "{:<12} {alone} go on with one copy: what only the nodes that are given up had received is lost, events and acks \
-         that were confirmed too",
-        "may lose"
+        "{:<12} {} without quorum: events and acks that only the excluded nodes stored are lost, even \
+         if they were acknowledged",
+        "may lose",
+        plural(alone, "shard")
     ))?;
     match before {
         Some(_) if lost.is_empty() => {}
@@ -191,18 +198,20 @@ fn tell(
             let shown = partitions.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
             let more = partitions.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let events = if shown.is_empty() { "no topic had a partition there".to_owned() } else { shown + &more };
+            let events = if shown.is_empty() { "no partitions affected".to_owned() } else { shown + &more };
             output.line(format_args!(
-                "{:<12} {} shards have no copy left and begin anew, empty: {events}",
+                "{:<12} {} without a surviving replica will restart empty: {events}",
                 "lost",
-                lost.len()
+                plural(lost.len(), "shard")
             ))?;
         }
-        None => output
-            .line(format_args!("{:<12} `weft recover` on {registry_of} says which shards have no copy left", "lost"))?,
+        None => output.line(format_args!(
+            "{:<12} run `weft recover` on {registry_of} to list shards without a surviving replica",
+            "lost"
+        ))?,
     }
     for what in damaged {
-        output.line(format_args!("{:<12} {what}", "damaged"))?;
+        output.line(format_args!("{:<12} {what}", "corrupt"))?;
     }
     Ok(())
 }

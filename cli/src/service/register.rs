@@ -36,7 +36,8 @@ pub(super) fn check(register: &RegisterService) -> Result<(), Failure> {
     }
     if register.tls_ca.is_some() && !register.tls {
         return Err(Failure::invalid(
-            "--tls-ca is of the instance here, and needs --tls: it speaks TLS. Whom to believe of nodes is said by --node-tls-ca",
+            "--tls-ca sets the instance's CA and requires --tls; to set the CA for Weft nodes, use \
+             --node-tls-ca",
         ));
     }
     Ok(())
@@ -55,19 +56,20 @@ fn sentence(
     before: Option<&Instance>,
 ) -> String {
     let (service, address, home) = (&register.name, &register.address, &registered.home);
-    let mut sentence = format!("registered {address} as an instance of {service}; its home is {home}");
+    let mut sentence = format!("registered {address} as an instance of {service}; home node: {home}");
     if service.starts_with(HTTP) && !known.grpc_services.is_empty() {
-        sentence.push_str(&format!("; the service takes {}", known.grpc_services.join(", ")));
+        sentence.push_str(&format!("; routes: {}", known.grpc_services.join(", ")));
     }
     let check = HealthCheck { kind: Some(register.check.clone()), ..HealthCheck::default() };
     let now = check_name(&check);
     if let Some(was) = before.and_then(|before| before.check.as_ref()).map(check_name).filter(|was| *was != now) {
-        sentence.push_str(&format!("; its check is {now} now, and was {was}: --check {was} brings that back"));
+        sentence.push_str(&format!("; health check changed from {was} to {now} (restore it with --check {was})"));
     }
     if register.weight != WEIGHT_DEFAULT && matches!(known.balance(), Balance::RoundRobin | Balance::Random) {
         let by = balance_name(known);
         sentence.push_str(&format!(
-            "; calls are balanced by {by}, which does not mind weights: weft service configure {service} --balance weighted does"
+            "; the {by} policy ignores weights (use `weft service configure {service} --balance \
+             weighted`)"
         ));
     }
     sentence
@@ -77,8 +79,10 @@ fn sentence(
 fn speaks(thrift: ThriftInstance) -> String {
     match (thrift_text(&thrift), thrift.protocol()) {
         (text, _) if text.is_empty() => text,
-        (text, ThriftProtocol::Json) => format!("; it speaks {text}: only clients that speak JSON can call it"),
-        (text, _) => format!("; it speaks {text}"),
+        (text, ThriftProtocol::Json) => {
+            format!("; it uses {text}, so only clients that use the JSON protocol can call it")
+        }
+        (text, _) => format!("; it uses {text}"),
     }
 }
 
@@ -93,7 +97,7 @@ fn health(registered: &RegisterInstanceResponse) -> String {
     match registered.healthy {
         true if registered.reason.is_empty() => "it is healthy".to_owned(),
         true => format!("it passes its check, but {}", registered.reason),
-        false => format!("it is not healthy, so no calls go to it until it passes its check: {}", registered.reason),
+        false => format!("it is not healthy and receives no calls until it passes its check: {}", registered.reason),
     }
 }
 
@@ -114,7 +118,7 @@ fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilde
     if register.tls {
         let ca = match &register.tls_ca {
             Some(path) => std::fs::read_to_string(path)
-                .map_err(|error| Failure::from(error).context(&format!("read {}", path.display())))?,
+                .map_err(|error| Failure::from(error).context(&format!("cannot read {}", path.display())))?,
             None => String::new(),
         };
         instance = instance.tls(ca, register.tls_name.clone().unwrap_or_default());
@@ -168,24 +172,24 @@ mod tests {
         let answer = RegisterInstanceResponse { home: "n1".into(), ..Default::default() };
         let said = |line| sentence(&registration(line), &answer, &service, Some(&before));
         let again = said("http:shop");
-        assert!(again.contains("the service takes http://shop.example"), "{again}");
-        assert!(again.contains("its check is tcp now, and was http:/healthz"), "{again}");
-        assert!(!said("http:shop --check http:/healthz").contains("its check is"));
+        assert!(again.contains("routes: http://shop.example"), "{again}");
+        assert!(again.contains("health check changed from http:/healthz to tcp"), "{again}");
+        assert!(!said("http:shop --check http:/healthz").contains("health check changed"));
     }
 
     #[test]
     fn a_registration_says_who_can_call_a_thrift_server() {
         let said = |text: &str| speaks(weft_node::wire::checks::thrift(text).expect("it is right"));
-        assert_eq!(said("binary,framed"), "; it speaks binary,framed");
-        assert!(said("json,unframed").ends_with("only clients that speak JSON can call it"));
+        assert_eq!(said("binary,framed"), "; it uses binary,framed");
+        assert!(said("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
         assert_eq!(said(""), "", "it has not answered yet");
     }
 
     #[test]
     fn flags_that_miss_their_service_are_told_what_they_are_for() {
         for (line, part) in [
-            ("shopx --host shop.example", "write http:shopx"),
-            ("shopx --path /x", "write http:shopx"),
+            ("shopx --host shop.example", "use http:shopx"),
+            ("shopx --path /x", "use http:shopx"),
             ("shop.Cart --tls-ca ca.pem", "--node-tls-ca"),
         ] {
             let wrong = check(&registration(line)).expect_err(line).message;

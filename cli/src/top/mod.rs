@@ -128,9 +128,7 @@ async fn follow(
         let looked = loop {
             match timeout(TELL_AFTER, &mut looking).await {
                 Ok(looked) => break looked,
-                Err(_) => {
-                    tell(client.waits_for().unwrap_or_else(|| "a port for operators has not answered yet".into()))
-                }
+                Err(_) => tell(client.waits_for().unwrap_or_else(|| "an admin port has not responded yet".into())),
             }
         };
         match looked {
@@ -204,10 +202,10 @@ fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
     });
     let table = |title, columns, rows| Table { title, columns, rows };
     [
-        table("nodes", &["node", "state", "owns", "replicas", "instances"][..], nodes.collect()),
+        table("nodes", &["node", "state", "owned", "replicas", "instances"][..], nodes.collect()),
         table("topics", &["topic", "events", "stored", "size"], topics.collect()),
-        table("groups", &["topic", "group", "arrive", "consumed", "waiting", "consumers"], groups.collect()),
-        table("services", &["service", "healthy", "calls", "not ok", "each"], services.collect()),
+        table("groups", &["topic", "group", "arrivals", "consumed", "waiting", "consumers"], groups.collect()),
+        table("services", &["service", "healthy", "calls", "failed", "latency"], services.collect()),
     ]
 }
 

@@ -105,12 +105,12 @@ fn length(lines: usize) -> Constraint {
 fn health(seen: &Seen) -> Line<'_> {
     let status = &seen.status;
     let verdict = match (&seen.trouble, status.healthy) {
-        (Some(_), _) => "no answer".red(),
+        (Some(_), _) => "no response".red(),
         (None, true) => "healthy".green(),
         (None, false) => "not healthy".yellow(),
     };
     let figures = format!(
-        "   {} of {} nodes alive   {} of {} shards owned   asked: {}",
+        "   {} of {} nodes alive   {} of {} shards owned   reported by {}",
         status.members_alive, status.members_total, status.shards_owned, status.shards_total, status.node
     );
     Line::from(vec![verdict.bold(), figures.into()])
@@ -119,7 +119,7 @@ fn health(seen: &Seen) -> Line<'_> {
 /// Why there is no newer picture, or else what is wrong with the cluster.
 fn notices(seen: &Seen) -> Vec<Line<'_>> {
     match &seen.trouble {
-        Some(trouble) => vec![Line::from(format!("asking again: {trouble}")).red()],
+        Some(trouble) => vec![Line::from(format!("retrying: {trouble}")).red()],
         None => seen.status.problems.iter().map(|problem| Line::from(problem.as_str()).yellow()).collect(),
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn health_and_all_tables_share_the_screen() {
         let lines = [
-            "healthy   1 of 1 nodes alive   8 of 8 shards owned   asked: n1",
+            "healthy   1 of 1 nodes alive   8 of 8 shards owned   reported by n1",
             "nodes: 1",
             "NAME     RATE",
             "nodes-1  1.0/s",
@@ -209,8 +209,8 @@ mod tests {
         assert!(lines[0].starts_with("not healthy") && lines[1] == "n2 is down", "{lines:?}");
         seen.trouble = Some("connection refused".into());
         let lines = drawn(&mut Screen::default(), &seen, (80, 24));
-        assert!(lines[0].starts_with("no answer"), "{lines:?}");
-        assert_eq!([&lines[1], &lines[4]], ["asking again: connection refused", "nodes-1  1.0/s"]);
+        assert!(lines[0].starts_with("no response"), "{lines:?}");
+        assert_eq!([&lines[1], &lines[4]], ["retrying: connection refused", "nodes-1  1.0/s"]);
     }
 
     #[test]
