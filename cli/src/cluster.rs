@@ -8,8 +8,8 @@ use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
 
 use super::args::Cluster as Command;
 use super::failure::Failure;
-use super::grow;
 use super::output::{Output, plural};
+use super::scaling;
 use super::server::Target;
 
 /// Between two looks while the command waits for health.
@@ -36,12 +36,12 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             }
         }
         Command::Drain { node, undo, detach, timeout } => {
-            grow::drain(&cluster, &node, (undo, detach), timeout, output).await
+            scaling::drain(&cluster, &node, (undo, detach), timeout, output).await
         }
-        Command::Remove { node, timeout } => grow::remove(&cluster, &node, timeout, output).await,
-        Command::Replace { old, new, timeout } => grow::replace(&cluster, (&old, &new), timeout, output).await,
-        Command::Rebalance { watch } => grow::rebalance(&cluster, watch, output).await,
-        Command::Upgrade(command) => grow::upgrade(command, &cluster, output).await,
+        Command::Remove { node, timeout } => scaling::remove(&cluster, &node, timeout, output).await,
+        Command::Replace { old, new, timeout } => scaling::replace(&cluster, (&old, &new), timeout, output).await,
+        Command::Rebalance { watch } => scaling::rebalance(&cluster, watch, output).await,
+        Command::Upgrade(command) => scaling::upgrade(command, &cluster, output).await,
         Command::Shards => shards(&cluster.shards().await?, output),
         Command::Transfer { shard, node } => {
             let owned = cluster.shards().await?.into_iter().any(|it| it.shard == shard && it.owner == node);

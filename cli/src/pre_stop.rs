@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use weft_sdk::{Client, Cluster};
 
 use super::failure::Failure;
-use super::grow::held;
 use super::output::Output;
+use super::scaling::held;
 use super::server::Target;
 use weft_node::Set;
 

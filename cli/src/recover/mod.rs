@@ -1,6 +1,6 @@
 //! `weft recover`: a cluster that has lost a majority for good goes on with what is left.
 
-mod folder;
+mod data_directory;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::args::Recover;
 use super::failure::Failure;
 use super::output::{Output, plural};
 use super::shard;
-use folder::Folder;
+use data_directory::Folder;
 use weft_node::recover::{Plan, Survey, plan, survey};
 
 /// How long the storage's tasks may take to end.
