@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use deb::verify as verify_package;
 pub(crate) use image::{build as image, build_twice as image_twice, is_there};
-pub(crate) use previous::build as previous;
+pub(crate) use previous::{binary_of, previous_all, with_checkout};
 
 use crate::stages::{output, root, target_folder};
 

@@ -1,41 +1,57 @@
-//! The version before this one, to upgrade from: built from its own sources, once.
+//! The binaries of the releases in `compat/releases`, each built once from its own commit.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-use super::empty_folder;
-use crate::stages::{cargo_command, output, run, target_folder};
+use crate::stages::{cargo_command, output, root, run, target_folder};
 
-/// Stands for the previous release while there is none: the last commit that knew feature level 1 alone. Those after it know level 2,
-/// each a little more of it.
-const BEFORE_RELEASES: &str = "69540687ca1d645c1e27695125a655ebfc890df8";
-
-/// Builds `weft` of the newest tag `v*` before this commit; returns where it is, and stays for the next time.
+/// Returns the `weft` binary of every release, oldest first. Those that are not in the target directory yet are built.
 ///
 /// # Errors
-/// git does not have that commit, as in a shallow clone, or it cannot be built.
-pub(crate) fn build() -> Result<PathBuf> {
-    // 1.0.0-rc1 comes before 1.0.0.
-    let newest_first = ["-c", "versionsort.suffix=-", "tag", "--list", "v*", "--sort=-version:refname"];
-    let tags = output("git", &[&newest_first[..], &["--merged", "HEAD", "--no-contains", "HEAD"]].concat())?;
-    let version = tags.lines().next().unwrap_or(BEFORE_RELEASES);
-    let weft = target_folder().join("previous").join(format!("weft-{version}"));
+/// Git lacks a commit, as in a shallow clone, or a build fails.
+pub(crate) fn previous_all() -> Result<Vec<PathBuf>> {
+    let mut releases = Vec::new();
+    for entry in fs::read_dir(root().join("compat/releases")).context("list compat/releases")? {
+        let entry = entry?;
+        let number: u32 = entry.file_name().to_string_lossy().parse().context("parse a release number")?;
+        releases.push((number, fs::read_to_string(entry.path().join("commit.txt")).context("read commit.txt")?));
+    }
+    ensure!(!releases.is_empty(), "compat/releases is empty");
+    releases.sort();
+    releases.iter().map(|(_, commit)| binary_of(commit.trim())).collect()
+}
+
+/// Returns the `weft` binary of a commit, given by its full hash.
+pub(crate) fn binary_of(commit: &str) -> Result<PathBuf> {
+    let directory = target_folder().join("previous");
+    let weft = directory.join(format!("weft-{commit}"));
     if weft.exists() {
         return Ok(weft);
     }
-    println!("builds weft {version}, to upgrade from");
-    let folder = empty_folder("previous")?;
-    let (source, objects) = (folder.join("source"), folder.join("target"));
-    let worktree = source.to_str().context("a target folder with a plain name")?;
-    // Forced: git may remember one that was deleted with the target folder.
-    output("git", &["worktree", "add", "--force", "--detach", worktree, version])?;
-    let mut cargo = cargo_command(&["build", "--quiet", "--bin", "weft"]);
-    // Nobody debugs it.
-    run(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &objects).env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
+    println!("building weft {commit}");
+    let objects = directory.join("target");
+    with_checkout(commit, |source| {
+        let mut cargo = cargo_command(&["build", "--quiet", "--locked", "--bin", "weft"]);
+        cargo.current_dir(source).env("CARGO_TARGET_DIR", &objects);
+        run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))
+    })?;
     fs::rename(objects.join("debug/weft"), &weft).context("keep the binary")?;
-    output("git", &["worktree", "remove", "--force", worktree])?;
     fs::remove_dir_all(&objects).with_context(|| format!("remove {}", objects.display()))?;
     Ok(weft)
+}
+
+/// Calls `work` with a temporary checkout of a commit.
+pub(crate) fn with_checkout(commit: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let source = target_folder().join("previous/source");
+    if source.exists() {
+        fs::remove_dir_all(&source).with_context(|| format!("remove {}", source.display()))?;
+    }
+    let worktree = source.to_str().context("the path of the target directory is not UTF-8")?;
+    // Forced, because Git may remember a worktree that was deleted with the target directory.
+    output("git", &["worktree", "add", "--force", "--detach", worktree, commit])?;
+    let result = work(&source);
+    output("git", &["worktree", "remove", "--force", worktree])?;
+    result
 }
