@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
+use crate::commands::{cargo_command, output, run};
 use crate::release::{binary_of, with_checkout};
-use crate::stages::{cargo_command, output, run};
 
 /// Builds `revision` and records its fixtures in a new directory of `compat/releases`.
 pub(crate) fn add_release(revision: &str) -> Result<()> {

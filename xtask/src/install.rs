@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::stages::{cargo_command, output, root, run, target_folder};
+use crate::commands::{cargo_command, output, root, run, target_folder};
 
 /// The size limit of the installed binary.
 const BINARY_BYTES_MAX: u64 = 80_000_000;

@@ -1,16 +1,21 @@
-//! `cargo xtask`: one command for every check of the workspace, which only starts other programs, and for its releases.
+//! `cargo xtask`: the entry point for the workspace's checks, benchmarks and releases.
 
 mod bans;
+mod commands;
+mod compat;
 mod install;
 mod release;
+mod rules;
 mod stages;
-mod walls;
+mod tasks;
+
+use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(about = "Checks, simulations and benchmarks of Weft")]
+#[command(about = "Checks, simulations, benchmarks and releases of Weft")]
 struct Args {
     #[command(subcommand)]
     command: Command,
@@ -18,62 +23,74 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// What CI runs: format, clippy, walls, tests, 20 seeds, the meta-test, counts of instructions, the end-to-end checks.
-    Test,
-    /// The walls of the house: who may import whom, and what is named where.
-    Walls,
-    /// Simulated clusters: `--seed N` or `--seeds A..B`, and whatever `weft-sim run --help` lists.
+    /// Run the stages of CI: lint, unit tests, simulation, the compatibility gate and the end-to-end checks.
+    Test(stages::TestArgs),
+    /// Run the long checks: 500 seeds, injected faults, rolling upgrades, installation and release artifacts.
+    Proof(stages::ProofArgs),
+    /// Check the repository's rules: dependencies, licences, file layout and links in the manual.
+    #[command(alias = "walls")]
+    Rules,
+    /// Run simulated clusters with `--seed N` or `--seeds A..B`. `weft-sim run --help` lists all options.
     Sim {
-        /// Passed on to weft-sim.
+        /// Arguments for weft-sim.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// One end-to-end check with real processes, for example `e2e flights --break drop`.
+    /// Run one end-to-end check with real processes, for example `e2e flights --break drop`.
     E2e {
-        /// Passed on to weft-e2e.
+        /// Arguments for weft-e2e.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         rest: Vec<String>,
     },
-    /// One benchmark on a release build, for example `bench spine`; or `bench check`, which counts instructions.
+    /// Run one benchmark on a release build, for example `bench spine`. `bench check` counts instructions.
     Bench {
-        /// Passed on to weft-bench.
+        /// Arguments for weft-bench.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         rest: Vec<String>,
     },
-    /// Gives every decoder mutated inputs, from a new seed.
+    /// Fuzz every decoder, starting from a new seed.
     Fuzz {
-        /// How long, for each decoder.
+        /// Seconds per decoder.
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// All that users are given: a static binary, its symbols, a Debian package, an SBOM, checksums; in target/dist.
+    /// Build the static binary, its symbols, the Debian package, the SBOM and checksums into target/dist.
     Release,
-    /// Installs the last commit with `cargo install --git`, runs it, and builds a separate project against its Rust SDK.
-    InstallCheck,
-    /// The container image, by buildah or podman.
+    /// Build the container image with buildah or podman.
     Image {
-        /// Its name.
+        /// The name and tag of the image.
         #[arg(long, default_value = "weft:latest")]
         tag: String,
     },
-    /// Has git check format and walls before each commit.
+    /// Install the last commit with `cargo install --git`, run it, and build a separate project against its Rust SDK.
+    InstallCheck,
+    /// Record a released commit in compat/releases, for the compatibility gate.
+    AddRelease {
+        /// The commit or its tag.
+        commit: String,
+    },
+    /// Install a Git hook that checks formatting and the repository's rules before each commit.
     Hooks,
-    /// The long versions, by hand: 500 seeds, every way to break an end-to-end check.
-    Proof,
+    /// Run the work of one stage.
+    #[command(hide = true, subcommand)]
+    Step(stages::Step),
 }
 
-fn main() -> Result<()> {
+fn main() -> Result<ExitCode> {
     match Args::parse().command {
-        Command::Test => stages::test(),
-        Command::Walls => walls::check(),
-        Command::Sim { rest } => stages::sim(&rest),
-        Command::E2e { rest } => stages::e2e(&rest),
-        Command::Bench { rest } => stages::bench(&rest),
-        Command::Fuzz { seconds } => stages::fuzz(seconds),
-        Command::InstallCheck => install::check(),
+        Command::Test(args) => return stages::test(&args),
+        Command::Proof(args) => return stages::proof(&args),
+        Command::Rules => rules::check(),
+        Command::Sim { rest } => tasks::sim(&rest),
+        Command::E2e { rest } => tasks::e2e(&rest),
+        Command::Bench { rest } => tasks::bench(&rest),
+        Command::Fuzz { seconds } => tasks::fuzz(seconds),
         Command::Release => release::release(),
         Command::Image { tag } => release::image(&tag).map(drop),
-        Command::Hooks => stages::hooks(),
-        Command::Proof => stages::proof(),
-    }
+        Command::InstallCheck => install::check(),
+        Command::AddRelease { commit } => compat::add_release(&commit),
+        Command::Hooks => tasks::hooks(),
+        Command::Step(step) => step.run(),
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

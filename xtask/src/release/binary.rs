@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::stages::{cargo, output, root, run, target_folder};
+use crate::commands::{cargo, output, root, run, target_folder};
 
 /// The binary may have so many bytes.
 const BYTES_MAX: u64 = 40_000_000;

@@ -10,7 +10,7 @@ use flate2::{Compression, GzBuilder};
 
 use super::binary::Pages;
 use super::{VERSION, empty_folder};
-use crate::stages::{run, target_folder};
+use crate::commands::{run, target_folder};
 
 /// How Debian calls this machine's processor.
 fn architecture() -> &'static str {
@@ -171,7 +171,7 @@ mod tests {
     use std::io::Read;
 
     use super::*;
-    use crate::stages::root;
+    use crate::commands::root;
 
     /// Files by path, with their modes and contents.
     type Found = BTreeMap<String, (u32, Vec<u8>)>;

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest, Sha256};
 
 use super::{binary, build_time, empty_folder, hex};
-use crate::stages::{cargo, output, root, run};
+use crate::commands::{cargo, output, root, run};
 
 /// All files of the image may have so many bytes.
 const BYTES_MAX: u64 = 45_000_000;

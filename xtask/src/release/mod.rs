@@ -19,7 +19,7 @@ pub(crate) use deb::verify as verify_package;
 pub(crate) use image::{build as image, build_twice as image_twice, is_there};
 pub(crate) use previous::{binary_of, previous_all, with_checkout};
 
-use crate::stages::{output, root, target_folder};
+use crate::commands::{output, root, target_folder};
 
 /// The version of everything in this workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

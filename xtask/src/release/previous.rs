@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::stages::{cargo_command, output, root, run, target_folder};
+use crate::commands::{cargo_command, output, root, run, target_folder};
 
 /// Returns the `weft` binary of every release, oldest first. Those that are not in the target directory yet are built.
 ///

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::binary;
-use crate::stages::{output, root};
+use crate::commands::{output, root};
 
 /// The package of the binary.
 const TOP: &str = "weft-cli";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::stages::target_folder;
+use crate::commands::target_folder;
 
 /// How many crates are named.
 const SLOWEST: usize = 10;

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::Result;
 
 use super::output;
-use crate::stages::root;
+use crate::commands::root;
 
 /// The book's pages, and where their order is.
 const BOOK: &str = "docs/";

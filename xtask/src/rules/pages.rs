@@ -1,24 +1,21 @@
-//! What is written beside the code: the map of the house, the bans, and nothing of a developer's machine.
+//! Rules for other files: the architecture page, the clippy bans, and paths of developer machines.
 
 use std::fs;
 
 use anyhow::{Context, Result};
 
-use super::{folders, output};
+use super::output;
 use crate::bans;
-use crate::stages::root;
+use crate::commands::root;
 
-pub(super) fn check(broken: &mut Vec<String>) -> Result<()> {
+pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
     for folder in ["cluster", "node"] {
         let path = root().join(folder).join("clippy.toml");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         bans_are_in_place(folder, &text, broken);
     }
     let map = fs::read_to_string(root().join("docs/ARCHITECTURE.md")).context("read docs/ARCHITECTURE.md")?;
-    let is_there = |path: &str| root().join(path).is_dir() || root().join("node/src").join(path).is_dir();
-    let is_crate = |folder: &String| root().join(folder).join("Cargo.toml").exists();
-    let crates: Vec<String> = folders(".")?.into_iter().filter(is_crate).collect();
-    architecture_is_true(&map, is_there, &folders("node/src")?, &crates, broken);
+    architecture_is_true(&map, |path| root().join(path).is_dir(), crates, broken);
     for path in output("git", &["ls-files"])?.lines() {
         if let Ok(text) = fs::read_to_string(root().join(path)) {
             nothing_of_this_machine(path, &text, broken);
@@ -35,21 +32,23 @@ pub(super) fn bans_are_in_place(folder: &str, text: &str, broken: &mut Vec<Strin
     }
 }
 
-/// `docs/ARCHITECTURE.md` names every room of a node and every crate, and no folder that is not there.
+/// `docs/ARCHITECTURE.md` lists every crate, and names no directory that does not exist.
 pub(super) fn architecture_is_true(
     text: &str,
-    is_there: impl Fn(&str) -> bool,
-    rooms: &[String],
+    exists: impl Fn(&str) -> bool,
     crates: &[String],
     broken: &mut Vec<String>,
 ) {
     let quoted: Vec<&str> = text.split('`').skip(1).step_by(2).collect();
-    for path in quoted.iter().filter(|word| word.ends_with('/') && !word.starts_with('/') && !is_there(word)) {
-        broken.push(format!("docs/ARCHITECTURE.md names the folder {path}, which is not there"));
+    for path in quoted.iter().filter(|word| word.ends_with('/') && !word.starts_with('/') && !exists(word)) {
+        broken.push(format!("docs/ARCHITECTURE.md names the directory {path}, which does not exist"));
     }
-    for (what, folders) in [("room", rooms), ("crate", crates)] {
-        for folder in folders.iter().filter(|folder| !quoted.contains(&format!("{folder}/").as_str())) {
-            broken.push(format!("docs/ARCHITECTURE.md does not name the {what} `{folder}/`"));
+    for directory in crates {
+        // Examples and patched dependencies are listed as a whole.
+        let group = ["examples/", "stand-ins/"].into_iter().find(|group| directory.starts_with(group));
+        let name = group.map_or(format!("{directory}/"), str::to_owned);
+        if !quoted.contains(&name.as_str()) {
+            broken.push(format!("docs/ARCHITECTURE.md does not list the crate `{name}`"));
         }
     }
 }

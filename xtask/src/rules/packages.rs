@@ -1,4 +1,4 @@
-//! The packages: what each crate may depend on, their licences, and those that come twice.
+//! Rules for packages: allowed dependencies, licences and duplicate versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,13 +7,14 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::output;
-use crate::stages::root;
+use crate::commands::root;
 
-/// What the crates beneath a node may know of Weft. So none of them knows who uses it.
-const BENEATH: [(&str, &[&str]); 15] = [
+/// The workspace crates that a low-level crate may depend on.
+const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("proto/batch", &["weft-proto"]),
     ("proto/formats", &["weft-batch", "weft-proto"]),
     ("proto/schemas", &["weft-thrift-wire", "weft-transcode"]),
+    ("proto/thrift-idl", &[]),
     ("proto/thrift-wire", &[]),
     ("proto/thrift", &["weft-proto", "weft-thrift-wire"]),
     ("proto/transcode", &[]),
@@ -28,16 +29,70 @@ const BENEATH: [(&str, &[&str]); 15] = [
     ("backup", &["weft-batch", "weft-proto", "weft-sdk"]),
 ];
 
-/// Where Weft runs.
+/// The crates that every other node crate may depend on, besides those in `proto/`.
+const FOUNDATION: &[&str] = &[
+    "cluster",
+    "node/host",
+    "node/link",
+    "node/raft",
+    "node/storage",
+    "node/tls",
+    "node/api",
+    "node/net",
+    "node/telemetry",
+];
+
+/// What a frontend may depend on. This applies to every crate in `node/frontends/`, so frontends cannot depend on each other.
+const BELOW_FRONTENDS: &[&str] = &["weft-auth", "weft-broker", "weft-control", "weft-listener", "weft-mesh"];
+
+/// The other node crates that each one may depend on. The mesh and the broker are independent.
+const NODE_LAYERS: &[(&str, &[&str])] = &[
+    ("node/listener", &["weft-auth"]),
+    ("node/mesh", &["weft-auth"]),
+    ("node/replicas", &["weft-registry", "weft-shard"]),
+    // Only the broker's test fixture uses `weft-replicas`.
+    ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),
+    ("node/control", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry", "weft-replicas", "weft-shard"]),
+];
+
+/// The platform that releases are built for.
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 
-pub(super) fn check(broken: &mut Vec<String>) -> Result<()> {
+/// The directories of the workspace's crates.
+pub(super) fn workspace_members() -> Result<Vec<String>> {
+    let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml"))?.parse().context("parse Cargo.toml")?;
+    let members = strings(manifest.get("workspace").and_then(|workspace| workspace.get("members")));
+    Ok(members.into_iter().map(str::to_owned).collect())
+}
+
+/// The workspace crates that the crate in `directory` may depend on, or `None` if it may depend on any.
+fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String>> {
+    let find = |table: &[(&str, &'static [&'static str])]| {
+        table.iter().find(|(name, _)| *name == directory).map(|(_, allowed)| *allowed)
+    };
+    let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    if let Some(allowed) = find(LOW_LEVEL) {
+        return Some(owned(allowed));
+    }
+    let layers = match directory {
+        _ if directory.starts_with("node/frontends/") => BELOW_FRONTENDS,
+        // A node crate that is not listed gets only the foundation.
+        _ if directory.starts_with("node/") => find(NODE_LAYERS).unwrap_or_default(),
+        _ => return None,
+    };
+    let foundation = crates.iter().filter(|it| it.starts_with("proto") || FOUNDATION.contains(&it.as_str()));
+    let foundation = foundation.map(|it| format!("weft-{}", it.rsplit('/').next().unwrap_or(it)));
+    Some(foundation.chain(owned(layers)).collect())
+}
+
+pub(super) fn check(crates: &[String], broken: &mut Vec<String>) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let tree = output(&cargo, &["tree", "-p", "weft-cluster", "-e", "normal", "--prefix", "none"])?;
     core_is_free_of_tokio(&tree, broken);
-    for (folder, may) in BENEATH {
-        let manifest = fs::read_to_string(root().join(folder).join("Cargo.toml"));
-        crates_know_no_users(folder, &manifest.with_context(|| format!("read {folder}/Cargo.toml"))?, may, broken)?;
+    for directory in crates {
+        let manifest = fs::read_to_string(root().join(directory).join("Cargo.toml"));
+        let manifest = manifest.with_context(|| format!("read {directory}/Cargo.toml"))?;
+        dependencies_are_allowed(directory, &manifest, crates, broken)?;
     }
     let metadata = output(&cargo, &["metadata", "--format-version", "1", "--locked", "--filter-platform", PLATFORM])?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata prints JSON")?;
@@ -55,13 +110,22 @@ pub(super) fn core_is_free_of_tokio(tree: &str, broken: &mut Vec<String>) {
     }
 }
 
-/// A crate depends on those of Weft's that it `may`, and on no other.
-pub(super) fn crates_know_no_users(folder: &str, manifest: &str, may: &[&str], broken: &mut Vec<String>) -> Result<()> {
-    let manifest: toml::Table = manifest.parse().with_context(|| format!("{folder}/Cargo.toml is TOML"))?;
-    let dependencies =
-        manifest.get("dependencies").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys);
-    for name in dependencies.filter(|name| name.starts_with("weft-") && !may.contains(&name.as_str())) {
-        broken.push(format!("{folder}/Cargo.toml: depends on {name}, which is above it"));
+/// Cargo rejects cycles and undeclared dependencies. This checks the ones that a crate declares.
+pub(super) fn dependencies_are_allowed(
+    directory: &str,
+    manifest: &str,
+    crates: &[String],
+    broken: &mut Vec<String>,
+) -> Result<()> {
+    let manifest: toml::Table = manifest.parse().with_context(|| format!("parse {directory}/Cargo.toml"))?;
+    let allowed = allowed_dependencies(directory, crates);
+    let is_forbidden = |name: &String| match name {
+        _ if name.starts_with("openraft") => directory != "node/raft",
+        _ => name.starts_with("weft-") && allowed.as_ref().is_some_and(|allowed| !allowed.contains(name)),
+    };
+    let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table);
+    for name in dependencies.into_iter().flat_map(toml::Table::keys).filter(|name| is_forbidden(name)) {
+        broken.push(format!("{directory}/Cargo.toml: must not depend on {name}"));
     }
     Ok(())
 }

@@ -1,0 +1,135 @@
+//! Rules for Rust source files.
+
+use std::fs;
+
+use anyhow::Result;
+
+use super::output;
+use crate::commands::root;
+
+/// The only file that may contain unsafe code.
+const UNSAFE_FILE: &str = "sim-tests/src/entropy.rs";
+/// A longer file almost always has more than one job.
+pub(super) const FILE_LINES_MAX: usize = 700;
+/// The largest node crate, without its tests. Larger crates are slow to rebuild.
+pub(super) const CRATE_LINES_MAX: usize = 12_000;
+
+/// Checks every source file, and returns how many there are.
+pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<usize> {
+    let mut sources = Vec::new();
+    for path in output("git", &["ls-files", "--cached", "--others", "--exclude-standard", "*.rs"])?.lines() {
+        // Git still lists a file that was just deleted. Patched dependencies follow their own conventions.
+        if let Ok(text) = fs::read_to_string(root().join(path))
+            && !path.starts_with("stand-ins/")
+        {
+            sources.push(Source::new(path, &text));
+        }
+    }
+    for source in &sources {
+        routing_names_no_protocol(source, violations);
+        fixtures_stay_in_tests(source, violations);
+        unsafe_stays_in_its_file(source, violations);
+        file_has_summary(source, violations);
+        file_is_short(source, violations);
+    }
+    for directory in crates.iter().filter(|directory| directory.starts_with("node")) {
+        crate_is_small(directory, &sources, violations);
+    }
+    Ok(sources.len())
+}
+
+/// A Rust file: its path from the repository root, its first line, and its lines without comments.
+pub(super) struct Source {
+    path: String,
+    first_line: String,
+    lines: Vec<String>,
+}
+
+impl Source {
+    pub(super) fn new(path: &str, text: &str) -> Source {
+        let lines = text.lines().map(|line| line.split("//").next().unwrap_or_default().to_owned()).collect();
+        Source { path: path.to_owned(), first_line: text.lines().next().unwrap_or_default().to_owned(), lines }
+    }
+
+    fn violation(&self, index: usize, message: &str) -> String {
+        format!("{}:{}: {message}", self.path, index + 1)
+    }
+
+    /// The lines before the inline test module. Empty for a file of tests or fixtures.
+    fn production_lines(&self) -> &[String] {
+        if self.path.contains("tests") || self.path.contains("testing") {
+            return &[];
+        }
+        let end = self.lines.iter().position(|line| line.ends_with("mod tests {"));
+        &self.lines[..end.unwrap_or(self.lines.len())]
+    }
+}
+
+/// Load balancing and retries apply to every protocol, so only a protocol's own directory of the mesh may name it.
+pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<String>) {
+    const PROTOCOLS: [&str; 6] = ["http", "http1", "h2", "http2", "tonic", "weft_thrift_wire"];
+    let Some(inside) = source.path.strip_prefix("node/mesh/src/") else { return };
+    if ["http1/", "http2/", "thrift/"].iter().any(|directory| inside.starts_with(directory)) {
+        return;
+    }
+    for (index, line) in source.lines.iter().enumerate() {
+        let is_export = inside == "lib.rs"
+            && ["http1", "http2"]
+                .iter()
+                .any(|module| *line == format!("mod {module};") || line.starts_with(&format!("pub use {module}::")));
+        if !is_export && words(line).any(|word| PROTOCOLS.contains(&word)) {
+            violations.push(source.violation(index, "protocol-independent mesh code names a protocol"));
+        }
+    }
+}
+
+/// Workspace builds enable the `testing` feature and the product does not, so the compiler alone would not notice such a use in CI.
+pub(super) fn fixtures_stay_in_tests(source: &Source, violations: &mut Vec<String>) {
+    if !source.path.starts_with("node/") && !source.path.starts_with("cli/") {
+        return;
+    }
+    for (index, line) in source.production_lines().iter().enumerate() {
+        // The fixtures of `weft-host` are always compiled.
+        if line.contains("testing::") && !line.contains("weft_host::testing::") {
+            violations.push(source.violation(index, "production code uses a test fixture"));
+        }
+    }
+}
+
+pub(super) fn unsafe_stays_in_its_file(source: &Source, violations: &mut Vec<String>) {
+    if source.path == UNSAFE_FILE || source.path.starts_with("xtask/") {
+        return;
+    }
+    for (index, line) in source.lines.iter().enumerate() {
+        if words(line).any(|word| word == "unsafe") {
+            violations.push(source.violation(index, &format!("unsafe code outside {UNSAFE_FILE}")));
+        }
+    }
+}
+
+pub(super) fn file_has_summary(source: &Source, violations: &mut Vec<String>) {
+    if !source.first_line.starts_with("//! ") {
+        violations.push(source.violation(0, "the file does not begin with a `//!` summary"));
+    }
+}
+
+pub(super) fn file_is_short(source: &Source, violations: &mut Vec<String>) {
+    let count = source.lines.len();
+    if count > FILE_LINES_MAX {
+        let message = format!("the file has {count} lines and the limit is {FILE_LINES_MAX}; split it");
+        violations.push(source.violation(FILE_LINES_MAX, &message));
+    }
+}
+
+pub(super) fn crate_is_small(directory: &str, sources: &[Source], violations: &mut Vec<String>) {
+    let prefix = format!("{directory}/src/");
+    let files = sources.iter().filter(|source| source.path.starts_with(&prefix));
+    let count: usize = files.map(|source| source.production_lines().len()).sum();
+    if count > CRATE_LINES_MAX {
+        violations.push(format!("{directory} has {count} lines without tests and the limit is {CRATE_LINES_MAX}"));
+    }
+}
+
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(|letter: char| !(letter.is_alphanumeric() || letter == '_')).filter(|word| !word.is_empty())
+}

@@ -1,0 +1,178 @@
+//! Each rule with an input that violates it.
+
+use super::packages::{Package, is_allowed};
+use super::sources::{self, CRATE_LINES_MAX, FILE_LINES_MAX, Source};
+use super::*;
+
+/// The violations that a rule reports.
+fn found(rule: impl FnOnce(&mut Vec<String>)) -> Vec<String> {
+    let mut violations = Vec::new();
+    rule(&mut violations);
+    violations
+}
+
+#[test]
+fn reports_forbidden_names_in_sources() {
+    type Rule = fn(&Source, &mut Vec<String>);
+    // (rule, file, text, whether it is a violation)
+    let cases: [(Rule, &str, &str, bool); 15] = [
+        (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "use http::HeaderMap;", true),
+        (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "    let code = h2::Reason::CANCEL;", true),
+        (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "use weft_net::http2::hops;", true),
+        (sources::routing_names_no_protocol, "node/mesh/src/lib.rs", "use http2::pool::Lease;", true),
+        (sources::routing_names_no_protocol, "node/mesh/src/http2/x.rs", "use h2::Reason;", false),
+        (sources::routing_names_no_protocol, "node/mesh/src/http1/x.rs", "use http::HeaderMap;", false),
+        (sources::routing_names_no_protocol, "node/mesh/src/lib.rs", "pub use http2::pool::Http2Pool;", false),
+        (sources::fixtures_stay_in_tests, "node/src/x.rs", "use weft_mesh::testing::view;", true),
+        (sources::fixtures_stay_in_tests, "node/src/x.rs", "mod tests {\nuse weft_mesh::testing::view;", false),
+        (sources::fixtures_stay_in_tests, "node/src/tests.rs", "use weft_mesh::testing::view;", false),
+        (sources::unsafe_stays_in_its_file, "node/src/lib.rs", "unsafe { x() }", true),
+        (sources::unsafe_stays_in_its_file, "node/src/lib.rs", "#![forbid(unsafe_code)]", false),
+        (sources::unsafe_stays_in_its_file, "sim-tests/src/entropy.rs", "unsafe { x() }", false),
+        (sources::file_has_summary, "node/src/x.rs", "use std::io;", true),
+        (sources::file_has_summary, "node/src/x.rs", "//! A summary.", false),
+    ];
+    for (rule, path, text, is_violation) in cases {
+        let violations = found(|violations| rule(&Source::new(path, text), violations));
+        assert_eq!(!violations.is_empty(), is_violation, "{path}: {text}");
+    }
+}
+
+#[test]
+fn reports_long_files_and_large_crates() {
+    let source = |path: &str, lines: usize| Source::new(path, &"//! X.\n".repeat(lines));
+    let file = |lines| found(|violations| sources::file_is_short(&source("node/src/x.rs", lines), violations));
+    assert_eq!(file(FILE_LINES_MAX), [""; 0]);
+    assert_eq!(file(701), ["node/src/x.rs:701: the file has 701 lines and the limit is 700; split it"]);
+
+    let with = |other: &str| {
+        let files = [source("node/mesh/src/lib.rs", CRATE_LINES_MAX), source(other, 1)];
+        found(|violations| sources::crate_is_small("node/mesh", &files, violations))
+    };
+    assert_eq!(with("node/mesh/src/tests.rs"), [""; 0]);
+    assert_eq!(with("node/broker/src/lib.rs"), [""; 0]);
+    assert_eq!(with("node/mesh/src/x.rs"), ["node/mesh has 12001 lines without tests and the limit is 12000"]);
+}
+
+#[test]
+fn reports_forbidden_dependencies() {
+    assert_eq!(found(|broken| packages::core_is_free_of_tokio("weft-cluster v0.1.0\nbytes v1.0.0", broken)), [""; 0]);
+    let broken = found(|broken| packages::core_is_free_of_tokio("weft-cluster v0.1.0\ntokio v1.0.0", broken));
+    assert_eq!(broken, ["weft-cluster depends on tokio v1.0.0"]);
+
+    let crates = packages::workspace_members().expect("the workspace has a manifest");
+    for (directory, dependency, is_allowed) in [
+        ("node/mesh", "weft-broker", false),
+        ("node/broker", "weft-mesh", false),
+        ("node/control", "weft-mesh", true),
+        ("node/frontends/http", "weft-frontend-grpc", false),
+        ("node/frontends/http", "weft-broker", true),
+        ("node/frontends/new", "weft-shard", false),
+        ("node/new", "weft-host", true),
+        ("node/new", "weft-control", false),
+        ("node/storage", "weft-link", false),
+        ("node/shard", "openraft", false),
+        ("node/raft", "openraft", true),
+        ("node", "weft-frontend-grpc", true),
+    ] {
+        let manifest = format!("[dependencies]\n{dependency}.workspace = true\n[dev-dependencies]\nweft-sim = \"1\"");
+        let broken =
+            found(|broken| packages::dependencies_are_allowed(directory, &manifest, &crates, broken).expect("TOML"));
+        assert_eq!(broken.is_empty(), is_allowed, "{directory} on {dependency}: {broken:?}");
+    }
+}
+
+#[test]
+fn a_package_without_licence_or_reason_is_noticed() {
+    let package = |name: &str, version: &str, licence: &str| Package {
+        name: name.into(),
+        version: version.into(),
+        licence: licence.into(),
+    };
+    let packages = [package("a", "1.2.0", "MIT"), package("a", "0.9.1", "MIT"), package("b", "1.0.0", "GPL-3.0")];
+    let deny = |skip: &str| format!("[licenses]\nallow = [\"MIT\"]\n[bans]\nskip = [{skip}]").parse().expect("TOML");
+    let broken = found(|broken| packages::licences_are_allowed(&packages, &deny(""), broken));
+    assert_eq!(broken, ["b has the licence \"GPL-3.0\", which deny.toml does not allow"]);
+    // (listed, how many lines are broken)
+    for (skip, count) in [
+        ("", 1),
+        ("{ crate = \"a@0.9\", reason = \"b wants it\" }", 0),
+        ("{ crate = \"a@0.9\", reason = \"\" }", 1),
+        ("{ crate = \"a@0.9\", reason = \"b wants it\" }, { crate = \"b@1\", reason = \"it was two\" }", 1),
+    ] {
+        let broken = found(|broken| packages::duplicates_have_reasons(&packages, &deny(skip), broken));
+        assert_eq!(broken.len(), count, "{skip}: {broken:?}");
+    }
+}
+
+#[test]
+fn a_page_that_is_not_true_is_noticed() {
+    let bans: String =
+        crate::bans::METHODS.iter().chain(crate::bans::TYPES).map(|ban| format!("path = \"{ban}\"\n")).collect();
+    assert_eq!(found(|broken| pages::bans_are_in_place("node", &bans, broken)), [""; 0]);
+    let fewer = bans.replace("path = \"tokio::spawn\"", "");
+    assert_eq!(
+        found(|broken| pages::bans_are_in_place("node", &fewer, broken)),
+        ["node/clippy.toml does not ban tokio::spawn"]
+    );
+
+    let map = |text: &str| {
+        let crates = ["node".to_owned(), "node/shard".to_owned()];
+        found(|broken| pages::architecture_is_true(text, |path| path != "gone/", &crates, broken))
+    };
+    assert_eq!(map("`node/` has `node/shard/`"), [""; 0]);
+    assert_eq!(
+        map("`node/` has `node/shard/` and `gone/`"),
+        ["docs/ARCHITECTURE.md names the directory gone/, which does not exist"]
+    );
+    assert_eq!(map("`node/`"), ["docs/ARCHITECTURE.md does not list the crate `node/shard/`"]);
+
+    let machine = |path: &str, text: &str| found(|broken| pages::nothing_of_this_machine(path, text, broken)).len();
+    assert_eq!(machine("README.md", "see /usr/share/weft"), 0);
+    assert_eq!(machine("README.md", concat!("see /wo", "rk/weft")), 1);
+    assert_eq!(machine("Cargo.lock", "source = \"a\"\nsource = \"b\"\nsource = \"a\""), 1);
+    assert_eq!(machine(".cargo/config.toml", "[registries.mine]"), 1);
+}
+
+#[test]
+fn a_page_outside_the_book_and_a_link_to_nowhere_are_noticed() {
+    let told = |events: &str, summary: &str| {
+        let pages = [
+            ("README.md", "[events](docs/events.md#what-to-do-on-an-error)"),
+            ("docs/SUMMARY.md", summary),
+            ("docs/adr/001-shards.md", "[events](../events.md)"),
+            ("docs/events.md", events),
+        ];
+        let pages: book::Pages = pages.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
+        found(|broken| {
+            book::every_page_has_its_place(&pages, broken);
+            book::links_lead_somewhere(&pages, |path| pages.contains_key(path) || path == "deploy/weft.toml", broken);
+        })
+    };
+    let summary = "- [Events](events.md)\n  - [Shards](adr/001-shards.md)";
+    let good = "# Events\n## What to do on an `error`?\n```\n[a](none.md)\n```\n`[b](none.md)` [c](#events) [d](https://x.y/z.md)";
+    assert_eq!(told(good, summary), [""; 0]);
+    assert_eq!(told(good, "- [Events](events.md)"), ["docs/adr/001-shards.md: docs/SUMMARY.md does not list it"]);
+    assert_eq!(
+        told(good, &format!("{summary}\n- [Again](events.md)")),
+        ["docs/SUMMARY.md:3: events.md is there twice"]
+    );
+    assert_eq!(told("# Events", summary), ["README.md:1: docs/events.md#what-to-do-on-an-error has no such heading"]);
+    for (link, why) in
+        [("none.md", "is not there"), ("#none", "has no such heading"), ("../deploy/weft.toml", "is outside")]
+    {
+        let broken = told(&format!("{good}\n[x]({link})"), summary);
+        assert!(broken.len() == 1 && broken[0].starts_with(&format!("docs/events.md:7: {link} {why}")), "{broken:?}");
+    }
+}
+
+#[test]
+fn a_licence_is_allowed_if_one_alternative_of_each_part_is() {
+    let allowed = ["MIT", "ISC", "MPL-2.0"];
+    for good in ["MIT", "GPL-3.0 OR MIT", "(GPL-3.0/MIT) AND ISC", "MPL-2.0+"] {
+        assert!(is_allowed(good, &allowed), "{good}");
+    }
+    for bad in ["", "GPL-3.0", "MIT AND GPL-3.0"] {
+        assert!(!is_allowed(bad, &allowed), "{bad}");
+    }
+}

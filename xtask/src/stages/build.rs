@@ -1,0 +1,163 @@
+//! The one build that all stages share, and the stages that use its results: lint and tests.
+//!
+//! Every Cargo command here selects the whole workspace and uses `.ci/rustc-wrapper`, so no library is compiled twice.
+//! The wrapper compiles tests with Clippy. The lint stage therefore only has to read the build's diagnostics.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use crate::commands::{cargo_command, root, run, target_folder};
+
+/// Which test executables of a package to run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TestKind {
+    All,
+    Unit,
+    Integration,
+}
+
+/// Builds all executables.
+pub(crate) fn binaries() -> Result<()> {
+    // --examples enables the features of dev-dependencies. Without them, the tests would rebuild many libraries.
+    build(&["--bins", "--examples"]).map(drop)
+}
+
+/// Builds all test executables, and saves Cargo's messages for `lint` and `run_tests`.
+pub(super) fn tests() -> Result<()> {
+    let messages = build(&["--all-targets"])?;
+    fs::write(messages_file(), messages).context("save Cargo's messages")
+}
+
+/// Fails if the compiler or Clippy reported a warning. Cargo repeats the diagnostics of crates that were up to date.
+pub(super) fn lint() -> Result<()> {
+    let warnings = diagnostics(&saved_messages()?, "warning");
+    warnings.iter().for_each(|warning| eprint!("{warning}"));
+    ensure!(warnings.is_empty(), "warnings: {}", warnings.len());
+    Ok(())
+}
+
+/// Runs the examples in documentation comments.
+pub(super) fn doc_tests() -> Result<()> {
+    // The comments of the generated OpenTelemetry code contain examples in other languages.
+    run(&mut wrapped_cargo(&[
+        "test",
+        "--locked",
+        "--workspace",
+        "--doc",
+        "--no-fail-fast",
+        "--",
+        "--skip",
+        "opentelemetry",
+    ]))
+}
+
+/// Runs the test executables of the package in `directory` with `args`, as `cargo test` would.
+pub(super) fn run_tests(directory: &Path, kind: TestKind, args: &[String]) -> Result<()> {
+    let directory = root().join(directory);
+    let executables = test_executables(&saved_messages()?, &directory.join("Cargo.toml"), kind);
+    ensure!(!executables.is_empty(), "the build produced no test executable for {}", directory.display());
+    let mut failed = 0;
+    for executable in executables {
+        let mut command = Command::new(executable);
+        if let Err(error) = run(command.args(args).current_dir(&directory).env("CARGO_MANIFEST_DIR", &directory)) {
+            eprintln!("{error:#}");
+            failed += 1;
+        }
+    }
+    ensure!(failed == 0, "failed test executables: {failed}");
+    Ok(())
+}
+
+fn wrapped_cargo(args: &[&str]) -> Command {
+    let mut command = cargo_command(args);
+    command.env("RUSTC_WORKSPACE_WRAPPER", root().join(".ci/rustc-wrapper"));
+    command
+}
+
+/// Builds the targets and returns Cargo's JSON messages.
+fn build(targets: &[&str]) -> Result<String> {
+    let mut command =
+        wrapped_cargo(&["build", "--locked", "--workspace", "--keep-going", "--timings", "--message-format=json"]);
+    let output = command.args(targets).stderr(Stdio::inherit()).output().context("start cargo")?;
+    let messages = String::from_utf8_lossy(&output.stdout).into_owned();
+    if !output.status.success() {
+        diagnostics(&messages, "error").iter().for_each(|error| eprint!("{error}"));
+        bail!("cargo build failed with {}", output.status);
+    }
+    Ok(messages)
+}
+
+fn messages_file() -> PathBuf {
+    target_folder().join("build-messages.jsonl")
+}
+
+fn saved_messages() -> Result<String> {
+    fs::read_to_string(messages_file()).context("read the messages of the stage \"build tests\"")
+}
+
+fn parse(messages: &str, reason: &'static str) -> impl Iterator<Item = Value> {
+    let parsed = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    parsed.filter(move |message| message["reason"] == reason)
+}
+
+/// The rendered diagnostics of one level. A library and its unit tests report the same ones, so duplicates are removed.
+fn diagnostics(messages: &str, level: &str) -> BTreeSet<String> {
+    parse(messages, "compiler-message")
+        .filter(|message| message["message"]["level"].as_str().is_some_and(|found| found.starts_with(level)))
+        .filter_map(|message| message["message"]["rendered"].as_str().map(str::to_owned))
+        .collect()
+}
+
+fn test_executables(messages: &str, manifest: &Path, kind: TestKind) -> BTreeSet<PathBuf> {
+    let kind_of = |artifact: &Value| match artifact["target"]["kind"][0].as_str() {
+        Some("test") => TestKind::Integration,
+        _ => TestKind::Unit,
+    };
+    parse(messages, "compiler-artifact")
+        .filter(|artifact| artifact["manifest_path"].as_str().map(Path::new) == Some(manifest))
+        .filter(|artifact| artifact["profile"]["test"] == true && artifact["target"]["test"] == true)
+        .filter(|artifact| kind == TestKind::All || kind == kind_of(artifact))
+        .filter_map(|artifact| artifact["executable"].as_str().map(PathBuf::from))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn finds_the_test_executables_of_one_package() {
+        let artifact = |manifest: &str, kind: &str, is_test: bool, executable: &str| {
+            let artifact = json!({
+                "reason": "compiler-artifact", "manifest_path": manifest, "executable": executable,
+                "target": {"kind": [kind], "test": true}, "profile": {"test": is_test},
+            });
+            format!("{artifact}\n")
+        };
+        let messages = [
+            artifact("a/Cargo.toml", "bin", false, "program"),
+            artifact("a/Cargo.toml", "bin", true, "unit"),
+            artifact("a/Cargo.toml", "test", true, "integration"),
+            artifact("a/b/Cargo.toml", "lib", true, "nested"),
+        ];
+        let found = |kind| Vec::from_iter(test_executables(&messages.concat(), Path::new("a/Cargo.toml"), kind));
+        assert_eq!(found(TestKind::All), ["integration", "unit"].map(PathBuf::from));
+        assert_eq!(found(TestKind::Unit), [PathBuf::from("unit")]);
+        assert_eq!(found(TestKind::Integration), [PathBuf::from("integration")]);
+    }
+
+    #[test]
+    fn reports_each_warning_once() {
+        let message =
+            |level, text| json!({"reason": "compiler-message", "message": {"level": level, "rendered": text}});
+        let messages = format!("{0}\n{0}\n{1}\n", message("warning", "unused"), message("error", "mismatch"));
+        assert_eq!(Vec::from_iter(diagnostics(&messages, "warning")), ["unused"]);
+    }
+}

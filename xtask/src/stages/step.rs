@@ -1,0 +1,64 @@
+//! The stages that xtask implements itself. The runner starts each as `xtask step NAME`.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+
+use super::build::{self, TestKind};
+use super::{features, linters};
+use crate::{release, tasks};
+
+/// The work of one stage.
+#[derive(clap::Subcommand)]
+pub(crate) enum Step {
+    BuildBinaries,
+    BuildTests,
+    Lint,
+    Features,
+    Workflows,
+    DocTests,
+    /// Runs all tests of the package in a directory.
+    Tests {
+        directory: PathBuf,
+    },
+    /// Runs the unit tests of the package in a directory.
+    UnitTests {
+        directory: PathBuf,
+    },
+    /// Runs the integration tests of the package in a directory, with these arguments for the test harness.
+    IntegrationTests {
+        directory: PathBuf,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        rest: Vec<String>,
+    },
+    /// Runs an end-to-end check that needs the container image or the released binaries.
+    E2e {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        rest: Vec<String>,
+    },
+    Book,
+    Package,
+    ImageTwice,
+    PreviousReleases,
+}
+
+impl Step {
+    pub(crate) fn run(self) -> Result<()> {
+        match self {
+            Step::BuildBinaries => build::binaries(),
+            Step::BuildTests => build::tests(),
+            Step::Lint => build::lint(),
+            Step::Features => features::check(),
+            Step::Workflows => linters::workflows(),
+            Step::DocTests => build::doc_tests(),
+            Step::Tests { directory } => build::run_tests(&directory, TestKind::All, &[]),
+            Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit, &[]),
+            Step::IntegrationTests { directory, rest } => build::run_tests(&directory, TestKind::Integration, &rest),
+            Step::E2e { rest } => tasks::e2e_with_inputs(&rest),
+            Step::Book => linters::book(),
+            Step::Package => linters::package(),
+            Step::ImageTwice => release::image_twice(),
+            Step::PreviousReleases => release::previous_all().map(drop),
+        }
+    }
+}

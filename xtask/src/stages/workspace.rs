@@ -1,0 +1,71 @@
+//! The workspace's packages and the dependencies between them, from `cargo metadata`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use crate::commands::{cargo_command, root, stdout_of};
+
+/// One member of the workspace.
+pub(super) struct Package {
+    pub(super) name: String,
+    /// Relative to the workspace root.
+    pub(super) directory: String,
+    /// Normal and build dependencies.
+    pub(super) dependencies: Vec<String>,
+    pub(super) dev_dependencies: Vec<String>,
+    pub(super) has_tests: bool,
+}
+
+/// All members of the workspace.
+pub(super) struct Workspace {
+    pub(super) packages: Vec<Package>,
+}
+
+impl Workspace {
+    pub(super) fn load() -> Result<Workspace> {
+        let metadata = stdout_of(&mut cargo_command(&["metadata", "--no-deps", "--format-version", "1"]))?;
+        let metadata: Value = serde_json::from_str(&metadata).context("parse the output of `cargo metadata`")?;
+        let packages = metadata["packages"].as_array().context("`cargo metadata` lists no packages")?;
+        let packages = packages.iter().map(|package| parse(package).context("unexpected output of `cargo metadata`"));
+        Ok(Workspace { packages: packages.collect::<Result<_>>()? })
+    }
+
+    /// The innermost package that contains a path.
+    pub(super) fn owner(&self, path: &str) -> Option<&Package> {
+        let containing = self.packages.iter().filter(|package| Path::new(path).starts_with(&package.directory));
+        containing.max_by_key(|package| package.directory.len())
+    }
+
+    /// The names of a package and of all packages that link it, directly or not.
+    pub(super) fn dependents<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
+        let mut found = BTreeSet::from([name]);
+        let mut pending = vec![name];
+        while let Some(next) = pending.pop() {
+            for package in &self.packages {
+                if package.dependencies.iter().any(|dependency| dependency == next) && found.insert(&package.name) {
+                    pending.push(&package.name);
+                }
+            }
+        }
+        found
+    }
+}
+
+fn parse(package: &Value) -> Option<Package> {
+    let dependencies = package["dependencies"].as_array()?;
+    let names = |dev: bool| {
+        let of_kind = dependencies.iter().filter(|dependency| (dependency["kind"] == "dev") == dev);
+        of_kind.filter_map(|dependency| dependency["name"].as_str().map(str::to_owned)).collect()
+    };
+    let directory = Path::new(package["manifest_path"].as_str()?).parent()?.strip_prefix(root()).ok()?;
+    Some(Package {
+        name: package["name"].as_str()?.to_owned(),
+        directory: directory.to_str()?.to_owned(),
+        dependencies: names(false),
+        dev_dependencies: names(true),
+        has_tests: package["targets"].as_array()?.iter().any(|target| target["test"] == true),
+    })
+}

@@ -1,0 +1,91 @@
+//! Commands that build one tool and run it in the foreground: `sim`, `e2e`, `bench`, `fuzz` and `hooks`.
+
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+
+use crate::commands::{cargo, cargo_command, dev_binary, output, root, run, target_folder};
+use crate::release;
+use crate::stages::build;
+
+/// Runs `weft-sim run` with `rest`.
+pub(crate) fn sim(rest: &[String]) -> Result<()> {
+    build::binaries()?;
+    exec(Command::new(dev_binary("weft-sim")).arg("run").args(rest))
+}
+
+/// Builds the binaries and runs one end-to-end check.
+pub(crate) fn e2e(rest: &[String]) -> Result<()> {
+    build::binaries()?;
+    e2e_with_inputs(rest)
+}
+
+/// Runs one end-to-end check, after building the container image or the released binaries if it needs them.
+pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
+    let check = || {
+        let mut command = Command::new(dev_binary("weft-e2e"));
+        command.args(rest).current_dir(root());
+        command
+    };
+    match rest.first().context("specify a check")?.as_str() {
+        // Without podman, the check itself reports what is missing.
+        "containers" if release::is_there("podman") => drop(release::image("weft:latest")?),
+        "upgrade" if !rest.iter().any(|argument| argument.starts_with("--previous")) => {
+            return upgrade_from_each(&release::previous_all()?, check);
+        }
+        _ => {}
+    }
+    exec(&mut check())
+}
+
+fn upgrade_from_each(releases: &[PathBuf], check: impl Fn() -> Command) -> Result<()> {
+    let (latest, earlier) = releases.split_last().context("there is no release to upgrade from")?;
+    for release in earlier {
+        run(check().arg("--previous").arg(release))?;
+    }
+    exec(check().arg("--previous").arg(latest))
+}
+
+/// Runs `weft-bench` on a release build, or on the binary that `WEFT_BIN` names. `check` uses the dev build.
+pub(crate) fn bench(rest: &[String]) -> Result<()> {
+    if rest.first().is_some_and(|name| name == "check") {
+        build::binaries()?;
+        return exec(Command::new(dev_binary("weft-bench")).args(rest));
+    }
+    // A release build of the whole workspace would take many minutes longer.
+    let mut build = vec!["build", "--release", "--bins", "--package", "weft-bench"];
+    if std::env::var_os("WEFT_BIN").is_none() {
+        build.extend(["--package", "weft-cli"]);
+    }
+    cargo(&build)?;
+    exec(Command::new(target_folder().join("release/weft-bench")).args(rest))
+}
+
+/// Runs each decoder's fuzz test for `seconds`, from a new seed. The tests are optimised, unlike those of `test`.
+pub(crate) fn fuzz(seconds: u64) -> Result<()> {
+    let seed = SystemTime::now().duration_since(UNIX_EPOCH).context("read the clock")?.as_secs();
+    println!("seed {seed}");
+    let mut command = cargo_command(&["test", "--workspace", "--lib", "--bins", "fuzz_"]);
+    run(command.env("WEFT_FUZZ_SEED", seed.to_string()).env("WEFT_FUZZ_SECONDS", seconds.to_string()))
+}
+
+/// Installs the Git pre-commit hook.
+pub(crate) fn hooks() -> Result<()> {
+    let directory = root().join(output("git", &["rev-parse", "--git-path", "hooks"])?.trim());
+    std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let hook = directory.join("pre-commit");
+    std::fs::write(&hook, "#!/bin/sh\nset -e\ncargo fmt --all --check\ncargo xtask rules\n")
+        .with_context(|| format!("write {}", hook.display()))?;
+    std::fs::set_permissions(&hook, PermissionsExt::from_mode(0o755))?;
+    println!("{} runs before each commit", hook.display());
+    Ok(())
+}
+
+/// Replaces this process with the command, which preserves its exit status. Returns only on failure.
+fn exec(command: &mut Command) -> Result<()> {
+    Err(command.current_dir(root()).exec()).with_context(|| format!("start {:?}", command.get_program()))
+}
