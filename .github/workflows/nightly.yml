@@ -1,0 +1,65 @@
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  # The settings of .ci/run, which the instruction counts in bench/instructions.json depend on.
+  CARGO_INCREMENTAL: "0"
+  CARGO_PROFILE_DEV_CODEGEN_UNITS: "1"
+  CARGO_PROFILE_DEV_DEBUG: "false"
+
+jobs:
+  proof:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95.0-bookworm
+      # Some checks mount file systems, create namespaces and run containers. Podman's storage cannot be on an overlay.
+      options: --privileged --init --volume /var/lib/containers
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # The first job runs every stage that no other job selects, so a new stage cannot be left out.
+          - name: artifacts
+            stages: --exclude sim e2e system previous
+          - name: simulation
+            stages: --only sim
+          - name: end-to-end
+            stages: --only e2e
+          - name: system
+            stages: --only system
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Rolling upgrades build the released commits.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+        with:
+          cache: proof-${{ matrix.name }}
+      - if: matrix.name == 'artifacts' || matrix.name == 'system'
+        name: Install system tools
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends aardvark-dns buildah crun iproute2 iptables netavark podman systemd
+      - if: matrix.name == 'artifacts'
+        run: cargo install --locked mdbook
+      - if: matrix.name == 'system'
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - name: Run the proof, with 500 seeds that no earlier run has used
+        run: cargo xtask proof --first-seed "$((GITHUB_RUN_NUMBER * 500))" ${{ matrix.stages }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs of ${{ matrix.name }}
+          path: target/stage-logs
