@@ -11,7 +11,7 @@ mod table;
 mod visit;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
@@ -28,8 +28,8 @@ use crate::report::Report;
 
 /// What is waited for at most.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Within which time a revocation is to reach what is open, in seconds: as a rule one is enough.
-const REVOKED_S: f64 = 3.0;
+/// The documented time within which a revoked or expired credential stops working, also on open streams.
+const REVOCATION_MAX: Duration = Duration::from_secs(1);
 /// For how long a token is good that is to end: what begins with it has begun by then, also on a slow machine.
 const TTL: Duration = Duration::from_secs(15);
 
@@ -85,7 +85,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         by_thrift(&cluster.thrift_addresses()[1], &token, folder.path(), report)?;
         by_console(&cluster.admin_addresses()[1], &token, report).await?;
         let took = revoked(&nodes, &token, admin).await?;
-        report.aim("revoked_s", took.as_secs_f64(), REVOKED_S);
+        report.within("revoked_s", took, REVOCATION_MAX);
         let instances = Instances::start(&ask).await?;
         weft(&["--server", &nodes[1], "--token-file", admin, "grant", "add", "admin", certificates::HOLDER])?;
         at_an_edge(cluster, admin, &instances, report).await?;
@@ -94,11 +94,11 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         let certified = tokio::spawn(certified);
         let (took, checked) =
             tokio::join!(Box::pin(ended(&nodes, admin)), Box::pin(jwt::check(&mut provider, cluster, &ask, report)));
-        report.aim("ended_s", took?.as_secs_f64(), REVOKED_S);
+        report.within("ended_s", took?, REVOCATION_MAX);
         checked?;
         let (table, took) = certified.await??;
         table.end("certificates", report);
-        report.aim("certificate_ended_s", took.as_secs_f64(), REVOKED_S);
+        report.within("certificate_ended_s", took, REVOCATION_MAX);
         audited(&ask, &token).await?;
         bounded(ask)?;
         crowded(&nodes[0], admin, &ask).await?;
@@ -346,25 +346,29 @@ fn filled(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
 async fn ended(nodes: &[String], admin: &str) -> Result<Duration> {
     let administrator = Client::builder().servers([&nodes[0]]).token(Token::read(admin)?).connect().await?;
     administrator.access().grant("reader", "ci").await.context("grant a role")?;
-    let since = Instant::now();
+    let earliest = SystemTime::now() + TTL - Duration::from_millis(1);
     let made = administrator.access().create_token("ci", Vec::new(), Some(TTL)).await;
-    let text = made.context("make a token that ends")?.text;
-    let took = outlived(nodes, &text, since).await?;
-    ensure!(took >= TTL, "a token of {TTL:?} has ended after {took:?}");
+    let made = made.context("make a token that ends")?;
+    let expires_ms = made.token.context("the response describes the token")?.expires_ms;
+    let expiry = UNIX_EPOCH + Duration::from_millis(expires_ms.try_into()?);
+    ensure!((earliest..SystemTime::now() + TTL).contains(&expiry), "a token of {TTL:?} expires at {expires_ms}");
+    let text = made.text;
+    let took = outlived(nodes, &text, expiry).await?;
     let refused = weft(&["--server", &nodes[1], "--token", &text, "topic", "list"]);
     let refused = refused.err().context("a token that has ended is taken")?.to_string();
     ensure!(refused.contains("has ended, at 2"), "a token that has ended is refused with {refused}");
-    Ok(took - TTL)
+    Ok(took)
 }
 
-/// When an observer has ended whose token has come to its end, from `since` on.
-async fn outlived(nodes: &[String], token: &str, since: Instant) -> Result<Duration> {
+/// Returns how long an observer stayed open after the `expiry` of its token.
+async fn outlived(nodes: &[String], token: &str, expiry: SystemTime) -> Result<Duration> {
     known_everywhere(&nodes[2..], token).await?;
     let reader = Client::builder().servers([&nodes[2]]).token(Token::new(token)?).connect().await?;
     let mut observer = reader.subscriber("orders").start(StartAt::Now).observe().await.context("observe")?;
-    let over = timeout(TIMEOUT, observer.next()).await.context("the observer goes on")?;
-    let took = since.elapsed();
-    let over = over.err().context("an event that nobody has published")?;
+    // In its own task, because other checks block this one while they run commands.
+    let closed = tokio::spawn(async move { (timeout(TIMEOUT, observer.next()).await, SystemTime::now()) });
+    let (over, closed_at) = closed.await?;
+    let over = over.context("the observer goes on")?.err().context("an event that nobody has published")?;
     ensure!(over.code() == ErrorCode::Unauthenticated, "the observer ended with {over}");
-    Ok(took)
+    closed_at.duration_since(expiry).context("the observer was closed before its token expired")
 }

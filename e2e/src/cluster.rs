@@ -1,10 +1,8 @@
 //! A cluster of `weft start` processes on loopback.
 
 use std::fs::{self, File, OpenOptions};
-use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,6 +11,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use weft_sdk::{Builder, Client, Token};
+
+pub use crate::ports::free_ports;
 
 /// How long a cluster may take to become healthy.
 const HEALTHY_MAX: Duration = Duration::from_secs(180);
@@ -364,29 +364,6 @@ impl Drop for Cluster {
 fn last_lines(text: &str, count: usize) -> String {
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(count)..].join("\n")
-}
-
-/// Ports that are free for TCP and UDP. The kernel gives none of them to anybody by itself, and this process none of them to
-/// another cluster, so that they stay free while their node is down.
-///
-/// # Errors
-/// Fewer are free.
-pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    /// How many this process has looked at.
-    static SEEN: Mutex<u32> = Mutex::new(0);
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let first = std::process::id() % 100 * 200;
-    let all = (0..20_000).map(|_| {
-        *seen += 1;
-        10_000 + ((first + *seen) % 20_000) as u16
-    });
-    let free =
-        |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok() && UdpSocket::bind(("127.0.0.1", *port)).is_ok();
-    let found: Vec<u16> = all.filter(free).take(count).collect();
-    if found.len() < count {
-        bail!("{count} ports of 10000 to 29999 are wanted, and {} are free", found.len());
-    }
-    Ok(found)
 }
 
 /// The `weft` executable: the one that `WEFT_BIN` names, else the one beside this.

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
 use weft_e2e::cluster::{Cluster, command, free_ports, weft};
+use weft_e2e::ports::adjacent_ports;
 
 use crate::report::Report;
 
@@ -20,6 +22,8 @@ use crate::report::Report;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// A question that nobody can answer is tried for 10 s; a refusal must not wait for that.
 const REFUSED_MAX: Duration = Duration::from_secs(8);
+/// `weft dev` reserves this many consecutive ports for each node.
+const DEV_PORTS: u16 = 10;
 
 /// Runs the checks one after another; one that fails does not hold up the rest.
 pub(crate) async fn run() -> Report {
@@ -45,6 +49,10 @@ pub(crate) async fn run() -> Report {
     note(&mut report, "a certificate for some days", options::certificate_days());
     note(&mut report, "weft dev with TLS", dev_with_tls());
     note(&mut report, "the commands of the manual", manual::manual());
+    // Under `nohup`, children would inherit the ignored SIGHUP. A signal that has a handler is reset to its default.
+    if let Err(error) = signal(SignalKind::hangup()) {
+        report.fail(format!("install a handler for SIGHUP: {error}"));
+    }
     for signal in [Signal::TERM, Signal::HUP, Signal::USR1] {
         note(&mut report, &format!("weft dev that gets {signal:?}"), dev_ends_by(signal));
     }
@@ -112,9 +120,9 @@ fn routes(node: &str) -> Result<()> {
     };
     register("127.0.0.1:9", &["--host", "site.example", "--check", "http:/healthz"])?;
     let second = register("127.0.0.2:9", &[])?;
-    ensure!(second.contains("the service takes http://site.example;"), "it took another route: {second}");
+    ensure!(second.contains("routes: http://site.example;"), "it took another route: {second}");
     let again = register("127.0.0.1:9", &[])?;
-    ensure!(again.contains("its check is tcp now, and was http:/healthz"), "the check went silently: {again}");
+    ensure!(again.contains("health check changed from http:/healthz to tcp"), "the check went silently: {again}");
     run(&["service", "configure", "http:site", "--host", "new.example", "--path", "/x"])?;
     let described = run(&["service", "describe", "http:site"])?;
     ensure!(described.contains("http://new.example/x") && !described.contains("http://site.example"), "{described}");
@@ -128,7 +136,7 @@ async fn hang_up(cluster: &mut Cluster) -> Result<()> {
     for count in 1..=2 {
         cluster.signal(0, Signal::HUP)?;
         until("the node says so", || {
-            Ok(cluster.log(0)?.matches("the certificates' files are read again").count() == count)
+            Ok(cluster.log(0)?.matches("reloading certificate files").count() == count)
         })?;
     }
     cluster.check_alive()?;
@@ -203,9 +211,7 @@ struct Dev {
 
 impl Dev {
     fn start(temporary: &Path, more: &[&str]) -> Result<Dev> {
-        let free = free_ports(200)?;
-        let fits = |base: &&u16| [1, 2, 3].iter().all(|more| free.contains(&(**base + more)));
-        let port = *free.iter().find(fits).context("ports beside each other")?;
+        let port = adjacent_ports(DEV_PORTS)?;
         let mut command = command()?;
         command.args(["dev", "--nodes", "1", "--port", &port.to_string()]).args(more).env("TMPDIR", temporary);
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("start weft dev")?;

@@ -14,6 +14,9 @@ const H2SPEC: &str = "github.com/summerwind/h2spec v2.2.1+incompatible";
 const GRPC: &str = "google.golang.org/grpc v1.84.0";
 const CONFORMANCE: &str = "connectrpc.com/conformance v1.0.7";
 
+/// h2spec, gRPC's cases over one and two hops, and the conformance suite. Each installed proxy adds one.
+const CASES_MIN: usize = 4;
+
 /// Ways to spoil the check; each must make it fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Break {
@@ -54,6 +57,7 @@ fn check(
     let arguments =
         ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", spoil];
     let cases: Vec<Case> = python.program("interop.py", &arguments)?.lines()?;
+    report.check(cases.len() >= CASES_MIN, || format!("{} cases ran, not at least {CASES_MIN}", cases.len()));
     // Each says its score, and proxies that are not installed say nothing.
     for Case { case, passed, why } in cases {
         report.check(passed, || format!("{case}: {why}"));

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
@@ -138,9 +138,31 @@ impl Python {
             "--bin",
         ]);
         command.arg(built).args(without.map(|words| format!("--without={words}"))).stdin(Stdio::null());
-        let status = command.status().context("start the story")?;
+        let mut process = command.stdout(Stdio::piped()).spawn().context("start the story")?;
+        let mut violated = None;
+        for line in BufReader::new(process.stdout.take().context("its stdout")?).lines().map_while(Result::ok) {
+            println!("{line}");
+            violated = violated.or(line.strip_prefix("✗ ").map(str::to_owned));
+        }
+        let status = process.wait()?;
+        if let Some(guarantee) = violated {
+            bail!("a guarantee does not hold: {guarantee}");
+        }
         ensure!(status.success(), "it ended with {status}");
         Ok(())
+    }
+
+    /// Installs the packages that a story lists in `PACKAGES`.
+    pub(crate) fn install_story_packages(&self, story: &str) -> Result<()> {
+        const LIST_PACKAGES: &str = "import runpy, sys; print(*runpy.run_path(sys.argv[1]).get('PACKAGES', []))";
+        let mut command = Command::new(&self.0);
+        command
+            .args(["-B", "-c", LIST_PACKAGES, &format!("{story}/story.py")])
+            .current_dir(repository().join("examples"));
+        let output = command.stderr(Stdio::inherit()).output().context("start Python")?;
+        ensure!(output.status.success(), "cannot list the packages of the story {story}: {}", output.status);
+        let packages = String::from_utf8(output.stdout)?;
+        self.node_tools(&packages.split_whitespace().collect::<Vec<_>>()).map(drop)
     }
 
     /// Starts the client with these arguments.

@@ -1,10 +1,11 @@
 //! What a check says at its end.
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use weft_e2e::machine::in_ci;
 
 /// What a client's program says of one thing that it has tried.
 #[derive(Deserialize)]
@@ -48,6 +49,12 @@ impl Report {
         self.check(took <= most * TOLERANCE, || format!("{name} is {took}; {most} is the aim"));
     }
 
+    /// Records a duration in seconds, and a failure if it exceeds a documented limit.
+    pub(crate) fn within(&mut self, name: &str, took: Duration, limit: Duration) {
+        self.figure(name, took.as_secs_f64());
+        self.check(took <= limit, || format!("{name} is {took:?}; the documented limit is {limit:?}"));
+    }
+
     /// Notes a failure.
     pub(crate) fn fail(&mut self, what: impl Into<String>) {
         self.failures.push(what.into());
@@ -70,8 +77,11 @@ impl Report {
         }
     }
 
-    /// Notes that the check could not run, and why: it is not called passed then.
+    /// Records that the check, or a part of it, cannot run on this machine. In CI, that is a failure.
     pub(crate) fn skip(&mut self, why: &str) {
+        if in_ci() {
+            return self.fail(format!("cannot skip a check when CI=true: {why}"));
+        }
         eprintln!("SKIPPED: {why}");
         self.figure("skipped", why);
         self.skipped = true;

@@ -1,10 +1,11 @@
 //! The stories of `examples`, told as readers have them told.
 
-use anyhow::{Context, Result};
-use weft_e2e::cluster::free_ports;
+use anyhow::Result;
+use weft_e2e::ports::adjacent_ports;
 
 use crate::beside::find_python;
 use crate::frame;
+use crate::python::Python;
 use crate::report::Report;
 
 /// Each with a command that its promises need.
@@ -44,6 +45,11 @@ pub(crate) struct Args {
     how: Option<Break>,
 }
 
+/// Installs the packages that the stories import, so that no installation runs next to other checks.
+pub(crate) fn install_packages(python: &Python) -> Result<()> {
+    STORIES.iter().try_for_each(|(story, _)| python.install_story_packages(story))
+}
+
 /// Tells them one after another.
 pub(crate) fn run(args: Args) -> Report {
     let mut report = frame::report("stories", args.how);
@@ -62,18 +68,11 @@ fn tell(how: Option<Break>, report: &mut Report) -> Result<()> {
             Some(broken) if broken == story => Some(command),
             Some(_) => continue,
         };
-        let told = python.story(story, first_port()?, without);
+        let told = python.story(story, adjacent_ports(PORTS)?, without);
         report.figure(story, told.is_ok());
         if let Err(error) = told {
             report.fail(format!("{story}: {error:#}"));
         }
     }
     Ok(())
-}
-
-/// The first of enough free ports beside each other.
-fn first_port() -> Result<u16> {
-    let free = free_ports(usize::from(PORTS) * 5)?;
-    let beside = free.windows(usize::from(PORTS)).find(|ports| ports.last() == Some(&(ports[0] + PORTS - 1)));
-    Ok(beside.with_context(|| format!("{PORTS} free ports beside each other"))?[0])
 }

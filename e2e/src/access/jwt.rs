@@ -10,7 +10,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
-use super::{REVOKED_S, TTL, outlived, refused};
+use super::{REVOCATION_MAX, TTL, outlived, refused};
 use crate::report::Report;
 
 const ISSUER: &str = "https://id.shop.example";
@@ -100,10 +100,11 @@ pub(super) async fn check(
         "the node's log has no reason, or a token".to_owned()
     });
 
-    let since = Instant::now();
-    let took = outlived(&nodes, &provider.token(json!({}), json!({}), TTL)?, since).await?;
-    ensure!(took >= TTL, "a token of {TTL:?} has ended after {took:?}");
-    report.aim("expired_s", (took - TTL).as_secs_f64(), REVOKED_S);
+    // A whole number of seconds, so that no rounding moves the expiry.
+    let exp = (SystemTime::now().duration_since(UNIX_EPOCH)? + TTL).as_secs();
+    let expiring = provider.token(json!({}), json!({"exp": exp}), TTL)?;
+    let took = outlived(&nodes, &expiring, UNIX_EPOCH + Duration::from_secs(exp)).await?;
+    report.within("expired_s", took, REVOCATION_MAX);
 
     provider.sign_with(2)?;
     let fresh = provider.token(json!({}), json!({}), hour)?;

@@ -15,7 +15,7 @@ pub(super) fn check(node: &str, token: &str) -> Result<()> {
     run(&["context", "use", "test"], "")?;
     let foreign = "weft_00c0ffee00c0ffee_00c0ffee00c0ffee00c0ffee00c0ffee";
     let refused = run(&["login"], foreign).err().context("a token that nobody has made is kept")?.to_string();
-    ensure!(refused.contains("the token is not kept"), "a token that nobody has made: {refused}");
+    ensure!(refused.contains("the token was not saved"), "a token that nobody has made: {refused}");
     run(&["topic", "list"], "").err().context("nobody may look, and does")?;
     run(&["login"], token)?;
     run(&["topic", "list"], "").context("the token that was kept is not shown")?;

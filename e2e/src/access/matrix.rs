@@ -10,7 +10,7 @@ use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe
 use weft_proto::v1::{Quota, Role};
 use weft_sdk::{Access, ErrorCode};
 
-use super::REVOKED_S;
+use super::REVOCATION_MAX;
 use super::doors::{CONSOLE, Door, FOR_CLIENTS};
 use super::instances::Instances;
 use super::table::{Table, enter};
@@ -64,14 +64,14 @@ pub(super) async fn check(
     let id = good.split('_').nth(1).context("a token has an id")?;
     let revoke = async { Ok(elsewhere.revoke_token(id, false).await?) };
     let took = table.later("revoked", Shown::Token(good.clone()), revoke, |door| told(door, UNKNOWN)).await?;
-    report.aim("all_revoked_s", took.as_secs_f64(), REVOKED_S);
+    report.within("all_revoked_s", took, REVOCATION_MAX);
     // With the change of its registry that follows, the node has looked at its clock.
     is_over.await;
     let leaver = Shown::Token(holder(here, role("leaver", &ALL)).await?);
     table.at_first("expired", |_| (Shown::Token(expired.clone()), UNKNOWN)).await;
     let take = async { Ok(elsewhere.revoke("leaver", "leaver").await?) };
     let took = table.later("role taken", leaver, take, |door| told(door, without_role(door))).await?;
-    report.aim("role_taken_s", took.as_secs_f64(), REVOKED_S);
+    report.within("role_taken_s", took, REVOCATION_MAX);
     table.end("tokens", report);
     report.check(!instances.has_token(), || "an instance was given its caller's token".to_owned());
     Ok(())

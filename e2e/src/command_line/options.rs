@@ -33,7 +33,7 @@ pub(super) fn unknown_method(target: &[&str]) -> Result<()> {
     let (known, unknown) = (format!("{GREETER}/Greet"), format!("{GREETER}/Wave"));
     service(&["configure", GREETER, "--add-idempotent", &known])?;
     let refused = service(&["configure", GREETER, "--add-idempotent", &unknown]).err().context("it is taken")?;
-    ensure!(refused.to_string().contains("--force takes it all the same"), "it does not say what helps: {refused}");
+    ensure!(refused.to_string().contains("use --force to add it anyway"), "it does not say what helps: {refused}");
     ensure!(!service(&["describe", GREETER])?.contains("Wave"), "it is there although it was refused");
     service(&["configure", GREETER, "--add-idempotent", &unknown, "--force"])?;
     ensure!(service(&["describe", GREETER])?.contains("Wave"), "it is not there with --force");
@@ -87,7 +87,7 @@ pub(super) fn quickstart(node: &str) -> Result<()> {
         let missing = (0..10).find(|order| !printed.contains(&format!("handled order {order}\n")));
         ensure!(missing.is_none(), "the {run} run does not handle order {missing:?}: {printed}");
         let described = weft(&["--server", node, "group", "describe", "quickstart", "billing"])?;
-        ensure!(described.contains(": 0 events are not acked"), "after the {run} run: {described}");
+        ensure!(described.contains(": 0 unacked events"), "after the {run} run: {described}");
     }
     Ok(())
 }

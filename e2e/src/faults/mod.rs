@@ -24,6 +24,7 @@ mod supervisor;
 mod voters;
 mod why;
 
+use std::fmt;
 use std::pin::{Pin, pin};
 use std::time::Instant;
 
@@ -73,12 +74,34 @@ const LONG: &[Check] = &[
     ("silent-observers-many", || Box::pin(silent_observers::check_many())),
 ];
 
+/// The error of a check that cannot run on this machine.
+#[derive(Debug)]
+struct Unsupported(&'static str);
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.0)
+    }
+}
+
+/// The checks that run by default, in two groups.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Group {
+    /// Checks that tolerate other load on the machine.
+    Concurrent,
+    /// Checks that measure latency or saturate the machine.
+    Exclusive,
+}
+
 /// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Runs only these checks.
     #[arg(long = "only", value_name = "NAME", value_parser = named())]
     only: Vec<String>,
+    /// Runs only this group of checks.
+    #[arg(long, value_enum, conflicts_with = "only")]
+    group: Option<Group>,
 }
 
 fn named() -> clap::builder::PossibleValuesParser {
@@ -89,13 +112,18 @@ fn named() -> clap::builder::PossibleValuesParser {
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = Report::new("faults");
     let named = |(name, _): &&Check| args.only.iter().any(|only| only == name);
-    let wanted = |check: &&Check| args.only.is_empty() || named(check);
-    let beside = stream::iter(BESIDE.iter().filter(wanted)).map(end).buffer_unordered(BESIDE_MAX);
-    let alone = stream::iter(ALONE.iter().filter(wanted).chain(LONG.iter().filter(named))).then(end);
+    let wanted = |group: Group, check: &&Check| {
+        named(check) || (args.only.is_empty() && args.group.is_none_or(|selected| selected == group))
+    };
+    let beside = BESIDE.iter().filter(|check| wanted(Group::Concurrent, check));
+    let beside = stream::iter(beside).map(end).buffer_unordered(BESIDE_MAX);
+    let alone = ALONE.iter().filter(|check| wanted(Group::Exclusive, check));
+    let alone = stream::iter(alone.chain(LONG.iter().filter(named))).then(end);
     let mut ended = pin!(beside.chain(alone));
     while let Some((name, outcome)) = ended.next().await {
         match outcome {
             Ok(figures) => report.figure(name, figures),
+            Err(error) if error.is::<Unsupported>() => report.skip(&format!("{name}: {error}")),
             Err(error) => report.fail(format!("{name}: {error:#}")),
         }
     }

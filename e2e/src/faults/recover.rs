@@ -30,7 +30,7 @@ async fn one_of_three() -> Result<Value> {
     let folder = |cluster: &Cluster, index| cluster.folder(index).display().to_string();
     let left = folder(&cluster, 0);
     let runs = weft(&["recover", "--dir", &left]).err().context("the folder of a node that runs is taken")?;
-    ensure!(runs.to_string().contains("a node runs on"), "{runs:#}");
+    ensure!(runs.to_string().contains("is in use by a running node"), "{runs:#}");
     (0..3).try_for_each(|index| cluster.kill(index))?;
     let old = cluster.folder(1).with_extension("old");
     copy_folder(&cluster.folder(1), &old)?;
@@ -38,7 +38,7 @@ async fn one_of_three() -> Result<Value> {
 
     let before = listed(&left)?;
     let said = weft(&["recover", "--dir", &left])?;
-    for part in ["n1", "n2, n3", "may lose", "64 go on with one copy", "nothing was changed"] {
+    for part in ["n1", "n2, n3", "may lose", "64 shards without quorum", "nothing was changed"] {
         ensure!(said.contains(part), "{part:?} is not said: {said}");
     }
     ensure!(listed(&left)? == before, "a look has changed the folder");
@@ -84,7 +84,7 @@ async fn two_of_five() -> Result<Value> {
     }
     let other =
         weft(&["recover", "--dir", &folders[0], "--with", &files[1]]).err().context("the node itself is left out")?;
-    ensure!(other.to_string().contains("none of the surveys is of this folder"), "{other:#}");
+    ensure!(other.to_string().contains("none of the surveys is from this data directory"), "{other:#}");
     let mut told = Vec::new();
     for folder in &folders {
         let said = weft(&["--json", "recover", "--dir", folder, "--with", &files[0], "--with", &files[1], "--yes"])?;

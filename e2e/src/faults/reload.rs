@@ -22,12 +22,12 @@ pub(super) async fn check() -> Result<Value> {
 
     fs::write(&file, "[log]\nfilter = \"info\"\n[link]\nmtu = 1400\n")?;
     cluster.signal(0, Signal::HUP)?;
-    says(&cluster, "log.filter is in force").await?;
+    says(&cluster, "log.filter is updated").await?;
     says(&cluster, "link.mtu").await?;
 
     fs::write(&file, "[log]\nfiltre = \"debug\"\n")?;
     cluster.signal(0, Signal::HUP)?;
-    says(&cluster, "nothing is changed").await?;
+    says(&cluster, "was not applied").await?;
     says(&cluster, "did you mean `log.filter`").await?;
     Ok(json!({"reloads": 2}))
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
 
+use super::Unsupported;
 use super::http2::{INSTANCE, TIMEOUT, begin, connect, instance_at, register};
 
 const NAME: &str = "several.test";
@@ -25,11 +26,8 @@ pub(super) async fn check() -> Result<Value> {
     let bind = format!("mount --bind '{}' /etc/hosts && exec \"$0\" \"$@\"", hosts.display());
     let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", &bind];
     let tried = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
-    if !tried.is_ok_and(|tried| tried.status.success()) {
-        let why = "this machine gives no process an /etc/hosts of its own";
-        eprintln!("SKIPPED: several-addresses: {why}");
-        return Ok(json!({"skipped": why}));
-    }
+    let is_supported = tried.is_ok_and(|tried| tried.status.success());
+    ensure!(is_supported, Unsupported("`unshare` cannot give a process its own /etc/hosts on this machine"));
     // Without the second, glibc takes one line of the file for a name.
     let settings = [("WEFT_CALLS__RESOLVE_INTERVAL", "200ms"), ("RESOLV_MULTI", "on")];
     let cluster = Cluster::start_wrapped(1, &[settings, SMALL_FOLDERS].concat(), &wrapper).await?;

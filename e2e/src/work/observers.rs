@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Event, Observer, Producer, StartAt, event};
 
-use super::{Break, TIMEOUT, kill_an_owner, until};
+use super::{Break, TIMEOUT, kill_an_owner, owner_of, until};
 
 const TOPIC: &str = "scores";
 const PARTITIONS: u32 = 4;
@@ -22,11 +23,18 @@ const ROUND: usize = 1_000;
 /// Before the kill, and after it.
 const MORE: usize = 500;
 const EVENT_BYTES: usize = 1_000;
+/// Bytes that the observers' node receives over links, per byte of events. Other nodes own most partitions, and their
+/// events arrive twice: once for the replica, and once for all observers together.
+const RATIO_MIN: f64 = 1.0;
+const RATIO_MAX: f64 = 4.0;
+/// Links update their byte counters only every 5 s, at the next liveness check.
+const COUNTER_LAG: Duration = Duration::from_secs(7);
 
 pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<Value> {
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     client.topics().create(TOPIC, PARTITIONS).await.context("make the topic")?;
-    let there = Client::connect([&cluster.addresses()[2]]).await?;
+    let node = node_with_fewest_partitions(cluster, &client).await?;
+    let there = Client::connect([&cluster.addresses()[node]]).await?;
     let mut observers = Vec::new();
     for number in 0..OBSERVERS {
         let name = format!("board-{number}");
@@ -40,7 +48,10 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     };
     until("all observers are listed", &all_connected).await?;
 
-    let received = async || cluster.metric(2, "weft_link_received_bytes_total").await;
+    let received = async || {
+        tokio::time::sleep(COUNTER_LAG).await;
+        cluster.metric(node, "weft_link_received_bytes_total").await
+    };
     let before = received().await?;
     let producer = client.producer(TOPIC).open().await?;
     for first in (0..EVENTS).step_by(ROUND) {
@@ -50,8 +61,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
         }
     }
     let ratio = (received().await? - before) / (EVENTS * EVENT_BYTES) as f64;
-    // Once as a replica, once for the observers, and what goes with it.
-    ensure!(ratio < 4.0, "{OBSERVERS} observers cost {ratio:.1} times the events on the links");
+    ensure!(ratio >= RATIO_MIN, "the links carried only {ratio:.2} times the events, so their cost was not measured");
+    ensure!(ratio < RATIO_MAX, "{OBSERVERS} observers cost {ratio:.1} times the events on the links");
 
     publish(&producer, EVENTS..EVENTS + MORE).await?;
     kill_an_owner(cluster, &client, TOPIC).await?;
@@ -69,6 +80,15 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     })
     .await?;
     Ok(json!({ "link_bytes_ratio": ratio }))
+}
+
+/// Observers of a partition that their own node owns use no link, and would show nothing.
+async fn node_with_fewest_partitions(cluster: &Cluster, client: &Client) -> Result<usize> {
+    let mut owned = vec![0; cluster.names().len()];
+    for partition in 0..PARTITIONS {
+        owned[owner_of(cluster, client, TOPIC, partition).await?] += 1;
+    }
+    (0..owned.len()).min_by_key(|node| owned[*node]).context("the cluster has no nodes")
 }
 
 async fn publish(producer: &Producer, numbers: Range<usize>) -> Result<()> {
