@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use weft_e2e::machine::{in_ci, in_target, unpack};
 
 use super::pieces::{COUNTED, PIECES, TURNS};
-use super::{Counts, said};
+use super::{Measurement, said};
 
 /// One that starts.
 pub(super) struct Callgrind {
@@ -41,23 +41,32 @@ impl Callgrind {
     }
 
     /// Runs all pieces in one process. `slower`: each does more than is counted for it.
-    pub(super) fn count(&self, slower: bool) -> Result<Counts> {
+    pub(super) fn count(&self, slower: bool) -> Result<Measurement> {
         let folder = TempDir::with_prefix("weft-bench-check-").context("make a folder for the counts")?;
         let turns = if slower { TURNS + TURNS / 10 } else { TURNS };
         let mut command = self.command();
         // Only within that function, and only on its thread; a file each time that it returns.
         command.args([format!("--toggle-collect={COUNTED}"), format!("--dump-after={COUNTED}")]);
         command.arg(format!("--callgrind-out-file={}", folder.path().join("counts").display()));
-        command.arg(std::env::current_exe().context("find this executable")?).args(["pieces", &turns.to_string()]);
+        let executable = std::env::current_exe().context("find this executable")?;
+        command
+            .args(["--compress-strings=no", "--compress-pos=no"])
+            .arg(&executable)
+            .args(["pieces", &turns.to_string()]);
         let output = command.output().context("start valgrind")?;
         let complaint = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "the pieces ended with {}: {complaint}", output.status);
-        let count = |((name, _), part): (&(&str, _), u32)| {
+        let mut counts = Measurement::default();
+        for ((name, _), part) in PIECES.iter().zip(1..) {
             let dump = fs::read_to_string(folder.path().join(format!("counts.{part}")));
-            let total = total(&dump.with_context(|| format!("read the count of {name}"))?);
-            Ok(((*name).to_owned(), total.with_context(|| format!("nothing of {name} was counted"))? / TURNS))
-        };
-        PIECES.iter().zip(1..).map(count).collect()
+            let dump = dump.with_context(|| format!("read the count of {name}"))?;
+            let total = total(&dump).with_context(|| format!("nothing of {name} was counted"))?;
+            let own = in_object(&dump, &executable.to_string_lossy());
+            ensure!((1..=total).contains(&own), "{name}: {own} of {total} instructions are in the executable");
+            counts.total.insert((*name).to_owned(), total / TURNS);
+            counts.own.insert((*name).to_owned(), own / TURNS);
+        }
+        Ok(counts)
     }
 
     fn command(&self) -> Command {
@@ -74,9 +83,35 @@ fn total(dump: &str) -> Option<u64> {
     dump.lines().find_map(|line| line.strip_prefix("totals:"))?.trim().parse().ok().filter(|total| *total > 0)
 }
 
+/// The instructions that ran in the code of one executable or library, according to an uncompressed callgrind file.
+fn in_object(dump: &str, object: &str) -> u64 {
+    let mut current = "";
+    let mut sum = 0;
+    let mut lines = dump.lines();
+    while let Some(line) = lines.next() {
+        if let Some(path) = line.strip_prefix("ob=") {
+            current = path;
+        } else if line.starts_with("calls=") {
+            // The next line is the inclusive cost of the call, which the callee's own lines repeat.
+            lines.next();
+        } else if current == object && line.starts_with(|first: char| first.is_ascii_digit()) {
+            sum += line.split(' ').nth(1).and_then(|count| count.parse::<u64>().ok()).unwrap_or(0);
+        }
+    }
+    sum
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn attributes_instructions_to_the_object_that_ran_them() {
+        let dump = "ob=/bin/bench\nfn=main\n3 10\ncob=/lib/libc.so.6\ncfn=malloc\ncalls=1 0\n4 500\n5 2\n\n\
+                    ob=/lib/libc.so.6\nfn=malloc\n0 500\n\ntotals: 512\n";
+        assert_eq!(in_object(dump, "/bin/bench"), 12);
+        assert_eq!(in_object(dump, "/lib/libc.so.6"), 500);
+    }
 
     #[test]
     fn a_count_of_nothing_is_none() {

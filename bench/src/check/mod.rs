@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
+use weft_e2e::machine::in_ci;
 
 use self::callgrind::Callgrind;
 use crate::figure::Figure;
@@ -17,6 +18,11 @@ use crate::table;
 
 /// The counts that were blessed, and what they hold for.
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json");
+/// The baseline's two sets of counts.
+const TOTAL: &str = "instructions";
+const OWN: &str = "instructions_without_system_libraries";
+const HOW_TO_BLESS: &str =
+    "record a new baseline with `.ci/run --only 'build binaries' && target/debug/weft-bench check --bless`";
 /// How many more instructions than its baseline a piece may take.
 const TOLERANCE_PERCENT: u64 = 5;
 /// The exit code of a check that could not run on this machine.
@@ -33,6 +39,14 @@ const SETTINGS: [(&str, Option<&str>); 5] = [
 
 /// Instructions of one turn, by the names of the pieces.
 type Counts = BTreeMap<String, u64>;
+
+/// The counts of one run.
+#[derive(Default)]
+struct Measurement {
+    total: Counts,
+    /// Without the instructions of system libraries, which differ between distributions.
+    own: Counts,
+}
 
 /// What the command line says.
 #[derive(clap::Args)]
@@ -53,32 +67,62 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let callgrind = match Callgrind::find() {
         Ok(callgrind) => callgrind,
         Err(error) if args.bless => return Err(error),
-        Err(error) => return Ok(skip(&format!("{error:#}"))),
+        Err(error) => return skip(&format!("{error:#}")),
     };
     let here = conditions(&callgrind);
+    let measured = callgrind.count(args.broken.is_some())?;
     if args.bless {
-        let baseline = json!({"holds_for": here, "instructions": callgrind.count(false)?});
+        let baseline = json!({"holds_for": here, TOTAL: measured.total, OWN: measured.own});
         fs::write(BASELINE, format!("{baseline:#}\n")).context("write the baseline")?;
         println!("{baseline:#}");
         return Ok(ExitCode::SUCCESS);
     }
     let baseline = fs::read_to_string(BASELINE).context("read the baseline")?;
     let mut baseline: Value = serde_json::from_str(&baseline).context("the baseline is JSON")?;
-    let differences = differences(&baseline["holds_for"], &here);
-    if !differences.is_empty() {
-        return Ok(skip(&format!("the baseline is for another build: {}", differences.join("; "))));
-    }
-    let blessed: Counts = serde_json::from_value(baseline["instructions"].take()).context("the baseline's counts")?;
-    let counted = callgrind.count(args.broken.is_some())?;
+    let (section, counted) = match comparison(&baseline["holds_for"], &here) {
+        Comparison::Total => (TOTAL, measured.total),
+        Comparison::Own => {
+            eprintln!("the baseline is for another C library or valgrind, so library calls are not compared");
+            (OWN, measured.own)
+        }
+        Comparison::None(differences) => return skip(&format!("the baseline is for another build: {differences}")),
+    };
+    let blessed: Counts = serde_json::from_value(baseline[section].take())
+        .with_context(|| format!("the baseline has no {section:?}; {HOW_TO_BLESS}"))?;
     print(&blessed, &counted);
-    let dearer = dearer(&blessed, &counted);
-    ensure!(dearer.is_empty(), "{}. If that is meant: `cargo xtask bench check --bless`", dearer.join("; "));
-    Ok(ExitCode::SUCCESS)
+    let failures = dearer(&blessed, &counted);
+    if failures.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    failures.iter().for_each(|failure| eprintln!("FAILED: {failure}"));
+    bail!("the instruction counts exceed the baseline; if that is intended, {HOW_TO_BLESS}")
 }
 
-fn skip(why: &str) -> ExitCode {
+fn skip(why: &str) -> Result<ExitCode> {
+    ensure!(!in_ci(), "cannot skip the check when CI=true: {why}; {HOW_TO_BLESS}");
     eprintln!("SKIPPED: {why}");
-    ExitCode::from(SKIPPED)
+    Ok(ExitCode::from(SKIPPED))
+}
+
+/// Which counts are comparable with the baseline.
+#[derive(Debug, PartialEq, Eq)]
+enum Comparison {
+    Total,
+    /// Only the counts without system libraries.
+    Own,
+    /// None, because of these differences.
+    None(String),
+}
+
+fn comparison(blessed: &Value, here: &Value) -> Comparison {
+    let differing = here.as_object().into_iter().flatten().filter(|(name, value)| blessed[name.as_str()] != **value);
+    let (system, build): (Vec<_>, Vec<_>) =
+        differing.partition(|(name, _)| ["libc", "valgrind"].contains(&name.as_str()));
+    if !build.is_empty() {
+        let describe = |(name, value): (&String, &Value)| format!("{name} is {value}, not {}", blessed[name.as_str()]);
+        return Comparison::None(build.into_iter().map(describe).collect::<Vec<_>>().join("; "));
+    }
+    if system.is_empty() { Comparison::Total } else { Comparison::Own }
 }
 
 /// All that counts depend on beside the code. The C library allocates and copies, by the instructions that it finds.
@@ -103,18 +147,12 @@ fn said(command: &mut Command) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// A sentence for each condition that is not as it was for the baseline.
-fn differences(blessed: &Value, here: &Value) -> Vec<String> {
-    let other = here.as_object().into_iter().flatten().filter(|(name, value)| blessed[name.as_str()] != **value);
-    other.map(|(name, value)| format!("{name} is {value} here and {} there", blessed[name.as_str()])).collect()
-}
-
 /// A sentence for each piece that is past the tolerance, or on one side alone.
 fn dearer(blessed: &Counts, counted: &Counts) -> Vec<String> {
     let judge = |(name, count): (&String, &u64)| match blessed.get(name) {
         None => Some(format!("{name} has no baseline")),
         Some(before) if count * 100 > before * (100 + TOLERANCE_PERCENT) => {
-            Some(format!("{name} takes {count} instructions, and took {before}"))
+            Some(format!("{name} takes {count} instructions, up from {before}"))
         }
         Some(_) => None,
     };
@@ -152,15 +190,19 @@ mod tests {
         };
         assert!(check(&[("apply", 1_050)]).is_empty());
         assert!(check(&[("apply", 10)]).is_empty());
-        assert_eq!(check(&[("apply", 1_051)]), ["apply takes 1051 instructions, and took 1000"]);
+        assert_eq!(check(&[("apply", 1_051)]), ["apply takes 1051 instructions, up from 1000"]);
         assert_eq!(check(&[("choose", 1)]), ["choose has no baseline", "apply was not counted"]);
     }
 
     #[test]
-    fn a_baseline_holds_for_its_own_build_alone() {
-        let blessed = json!({"rustc": "1.95", "profile": "dev"});
-        assert!(differences(&blessed, &blessed).is_empty());
-        let here = json!({"rustc": "1.96", "profile": "dev"});
-        assert_eq!(differences(&blessed, &here), [r#"rustc is "1.96" here and "1.95" there"#]);
+    fn another_c_library_narrows_the_comparison_and_another_compiler_prevents_it() {
+        let blessed = json!({"rustc": "1.95", "libc": "glibc 2.36"});
+        assert_eq!(comparison(&blessed, &blessed), Comparison::Total);
+        assert_eq!(comparison(&blessed, &json!({"rustc": "1.95", "libc": "glibc 2.39"})), Comparison::Own);
+        let differences = r#"rustc is "1.96", not "1.95""#.to_owned();
+        assert_eq!(
+            comparison(&blessed, &json!({"rustc": "1.96", "libc": "glibc 2.39"})),
+            Comparison::None(differences)
+        );
     }
 }
