@@ -11,7 +11,7 @@ pub(crate) type Facts = BTreeSet<String>;
 const LISTED_MAX: usize = 25;
 /// Fields whose values depend on elections, placement, health checks or the clock, and not on stored data.
 const VOLATILE_FIELDS: [&str; 9] =
-    ["epoch", "shard", "healthy", "reason", "state", "problem", "since_ms", "health_since_ms", "next_ms"];
+    ["epoch", "shard", "healthy", "reason", "state", "problem", "since_ms", "health_since_ms", "instances_healthy"];
 
 /// Fails with the recorded lines that were not observed.
 pub(crate) fn require_all(recorded: &Facts, observed: &Facts) -> Result<()> {
