@@ -25,7 +25,7 @@ pub(super) const PAGES: &[Page] = &[
         name: "events/consumer-groups",
         before: "weft topic create orders --partitions 4; weft publish orders --data tea",
         stands_for: &[("1042", "0")],
-        after: "weft topic observers orders | grep board",
+        after: "until weft topic observers orders | grep board; do meanwhile; done",
         ..PLAIN
     },
     Page {
