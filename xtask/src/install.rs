@@ -21,8 +21,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `weft dev` runs three nodes, ten ports apart.
 const DEV_PORTS: u16 = 30;
 /// Prefixes of environment variables that would make the build differ from a user's.
-const BUILD_SETTINGS: [&str; 5] =
-    ["CARGO_PROFILE_", "CARGO_RESOLVER_", "CARGO_UNSTABLE_", "CARGO_INCREMENTAL", "RUSTFLAGS"];
+const BUILD_SETTINGS: [&str; 6] = [
+    "RUSTC_WORKSPACE_WRAPPER",
+    "CARGO_PROFILE_",
+    "CARGO_RESOLVER_",
+    "CARGO_UNSTABLE_",
+    "CARGO_INCREMENTAL",
+    "RUSTFLAGS",
+];
 
 /// Installs `weft`, starts `weft dev`, and runs the SDK's quick start against it from a separate project.
 pub(crate) fn check() -> Result<()> {
