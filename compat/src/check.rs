@@ -54,12 +54,12 @@ fn compare(release: Release, file: &str, observed: Result<Facts>) -> Result<()> 
 
 fn check_interfaces(binary: &Path, release: Release) -> Result<Results> {
     let sandbox = Sandbox::new(binary)?;
-    let accepted = release.read_facts(release::FLAGS)?.into_iter().filter(|line| flags::accepts(&sandbox, line));
+    let accepted = flags::accepted(&sandbox, &release.read_facts(release::FLAGS)?);
     let released_descriptors = descriptors::facts(&fs::read(release.path(release::DESCRIPTORS))?)?;
     let current_descriptors = descriptors::facts(&descriptors::compile(&repository())?)?;
     let peer_messages = release.read_facts(release::PEER_MESSAGES)?;
     let mut results = vec![
-        ("commands and flags", compare(release, release::FLAGS, Ok(accepted.collect()))),
+        ("commands and flags", compare(release, release::FLAGS, accepted)),
         ("configuration file", configuration::check_file(&sandbox, &release.path(release::CONFIGURATION))),
         ("configuration keys", configuration::check_keys(&sandbox, &release.read_facts(release::KEYS)?)),
         ("protobuf descriptors", require_all(&released_descriptors, &current_descriptors)),

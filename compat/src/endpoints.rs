@@ -29,7 +29,7 @@ pub(crate) fn get(address: &str, path: &str) -> Result<String> {
 /// The paths that respond, and the operations in the node's OpenAPI document.
 pub(crate) fn routes(node: &Node) -> Result<Facts> {
     let mut facts = Facts::new();
-    let ports = [("admin", &node.admin_address, &ADMIN_PATHS[..]), ("client", &node.client_address, &CLIENT_PATHS)];
+    let ports = [("admin", &node.admin_address, &ADMIN_PATHS[..]), ("client", &node.client_address, &CLIENT_PATHS[..])];
     for (port, address, paths) in ports {
         let served = paths.iter().filter(|path| get(address, path).is_ok());
         facts.extend(served.map(|path| format!("{port} GET {path}")));

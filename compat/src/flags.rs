@@ -36,9 +36,16 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
     Ok(facts)
 }
 
-/// Whether the CLI parses a line of the list. Deprecated aliases are accepted but hidden from the help output.
-pub(crate) fn accepts(sandbox: &Sandbox, line: &str) -> bool {
+/// The lines of a release's list that the CLI has. Deprecated aliases are hidden from the help output, so those are tried.
+pub(crate) fn accepted(sandbox: &Sandbox, released: &Facts) -> Result<Facts> {
+    let listed = list(sandbox)?;
+    Ok(released.iter().filter(|line| listed.contains(*line) || parses(sandbox, line)).cloned().collect())
+}
+
+fn parses(sandbox: &Sandbox, line: &str) -> bool {
     // The flag may take the first `--help` as its value. The command never runs.
-    let result = sandbox.run(sandbox.command().args(line.split(' ').skip(1)).args(["--help", "--help"]));
-    result.is_ok() || result.is_err_and(|error| error.to_string().contains("value"))
+    match sandbox.run(sandbox.command().args(line.split(' ').skip(1)).args(["--help", "--help"])) {
+        Ok(_) => true,
+        Err(error) => ["a value is required", "invalid value"].iter().any(|text| error.to_string().contains(text)),
+    }
 }
