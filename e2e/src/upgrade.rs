@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
-use weft_sdk::{Ack, Client, ErrorCode};
+use weft_sdk::{Ack, Client, ErrorCode, Group, GroupSettings};
 
 use crate::flights::TOPIC;
 use crate::flights::load::Load;
@@ -22,11 +22,14 @@ const LEVEL: u32 = 2;
 const TOO_OLD: &str = "use a newer version";
 /// How long that may take.
 const TOO_OLD_MAX: Duration = Duration::from_secs(30);
+/// A topic whose groups are created by different versions, with an ack deadline that is not the default.
+const DEADLINE_TOPIC: &str = "deadlines";
+const ACK_DEADLINE_MS: u32 = 600_000;
 
 /// What the command line says.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The `weft` of the previous version; `cargo xtask e2e upgrade` builds it.
+    /// The `weft` binary of a release. `cargo xtask e2e upgrade` builds those in compat/releases.
     #[arg(long, value_name = "FILE")]
     previous: PathBuf,
     #[command(flatten)]
@@ -50,10 +53,14 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
     report.figure("brings_level", is_new.then_some(LEVEL));
     let load = Load::start(&nodes).await?;
     load.goes_on().await?;
+    client.topics().create(DEADLINE_TOPIC, 1).await?;
+    create_group(&client, "by-the-release").await?;
 
     cluster.change_version(None);
     report.figure("there_stop_s", drain::restart(false, cluster).await.context("to this version")?);
     load.goes_on().await?;
+    create_group(&client, "by-this-version").await?;
+    check_ack_deadlines(&client).await.context("after the upgrade")?;
     if is_new {
         check_refused(&client).await?;
     }
@@ -66,6 +73,7 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
         Ok(())
     };
     under_load(python, folder, "127.0.0.1", &nodes, report, back).await?;
+    check_ack_deadlines(&client).await.context("after the rollback")?;
 
     cluster.change_version(None);
     report.figure("again_stop_s", drain::restart(false, cluster).await.context("to this version once more")?);
@@ -75,6 +83,20 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
         check_too_old(cluster, &args.previous).await?;
     }
     load.stop(report).await
+}
+
+async fn create_group(client: &Client, name: &str) -> Result<()> {
+    let subscriber = client.subscriber(DEADLINE_TOPIC).ack_deadline(Duration::from_millis(ACK_DEADLINE_MS.into()));
+    Ok(subscriber.group(name).await?.close().await?)
+}
+
+async fn check_ack_deadlines(client: &Client) -> Result<()> {
+    let groups = client.groups().list(Some(DEADLINE_TOPIC)).await?;
+    // Release 1 returns no `settings`, and release 2 no `ack_deadline_ms`.
+    let deadline =
+        |group: &Group| group.settings.as_ref().map_or(group.ack_deadline_ms, GroupSettings::ack_deadline_ms);
+    ensure!(groups.iter().map(deadline).eq([ACK_DEADLINE_MS; 2]), "an ack deadline has changed: {groups:?}");
+    Ok(())
 }
 
 /// What older nodes do not know is refused, whoever is to note it: the registry, or a shard.

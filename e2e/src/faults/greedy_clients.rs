@@ -33,6 +33,7 @@ const SLOW_CONSUMERS: usize = 10;
 const ACKS: usize = 1_000_000;
 /// Of two bytes each, as they are sent.
 const EMPTY_ENTRIES: usize = 2_000_000;
+const EMPTY_EVENTS_AWAITED: usize = 50_000;
 
 pub(super) async fn check() -> Result<Value> {
     let alone = flooded(1).await.context("at the owner")?;
@@ -131,21 +132,19 @@ async fn empty_ranges(mut client: EventsClient<Channel>) -> Result<()> {
     .await
 }
 
-/// The same with events.
+/// A frame of very many events that take two bytes each. It is accepted, and decoded in pieces.
 async fn empty_events(mut client: EventsClient<Channel>) -> Result<()> {
     let open = PublishOpen { topic: TOPIC.into(), ..PublishOpen::default() };
     let events = PublishEvents { first_request_id: 1, events: vec![Event::default(); EMPTY_ENTRIES] };
     let frames = [publish_stream_request::Frame::Open(open), publish_stream_request::Frame::Events(events)];
     let requests = stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
     let mut answers = client.publish_stream(requests.chain(stream::pending())).await?.into_inner();
-    refused(
-        async move {
-            while answers.message().await?.is_some() {}
-            Ok(())
-        },
-        "publish_events_max",
-    )
-    .await
+    let mut answered = 0;
+    while answered < EMPTY_EVENTS_AWAITED {
+        let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
+        answered += response.context("the stream stays open")?.answers.len();
+    }
+    Ok(())
 }
 
 async fn refused(answers: impl Future<Output = Result<(), Status>>, limit: &str) -> Result<()> {
