@@ -1,4 +1,4 @@
-//! Tables in Markdown, as docs/performance.md has them.
+//! Tables in Markdown, as docs/reference/benchmarks.md has them.
 
 use crate::figure::Figure;
 

@@ -210,7 +210,7 @@ fn by_thrift(address: &str, token: &str, folder: &Path, report: &mut Report) -> 
     let idl = idl.to_str().context("a folder with a plain name")?;
     let ask =
         |more: &[&str]| weft(&[&["thrift", "call", "Weft", "ping", "--idl", idl, "--address", address], more].concat());
-    refused(report, "a Thrift call of nobody", ask(&[]), "who asks is not known");
+    refused(report, "a Thrift call of nobody", ask(&[]), "authentication is required");
     let pinged = ask(&["--token", token]);
     report.check(pinged.is_ok(), || format!("a Thrift call with a token: {pinged:?}"));
     Ok(())
@@ -285,7 +285,7 @@ async fn audited(ask: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let forged = ask(&["publish", "weft.audit", "--data", "{}"]).err().context("the audit is forged")?.to_string();
-    ensure!(forged.contains("nodes alone publish to it"), "a publish to the audit is refused with {forged}");
+    ensure!(forged.contains("only nodes may publish to it"), "a publish to the audit is refused with {forged}");
     Ok(())
 }
 
@@ -295,7 +295,7 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     ask(&["--namespace", "shop", "topic", "create", "carts"])?;
     let second = ask(&["--namespace", "shop", "topic", "create", "stock"]);
     let second = second.err().context("a second topic is made")?.to_string();
-    ensure!(second.contains("as its quota allows, 1"), "a second topic is refused with {second}");
+    ensure!(second.contains("topic quota of 1"), "a second topic is refused with {second}");
     let (large, since) = ("x".repeat(20_000), Instant::now());
     for _ in 0..3 {
         ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
@@ -306,7 +306,10 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     let refused = ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", "5s"]);
     let refused = refused.err().context("an event goes through a quota that is used up for a minute")?.to_string();
-    ensure!(refused.contains("the namespace shop has used up its quota of 1000 bytes"), "it is refused with {refused}");
+    ensure!(
+        refused.contains("namespace shop has used up its quota of 1000 published bytes"),
+        "it is refused with {refused}"
+    );
     Ok(())
 }
 
@@ -320,7 +323,7 @@ async fn crowded(node: &str, admin: &str, ask: impl Fn(&[&str]) -> Result<String
         .context("publish over the first connection")?;
     let publish = |timeout| ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", timeout]);
     let refused = publish("5s").err().context("a second connection is taken")?.to_string();
-    ensure!(refused.contains("as many connections as its quota allows, 1"), "the second one: {refused}");
+    ensure!(refused.contains("connection quota of 1"), "the second one: {refused}");
     drop(client);
     publish("30s").context("publish once the first connection has ended").map(drop)
 }
@@ -336,7 +339,7 @@ fn filled(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
             Err(refused) => break refused.to_string(),
         }
     };
-    ensure!(refused.contains("hold as many bytes as its quota allows, 10000"), "it is refused with {refused}");
+    ensure!(refused.contains("storage quota of 10000"), "it is refused with {refused}");
     ask(&["--namespace", "shop", "topic", "delete", "carts", "--yes"])?;
     ask(&["--namespace", "shop", "topic", "create", "carts"])?;
     publish("60s").context("publish once there is room").map(drop)
@@ -356,7 +359,7 @@ async fn ended(nodes: &[String], admin: &str) -> Result<Duration> {
     let took = outlived(nodes, &text, expiry).await?;
     let refused = weft(&["--server", &nodes[1], "--token", &text, "topic", "list"]);
     let refused = refused.err().context("a token that has ended is taken")?.to_string();
-    ensure!(refused.contains("has ended, at 2"), "a token that has ended is refused with {refused}");
+    ensure!(refused.contains("expired at 2"), "a token that has ended is refused with {refused}");
     Ok(took)
 }
 

@@ -135,9 +135,7 @@ fn routes(node: &str) -> Result<()> {
 async fn hang_up(cluster: &mut Cluster) -> Result<()> {
     for count in 1..=2 {
         cluster.signal(0, Signal::HUP)?;
-        until("the node says so", || {
-            Ok(cluster.log(0)?.matches("reloading certificate files").count() == count)
-        })?;
+        until("the node says so", || Ok(cluster.log(0)?.matches("reloading certificate files").count() == count))?;
     }
     cluster.check_alive()?;
     weft(&["--server", &cluster.addresses()[0], "topic", "list"]).map(drop)
@@ -169,7 +167,7 @@ fn dev_with_tls() -> Result<()> {
     let greeted = weft(&["--server", &node, "--tls-ca", &ca, "call", "weft.demo.v1.Greeter"])?;
     ensure!(greeted.contains("Greet"), "the demo service is not described: {greeted}");
     options::unknown_method(&["--server", &node, "--tls-ca", &ca]).context("a method that is not there")?;
-    for (server, told) in [(node.clone(), "write https://"), (format!("https://{node}"), "--tls-ca")] {
+    for (server, told) in [(node.clone(), "put https://"), (format!("https://{node}"), "--tls-ca")] {
         let began = Instant::now();
         let refused = weft(&["--server", &server, "topic", "list"]).err().context("it is served")?.to_string();
         ensure!(refused.contains(told), "{server}: it is not told {told:?}: {refused}");

@@ -156,7 +156,7 @@ async fn replaced_under_load(
         tokio::time::sleep(EACH).await;
         std::fs::write(ports.file("ports.key"), "half")?;
         cluster.signal(0, Signal::HUP)?;
-        says(cluster, "holds no private key").await?;
+        says(cluster, "contains no PEM private key").await?;
         ports.issue()?;
         cluster.signal(0, Signal::HUP)?;
     }

@@ -92,7 +92,7 @@ fn an_idl_is_a_schema_of_events() {
     let tree = Tree::Struct(vec![(1, Tree::Bytes("tea".into())), (2, Tree::I32(5))]);
     assert_eq!(schema.check("", &tree.write(Protocol::Compact)), Ok(()));
     let refused = schema.check("application/json", br#"{"parts": [{"name": 1}]}"#).expect_err("no text").to_string();
-    assert_eq!(refused, "parts[0].name: it is no string");
+    assert_eq!(refused, "parts[0].name: it is not a valid string");
     let unknown = idl().describe("Gone").expect_err("it is in another file");
     assert!(unknown.contains("has no struct \"Gone\"; it has Item"), "{unknown}");
 }

@@ -88,7 +88,7 @@ pub(super) async fn check(
     for (header, claims, words) in [
         (json!({"alg": "none"}), json!({}), "its algorithm is not allowed"),
         (json!({"alg": "HS256"}), json!({}), "its algorithm is not allowed"),
-        (json!({}), json!({"aud": "others"}), "it is for another audience"),
+        (json!({}), json!({"aud": "others"}), "it has the wrong audience"),
         (json!({}), json!({"exp": 1}), "it has expired"),
         (json!({}), json!({"nbf": 32_503_680_000_i64}), "it is not valid yet"),
     ] {
@@ -96,7 +96,7 @@ pub(super) async fn check(
         refused(report, words, ask(&token, &["topic", "list"]), words);
     }
     let log = cluster.log(1)?;
-    report.check(log.contains("a JSON Web Token is refused") && !log.contains("eyJ"), || {
+    report.check(log.contains("rejected a JSON Web Token") && !log.contains("eyJ"), || {
         "the node's log has no reason, or a token".to_owned()
     });
 
@@ -109,7 +109,7 @@ pub(super) async fn check(
     provider.sign_with(2)?;
     let fresh = provider.token(json!({}), json!({}), hour)?;
     is_taken(|| ask(&fresh, &["topic", "list"])).await.context("a token by a new key")?;
-    refused(report, "a token by a key that is gone", ask(&good, &["topic", "list"]), "its key is not known here");
+    refused(report, "a token by a key that is gone", ask(&good, &["topic", "list"]), "its signing key is unknown");
     Ok(())
 }
 

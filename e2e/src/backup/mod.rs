@@ -164,7 +164,7 @@ async fn restore_damaged(cluster: &Cluster, place: &str) -> Result<()> {
     let refused = restored.err().context("a flipped bit is restored")?;
     let topics = Client::connect(nodes).await?.topics().list().await?;
     ensure!(topics.is_empty(), "a damaged backup has left {} topics", topics.len());
-    ensure!(refused.to_string().contains("is damaged"), "it is not told what is damaged: {refused:#}");
+    ensure!(refused.to_string().contains("is corrupt"), "it is not told what is damaged: {refused:#}");
     Ok(())
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn check() -> Result<Value> {
     }
     let log = cluster.log(2)?;
     let said = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).context("the reason is logged")?;
-    ensure!(said.contains("old copy") && said.contains("empty folder"), "it says how to come back: {said}");
+    ensure!(said.contains("old copy") && said.contains("with an empty"), "it says how to come back: {said}");
     fs::remove_dir_all(&folder)?;
     cluster.start_node(2)?;
     cluster.start_node(1)?;

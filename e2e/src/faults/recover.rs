@@ -56,7 +56,7 @@ async fn one_of_three() -> Result<Value> {
     copy_folder(&old, &cluster.folder(1))?;
     cluster.start_node(1)?;
     let refused = Instant::now();
-    while !cluster.log(1)?.contains("part of cluster") {
+    while !cluster.log(1)?.contains("belongs to cluster") {
         ensure!(refused.elapsed() < HEALTHY_MAX, "a node that was given up is not told that it is");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

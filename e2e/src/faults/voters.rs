@@ -56,7 +56,7 @@ pub(super) async fn check() -> Result<Value> {
     }
     status(&["remove", "n1"])?;
     let refused = status(&["remove", "n2"]).err().context("shards are left without a majority for good")?;
-    ensure!(refused.to_string().contains("never have a majority"), "the refusal does not say why: {refused:#}");
+    ensure!(refused.to_string().contains("would permanently lose"), "the refusal does not say why: {refused:#}");
     cluster.start_node(1)?;
     status(&["status", "--check", "--wait", "180s"]).context("four nodes are no healthy cluster")?;
     producer.send(weft_sdk::event("k", "v")).await?.await.context("publish")?;

@@ -30,7 +30,7 @@ pub(super) async fn check() -> Result<Value> {
         let told = ask(survivor, "orders/0")?;
         // Another node that does not answer in time is only busy.
         if let Some((next, epoch)) = owner_but(&told, &owner)
-            && place(&told, &next, "owns it from now on").is_some()
+            && place(&told, &next, "becomes the owner").is_some()
             && told["silent"] == json!([owner])
         {
             break (told, next, epoch);
@@ -38,9 +38,9 @@ pub(super) async fn check() -> Result<Value> {
         ensure!(began.elapsed() < TOLD_MAX, "it is not told who owns the partition, and who is silent: {told}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
-    let dead = place(&told, &next, &format!("holds {owner} for dead"));
+    let dead = place(&told, &next, &format!("declares {owner} dead"));
     let stands = place(&told, &next, "stands for election");
-    let owns = place(&told, &next, "owns it from now on");
+    let owns = place(&told, &next, "becomes the owner");
     ensure!(dead.is_some() && dead < stands && stands < owns, "{next} does not tell it in order: {told}");
     let at = owns.context("it was there")?;
     ensure!(told["decisions"][at]["epoch"] == epoch, "it owns it in epoch {epoch}, and tells of another: {told}");
@@ -48,7 +48,7 @@ pub(super) async fn check() -> Result<Value> {
     let text = weft(&["--server", survivor, "why", "orders/0", "--since", "10m"])?;
     ensure!(text.contains(&format!("is owned by {next} since epoch {epoch}")), "a person is not told: {text}");
     let (began, of_event) =
-        (Instant::now(), ["orders/0/0 is held", "group billing has not handled it: nobody consumes"]);
+        (Instant::now(), ["orders/0/0 is stored", "group billing has not handled it: the group has no consumers"]);
     loop {
         let text = weft(&["--server", survivor, "why", "orders/0/0"])?;
         if of_event.iter().all(|said| text.contains(said)) {
@@ -60,7 +60,7 @@ pub(super) async fn check() -> Result<Value> {
     }
     weft(&["--server", survivor, "service", "register", "shop.Cart", "--address", "127.0.0.1:9"])?;
     let text = weft(&["--server", survivor, "why", "shop.Cart"])?;
-    ensure!(text.contains("127.0.0.1:9 takes no calls"), "it is not said why nobody can call it: {text}");
+    ensure!(text.contains("127.0.0.1:9 receives no calls"), "it is not said why nobody can call it: {text}");
     Ok(json!({"decisions": told["decisions"].as_array().map(Vec::len)}))
 }
 
