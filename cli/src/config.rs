@@ -49,12 +49,32 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             let unprintable =
                 |error: &dyn std::error::Error| Failure::failed(format!("cannot print the configuration: {error}"));
             if output.json {
-                return output.line(serde_json::to_value(&config).map_err(|error| unprintable(&error))?);
+                return output.line(to_json(&config).map_err(|error| unprintable(&error))?);
             }
             let text = toml::to_string(&config).map_err(|error| unprintable(&error))?;
             output.line(text.trim_end())
         }
     }
+}
+
+/// The configuration as JSON. Each renamed key also appears under its old name, for scripts that read it.
+fn to_json(config: &Config) -> serde_json::Result<serde_json::Value> {
+    /// The section and the stem of each key that was renamed from `STEM_patience` to `STEM_timeout`.
+    const RENAMED: [(&str, &str); 8] = [
+        ("admin", "close"),
+        ("admin", "headers"),
+        ("events", "open"),
+        ("events", "publish"),
+        ("forward", "attempt"),
+        ("forward", "publish"),
+        ("node", "stop"),
+        ("shards", "queue"),
+    ];
+    let mut json = serde_json::to_value(config)?;
+    for (section, stem) in RENAMED {
+        json[section][format!("{stem}_patience")] = json[section][format!("{stem}_timeout")].clone();
+    }
+    Ok(json)
 }
 
 fn warn_of_deprecated_keys(config: &Config) {
@@ -159,6 +179,17 @@ mod tests {
 
     use super::*;
     use crate::{Cli, args};
+
+    #[test]
+    fn json_keeps_the_old_names_of_renamed_keys() {
+        let mut config = Config::default();
+        config.node.stop_timeout = std::time::Duration::from_secs(7);
+        let json = to_json(&config).expect("it serializes");
+        assert_eq!([&json["node"]["stop_patience"], &json["node"]["stop_timeout"]], ["7s", "7s"]);
+        let sections = json.as_object().expect("an object").values().filter_map(serde_json::Value::as_object);
+        let old_keys = sections.flatten().filter(|(key, value)| key.ends_with("_patience") && value.is_string());
+        assert_eq!(old_keys.count(), 8);
+    }
 
     #[test]
     fn start_and_check_tell_all_faults_alike() {
