@@ -124,7 +124,7 @@ fn builds() -> [Stage; 2] {
 
 /// Package managers cannot run concurrently, so every stage that might install something waits for this one.
 fn tools() -> Stage {
-    Stage::new(TOOLS, Light, dev_binary("weft-e2e"), &["tools"]).needs(BUILD_BINARIES)
+    Stage::new(TOOLS, Light, dev_binary("weft-e2e"), &["tools"]).needs(BUILD_BINARIES).timeout_minutes(30)
 }
 
 fn seeds(first: u64, count: u64, timeout_minutes: u64) -> [Stage; 2] {
