@@ -11,6 +11,7 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
     let mut commands = vec!["weft".to_owned()];
     while let Some(command) = commands.pop() {
         let help = sandbox.run(sandbox.command().args(command.split(' ').skip(1)).arg("-h"))?;
+        let has_subcommands = help.contains("<COMMAND>") || help.contains("[COMMAND]");
         let mut heading = "";
         for line in help.lines().filter(|line| !line.is_empty()) {
             let entry = line.trim_start();
@@ -24,7 +25,7 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
                         }
                     }
                 }
-                2 if !heading.starts_with("Example") && heading != "Arguments:" => {
+                2 if has_subcommands && !heading.starts_with("Example") => {
                     let name = entry.split_once("  ").map(|(name, _)| name).filter(|name| !name.contains(' '));
                     commands.extend(name.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
                 }
