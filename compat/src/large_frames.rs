@@ -36,7 +36,7 @@ pub(crate) async fn check(server: &str) -> Result<()> {
     ensure!(receipts.iter().copied().eq(1..=EVENTS), "{} of {EVENTS} events have a receipt", receipts.len());
 
     let (requests, requests_out) = mpsc::unbounded();
-    let send = |frame| requests.unbounded_send(SubscribeRequest { frame: Some(frame) });
+    let send = |frame| requests.unbounded_send(SubscribeRequest { frame: Some(frame) }).context("send a frame");
     let open = SubscribeOpen { topic: TOPIC.into(), group: GROUP.into(), credit: EVENTS, ..SubscribeOpen::default() };
     send(subscribe_request::Frame::Open(open))?;
     let mut responses = events.subscribe(requests_out).await?.into_inner();
