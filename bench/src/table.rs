@@ -1,4 +1,4 @@
-//! Tables in Markdown, as docs/performance.md has them.
+//! Tables in Markdown, as in docs/reference/benchmarks.md.
 
 use crate::figure::Figure;
 

@@ -106,7 +106,7 @@ fn conform(python: &Python, folder: &Path, nodes: &[String], report: &mut Report
     Ok(())
 }
 
-/// The programs that docs/events.md speaks of: all that one publishes the other handles, in order. The first server that they
+/// The programs of examples/events: all that one publishes the other handles, in order. The first server that they
 /// know is not there.
 fn examples(python: &Python, folder: &Path, nodes: &[String]) -> Result<()> {
     const EVENTS: usize = 20;

@@ -84,7 +84,7 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
         File::new("usr/lib/sysusers.d/weft.conf", 0o644, read("deploy/deb/sysusers.conf")?),
         File::new("usr/share/doc/weft/copyright", 0o644, read("deploy/deb/copyright")?),
         File::new("usr/share/doc/weft/changelog.gz", 0o644, compressed(&read("CHANGELOG.md")?)?),
-        File::new("usr/share/doc/weft/install.md", 0o644, read("docs/install.md")?),
+        File::new("usr/share/doc/weft/install.md", 0o644, read("docs/deploy/install.md")?),
     ];
     for (name, page) in &pages.manual {
         files.push(File::new(format!("usr/share/man/man1/{name}.gz"), 0o644, compressed(page)?));
