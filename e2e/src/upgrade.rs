@@ -3,6 +3,7 @@
 //! previous version from then on.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -38,12 +39,19 @@ pub(crate) struct Args {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let variables = [&SMALL_FOLDERS[..], &beside::STOPS_LATE].concat();
+    let variables = [&SMALL_FOLDERS[..], &[stop_timeout(&args.previous)]].concat();
     let start = || Cluster::start_other(3, &variables, &args.previous);
     beside::python_on(start, "upgrade", args.frame.how, args.frame.keep, async |python, folder, cluster, report| {
         check(python, folder, &args, cluster, report).await
     })
     .await
+}
+
+/// `beside::STOPS_LATE` under a name that both the release and this version accept. Release 1 knows only the deprecated name.
+fn stop_timeout(previous: &Path) -> (&'static str, &'static str) {
+    let [(name, value)] = beside::STOPS_LATE;
+    let shown = Command::new(previous).args(["config", "show"]).env(name, value).output();
+    if shown.is_ok_and(|shown| shown.status.success()) { (name, value) } else { ("WEFT_NODE__STOP_PATIENCE", value) }
 }
 
 async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
