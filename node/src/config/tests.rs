@@ -111,6 +111,7 @@ fn variables_hold_lists_and_tables() {
         ("WEFT_KUBERNETES__NAMESPACES", ""),
         ("WEFT_SERVICES", "[{name=shop.Cart, address=cart:80, tls=on, weight=\"5\", metadata={team=shop}}]"),
         ("WEFT_API__TLS__CERT", "[1].pem"),
+        ("WEFT_API__TLS__KEY", "[1].key"),
         ("WEFT_LINK__SOCKET_BUFFER", "1048576"),
         ("WEFT_TELEMETRY__TRACE_SAMPLE", "1"),
     ]))
