@@ -13,6 +13,7 @@ use weft_proto::v1::{Error, ErrorCode, GroupSettings};
 use super::State;
 use crate::delivery::Config;
 use crate::errors::error;
+use crate::ids::NodeId;
 
 /// The smallest and the largest number of registry seats that release 1 keeps filled.
 const SEATS_MIN: usize = 3;
@@ -52,24 +53,27 @@ impl State {
     /// # Errors
     /// `FEATURE_LEVEL`, with the name of such a node.
     pub fn require_release_2(&self, feature: &str) -> Result<(), Error> {
-        self.require_release_2_except(feature, 0)
+        self.require_release_2_of(feature, |_| true)
     }
 
-    fn require_release_2_except(&self, feature: &str, except: u64) -> Result<(), Error> {
+    fn require_release_2_of(&self, feature: &str, counts: impl Fn(NodeId) -> bool) -> Result<(), Error> {
         if self.level >= 2 {
             return Ok(());
         }
-        let Some(node) = self.nodes().find(|node| node.id != except && runs_release_1(node)) else { return Ok(()) };
+        let Some(node) = self.nodes().find(|node| runs_release_1(node) && counts(NodeId(node.id))) else {
+            return Ok(());
+        };
         let message =
             format!("node {:?} runs release 1, which does not support {feature}; upgrade it first", node.name);
         Err(error(ErrorCode::FeatureLevel, message))
     }
 
-    /// Checks, before a command is proposed, that a node of release 1 would apply it as this version does.
+    /// Checks, before a command is proposed, that a node of release 1 would apply it as this version does. `is_up` reports whether a
+    /// node is running.
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, with the name of such a node.
-    pub fn check_release_1_applies(&self, command: &Command) -> Result<(), Error> {
+    pub fn check_release_1_applies(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<(), Error> {
         let exceeds_deadline = |settings: &GroupSettings| {
             GroupSettings { ack_deadline_ms: None, ..settings.clone() } != GroupSettings::default()
         };
@@ -79,7 +83,14 @@ impl State {
             }
             Command::ConfigureGroup(_) => self.require_release_2("changing group settings"),
             Command::PlanSeats(_) => self.require_release_2("changing the registry's voters"),
-            Command::RemoveNode(remove) => self.require_release_2_except("removing another node", remove.id),
+            Command::RemoveNode(remove) => {
+                let target = NodeId(remove.id);
+                // Release 1 cannot remove nodes, so its retired nodes are still listed. They must not block each other's removal.
+                let target_is_old = self.node(target).is_some_and(runs_release_1);
+                self.require_release_2_of("removing another node", |node| {
+                    node != target && (is_up(node) || !target_is_old)
+                })
+            }
             _ => Ok(()),
         }
     }

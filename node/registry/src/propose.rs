@@ -69,7 +69,10 @@ pub(super) async fn propose(
     mut command: RegistryCommand,
     deadline: Instant,
 ) -> Result<RegistryOutcome, v1::Error> {
-    command.command.iter().try_for_each(|command| registry.state().check_release_1_applies(command))?;
+    if let Some(command) = &command.command {
+        let view = registry.view().borrow().clone();
+        registry.state().check_release_1_applies(command, |node| view.present(node))?;
+    }
     let repeatable = repeatable(&command);
     if !repeatable && registry.state().level() >= IDS {
         command.id = registry.next_command_id();

@@ -179,6 +179,9 @@ impl TopicAdmin {
         let (topic, group) = find(&registry, namespace, topic, group)?;
         self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
         let settlement = checks::settle_events(&request, topic.partitions)?;
+        if settlement == v1::Settlement::Redeliver {
+            registry.require_release_2("redelivering events")?;
+        }
         let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
         for v1::OffsetRange { partition, first, last, .. } in request.ranges {
             partitions.entry(partition).or_default().push(v1::AckedRange { first, last });
