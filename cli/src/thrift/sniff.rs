@@ -107,7 +107,7 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
     let transport = match detect(&bytes) {
         Ok(Opening::Thrift(transport)) => transport,
         Ok(Opening::Tls) => return Err(Failure::invalid("this is TLS: what is within cannot be read")),
-        Err(error) => return Err(Failure::invalid(format!("this is no Thrift: {error}"))),
+        Err(error) => return Err(Failure::invalid(format!("the input is not Thrift: {error}"))),
     };
     let (mut of, mut found, mut rest) =
         (Messages::new(transport, Limits::default()), Vec::new(), BytesMut::from(bytes));
@@ -117,8 +117,8 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
         match message {
             Ok(message) => found.push(message),
             Err(Error::Incomplete) if !found.is_empty() => return Ok((found, left)),
-            Err(Error::Incomplete) => return Err(Failure::invalid("this is a part of a message: its end is missing")),
-            Err(error) => return Err(Failure::invalid(format!("the last {left} bytes are no message: {error}"))),
+            Err(Error::Incomplete) => return Err(Failure::invalid("the input is a truncated message")),
+            Err(error) => return Err(Failure::invalid(format!("the last {left} bytes are not a valid message: {error}"))),
         }
     }
     Ok((found, 0))

@@ -34,7 +34,7 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
             ("Events/s", plain(show::rate(rate))),
             ("Delayed", plain(show::count(sum(|it| it.delayed)))),
             ("Max event size", plain(show::bytes(topic.event_bytes_max.into()))),
-            ("Events deleted", plain(goes(&topic.retention.unwrap_or_default()))),
+            ("Retention", plain(goes(&topic.retention.unwrap_or_default()))),
             ("Created", show::ago(topic.created_ms, now)),
         ]))
         h2 { "Latest events" }
