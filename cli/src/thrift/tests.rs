@@ -132,8 +132,8 @@ fn captured_bytes_are_told_apart() {
     assert_eq!((&found[0].json()["fields"]["2"], cut), (&serde_json::json!(5), 9));
     for (bytes, wanted) in [
         (&b"\x16\x03\x01\x02\x00\x01"[..], "this is TLS"),
-        (b"\xde\xad\xbe\xef\xca\xfe", "this is no Thrift"),
-        (&call[..9], "its end is missing"),
+        (b"\xde\xad\xbe\xef\xca\xfe", "is not Thrift"),
+        (&call[..9], "truncated message"),
     ] {
         let failure = sniff::messages(bytes.to_vec().into()).err().expect("nothing is found");
         assert!(failure.message.contains(wanted), "{}", failure.message);
