@@ -3,19 +3,18 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{
     AckFrame, Event, OffsetRange, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest, SubscribeOpen,
-    SubscribeRequest, publish_stream_request, subscribe_request,
+    SubscribeRequest, publish_stream_request, subscribe_request, subscribe_response,
 };
 use weft_sdk::{Ack, Client};
 
@@ -117,19 +116,19 @@ async fn unread_acks(mut client: EventsClient<Channel>) -> Result<()> {
     Ok(())
 }
 
-/// Acks of very many ranges that take two bytes each.
+/// Acks of very many ranges that take two bytes each. They are accepted, and decoded in pieces.
 async fn empty_ranges(mut client: EventsClient<Channel>) -> Result<()> {
     let frame = ack(1, vec![OffsetRange::default(); EMPTY_ENTRIES]);
     let requests = stream::iter([open("greedy", 1), frame.clone(), frame]).chain(stream::pending());
     let mut answers = client.subscribe(requests).await?.into_inner();
-    refused(
-        async move {
-            while answers.message().await?.is_some() {}
-            Ok(())
-        },
-        "ack_ranges_max",
-    )
-    .await
+    let mut answered = 0;
+    while answered < 2 {
+        let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
+        if let Some(subscribe_response::Frame::Ack(_)) = response.context("the stream stays open")?.frame {
+            answered += 1;
+        }
+    }
+    Ok(())
 }
 
 /// A frame of very many events that take two bytes each. It is accepted, and decoded in pieces.
@@ -145,13 +144,6 @@ async fn empty_events(mut client: EventsClient<Channel>) -> Result<()> {
         answered += response.context("the stream stays open")?.answers.len();
     }
     Ok(())
-}
-
-async fn refused(answers: impl Future<Output = Result<(), Status>>, limit: &str) -> Result<()> {
-    match timeout(ANSWER_MAX, answers).await.context("it is answered")? {
-        Err(status) if status.code() == Code::InvalidArgument && status.message().contains(limit) => Ok(()),
-        other => bail!("{limit} is not named: {other:?}"),
-    }
 }
 
 /// Consumers of a group each, with credit for everything, that read nothing.
