@@ -42,7 +42,8 @@ pub(super) async fn check() -> Result<Value> {
 
 /// All floods at the first of so many nodes; the last one owns the topic.
 async fn flooded(nodes: usize) -> Result<Value> {
-    let variables = [("WEFT_SHARDS__TAIL_BYTES_MAX", "16MiB")];
+    // A publish stream may hold `events.stream_bytes_max`, whose default would take most of the allowed growth.
+    let variables = [("WEFT_SHARDS__TAIL_BYTES_MAX", "16MiB"), ("WEFT_EVENTS__STREAM_BYTES_MAX", "10MiB")];
     let cluster = Cluster::start_with(nodes, &variables).await?;
     let node = format!("http://{}", cluster.addresses()[0]);
     let client = Client::builder().servers([&cluster.addresses()[0]]).timeout(ANSWER_MAX).connect().await?;
