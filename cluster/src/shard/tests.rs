@@ -490,3 +490,14 @@ fn parked_events_wait_in_the_outbox_for_their_receipt() {
     bench.apply(ShardEntry { drop_topics, ..ShardEntry::default() });
     assert_eq!(bench.state.outbox().records().len(), 0, "with its events");
 }
+
+/// Pins the bytes of a state as this version writes them, and as release 2 did: without the ack deadline that release 1 reads.
+fn golden_state(name: &str, state: &State) {
+    let mut stored = state.to_proto();
+    weft_fuzz::golden(&format!("{name}-with-deadline"), &stored.encode_to_vec());
+
+    let cursors = stored.partitions.iter_mut().flat_map(|partition| &mut partition.cursors);
+    cursors.for_each(|cursor| cursor.ack_deadline_ms = 0);
+    weft_fuzz::golden(name, &stored.encode_to_vec());
+    assert_eq!(&State::from_proto(stored).expect("the state of release 2 opens"), state);
+}

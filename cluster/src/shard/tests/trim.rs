@@ -249,7 +249,7 @@ fn commands_and_states_of_retention_do_not_change() {
     bench.apply(limited(all));
     bench.short(packed(3, 1, None)).unwrap();
     bench.apply(to(4));
-    golden("shard-state-retention", &bench.state.to_proto().encode_to_vec());
+    golden_state("shard-state-retention", &bench.state);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn commands_and_states_of_compaction_do_not_change() {
         bench.apply(compact(below));
     }
     bench.state.rewritten(HOME, Offset(2));
-    golden("shard-state-compaction", &bench.state.to_proto().encode_to_vec());
+    golden_state("shard-state-compaction", &bench.state);
 }
 
 #[derive(Clone, Debug)]

@@ -263,7 +263,7 @@ fn commands_and_states_of_work_do_not_change() {
         ..ShardEntry::default()
     };
     golden("shard-command-work", &entry.encode_to_vec());
-    golden("shard-state-work", &busy().to_proto().encode_to_vec());
+    golden_state("shard-state-work", &busy());
 }
 
 /// A state with ids, and events that are waited for, under way, and through.
