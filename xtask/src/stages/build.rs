@@ -75,7 +75,12 @@ pub(super) fn run_tests(directory: &Path, kind: TestKind, args: &[String]) -> Re
 
 fn wrapped_cargo(args: &[&str]) -> Command {
     let mut command = cargo_command(args);
-    command.env("RUSTC_WORKSPACE_WRAPPER", root().join(".ci/rustc-wrapper"));
+    // Cargo hashes the wrapper's path into symbol names, which affects code generation. With a bare name, instruction counts do not
+    // depend on the location of the checkout.
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":");
+    path.push(root().join(".ci"));
+    command.env("PATH", path).env("RUSTC_WORKSPACE_WRAPPER", "rustc-wrapper");
     command
 }
 
