@@ -175,7 +175,7 @@ def has_what_always_fails_parked(topic, spoil):
     until("it is parked", lambda: topic.lag() == 0)
     parked = f"{topic.path}.hooked.parked"
     until("it has a topic", lambda: parked.rsplit("/", 1)[1] in json.dumps(topic.ask("GET", "/v1/topics")))
-    until("it is there with its reason", lambda: "answers 500" in json.dumps(topic.ask("GET", f"{parked}/events?from=earliest")))
+    until("it is there with its reason", lambda: "returned 500" in json.dumps(topic.ask("GET", f"{parked}/events?from=earliest")))
     topic.publish(2)
     assert hook.next()[0].data == {"number": 2}
 

@@ -29,6 +29,7 @@ fn global_options_follow_the_options_of_a_command() {
     let error = crate::command().try_get_matches_from(["weft", "group", "seek", "--help"]).expect_err("help");
     let help = error.to_string();
     let (own, global) = help.split_once(GLOBAL_HEADING).expect("a heading");
+    let (global, _) = global.split_once("Examples:").expect("examples follow the options");
     assert!(own.contains("--to-offset") && !own.contains("--server"), "{help}");
     assert!(global.contains("--server") && !global.contains("--to-offset"), "{help}");
 }

@@ -118,7 +118,9 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
             Ok(message) => found.push(message),
             Err(Error::Incomplete) if !found.is_empty() => return Ok((found, left)),
             Err(Error::Incomplete) => return Err(Failure::invalid("the input is a truncated message")),
-            Err(error) => return Err(Failure::invalid(format!("the last {left} bytes are not a valid message: {error}"))),
+            Err(error) => {
+                return Err(Failure::invalid(format!("the last {left} bytes are not a valid message: {error}")));
+            }
         }
     }
     Ok((found, 0))

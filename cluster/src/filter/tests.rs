@@ -56,7 +56,7 @@ fn what_is_wrong_is_said_with_its_place() {
         ("key = \"a", 7, "the quote is not closed"),
         ("type = a and ", 14, "a condition is missing"),
         (&many, 192, "more than 16 conditions"),
-        (&long, 516, "after 1024 bytes"),
+        (&long, 516, "limit of 1024 bytes"),
     ] {
         let wrong = Filter::parse(text).expect_err(text);
         assert_eq!(wrong.at, at, "{text:?}: {wrong}");

@@ -17,7 +17,7 @@ fn events_are_checked_against_each_limit() {
         (Event::default(), None),
         (with_headers(64, 10), None),
         (with_headers(65, 1), Some((ErrorCode::TooLarge, "65 headers"))),
-        (with_headers(2, 9_000), Some((ErrorCode::TooLarge, "together"))),
+        (with_headers(2, 9_000), Some((ErrorCode::TooLarge, "in total"))),
         (long_name, Some((ErrorCode::TooLarge, "header name has 129 bytes"))),
         (
             Event { headers: [(String::new(), "v".into())].into(), ..Default::default() },

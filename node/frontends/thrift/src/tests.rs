@@ -508,10 +508,10 @@ async fn each_failure_has_one_line_in_the_log() {
     let text = std::fs::read_to_string(log.path()).expect("a log");
     let lines: Vec<&str> = text.lines().filter(|line| line.contains("remote=127.0.0.1:1 ")).collect();
     let wanted = [
-        r#"service="thrift:Nobody" method="Nobody:get" is_oneway=false code="UNKNOWN_SERVICE" reason="nobody has"#,
+        r#"service="thrift:Nobody" method="Nobody:get" is_oneway=false code="UNKNOWN_SERVICE" reason="no service"#,
         r#"service="thrift:Nobody" method="Nobody:note" is_oneway=true code="UNKNOWN_SERVICE""#,
         "thrift.idle_timeout",
-        r#"service="Echo" reason="bytes that begin with"#,
+        r#"service="Echo" reason="data that begins with"#,
         "TLS is disabled (thrift.tls)",
     ];
     assert!(lines.len() == wanted.len() && lines.iter().zip(wanted).all(|(line, it)| line.contains(it)), "{text}");

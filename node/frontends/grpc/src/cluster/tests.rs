@@ -127,7 +127,7 @@ async fn shards_are_transferred_to_live_holders() {
     for (shard, node, code, part) in [
         (4, "n2", ErrorCode::NotFound, "no shard 4: the cluster has 4"),
         (0, "n9", ErrorCode::NotFound, "known nodes: n1, n2, n3"),
-        (3, "n3", ErrorCode::FailedPrecondition, "n1, n2 do"),
+        (3, "n3", ErrorCode::FailedPrecondition, "its replicas are on n1, n2"),
         (0, "n3", ErrorCode::FailedPrecondition, "is not responding"),
     ] {
         let refused = frontend.transfer(shard, node).await.expect_err(part);

@@ -131,7 +131,7 @@ async fn events_must_fit_the_schema_of_their_topic() {
     };
     assert!(answers[0].is_none() && answers[3].is_none(), "{answers:?}");
     refused("/total: ", &answers[1]);
-    refused("no JSON", &answers[2]);
+    refused("not valid JSON", &answers[2]);
 
     let (code, message) = refusal(frontend.check(What::Event(event("{}"))).await);
     assert!(code == ErrorCode::SchemaMismatch && message.contains("total"), "{message}");

@@ -45,7 +45,7 @@ async fn requests_to_a_host_go_to_its_service() {
     for (request, status, code) in [
         (to("shop.example", "/vanish"), 502, "OUTCOME_UNKNOWN"),
         (to("shop.example", "/").header("weft-hops", "8"), 508, "LOOP"),
-        (to("shop.example", "/").header("host", "other.example"), 400, "names 2 hosts"),
+        (to("shop.example", "/").header("host", "other.example"), 400, "has 2 hosts"),
         (to("shop.example", "/").header("weft-timeout", "soon"), 400, "INVALID_ARGUMENT"),
     ] {
         let (answered, problem) = ask(&routes, request, "").await;
