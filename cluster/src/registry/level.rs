@@ -1,12 +1,8 @@
 //! Feature levels: which commands a cluster may write while some of its nodes are older than others.
 //!
-//! A cluster runs at one level; every node knows all up to its own highest. A command is written only in a cluster that runs
-//! at its level, so that no node ever meets one that it does not know.
-//!
-//! | level | what it has brought |
-//! |---|---|
-//! | 1 | all that there was at the beginning |
-//! | 2 | nodes are drained and replaced; Thrift and HTTP services; calls with keys; timeouts of services; gRPC services with registered descriptors; topics know the ids of their events, and let events go; groups have handlers (services and webhooks), filters and formats, observers names; schedules, delays and times to live; topics have schemas; publishes wait until groups have handled their events; instances know since when they are healthy; roles and tokens; edge nodes; quotas; commands have ids, and run once however often they are asked; batches are compressed |
+//! A cluster runs at one level, and each node supports all levels up to its own. A command is written only if the cluster
+//! runs at its level, so no node receives a command that it cannot apply. `docs/operations/upgrades.md` lists the features
+//! of each level.
 
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, RegistryCommand};

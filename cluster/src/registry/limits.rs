@@ -1,7 +1,7 @@
 //! The registry's limits: every table that the outside can grow has one.
 
 /// The highest feature level that this binary knows; `registry::level` says what each has brought.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 /// How long the registry knows what a command did that may be asked again: one minute of log time, in milliseconds.
 pub const ANSWERED_MS_MAX: i64 = 60_000;
 /// Bytes of what it knows of such commands: 4 MiB. The oldest go first.
