@@ -58,7 +58,7 @@ pub(super) fn package() -> Result<()> {
     }
 }
 
-fn skip(reason: &str) -> Result<()> {
+pub(super) fn skip(reason: &str) -> Result<()> {
     println!("{SKIPPED_PREFIX}{reason}");
     Ok(())
 }

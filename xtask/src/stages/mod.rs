@@ -10,6 +10,7 @@ mod features;
 mod linters;
 mod plan;
 mod scheduler;
+mod scripts;
 mod stage;
 mod step;
 mod summary;

@@ -30,6 +30,7 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
         xtask("rules", Negligible, &["rules"]),
         xtask("features", Negligible, &["step", "features"]),
         xtask("workflows", Negligible, &["step", "workflows"]),
+        xtask("scripts", Negligible, &["step", "scripts"]),
     ];
     if scope.packages.is_empty() {
         return stages;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::build::{self, TestKind};
-use super::{features, linters};
+use super::{features, linters, scripts};
 use crate::{release, tasks};
 
 /// The work of one stage.
@@ -16,6 +16,7 @@ pub(crate) enum Step {
     Lint,
     Features,
     Workflows,
+    Scripts,
     DocTests,
     /// Runs all tests of the package in a directory.
     Tests {
@@ -50,6 +51,7 @@ impl Step {
             Step::Lint => build::lint(),
             Step::Features => features::check(),
             Step::Workflows => linters::workflows(),
+            Step::Scripts => scripts::check(),
             Step::DocTests => build::doc_tests(),
             Step::Tests { directory } => build::run_tests(&directory, TestKind::All, &[]),
             Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit, &[]),
