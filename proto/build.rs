@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "weft/v1/schedules.proto",
         "weft/v1/schemas.proto",
         "weft/v1/access.proto",
+        "weft/v1/backups.proto",
         "weft/demo/v1/greeter.proto",
         "weft/internal/v1/caller.proto",
         "weft/internal/v1/raft.proto",

@@ -10,9 +10,10 @@ use weft_sdk::{Client, ErrorCode};
 
 use crate::definitions::{self, Described};
 use crate::error::Error;
+use crate::export::Pending;
 use crate::manifest::{Head, Manifest, Partition};
 use crate::partition::Copy;
-use crate::{AT_ONCE, Place, Progress, place};
+use crate::{AT_ONCE, BACKUPS_LEVEL, Place, Progress, place};
 
 /// A backup that was made.
 #[derive(Clone, Debug)]
@@ -21,6 +22,8 @@ pub struct Created {
     pub head: Head,
     /// Bytes of events that were written for it. The others were there.
     pub written: u64,
+    /// What the backup lacks, as sentences for the operator.
+    pub warnings: Vec<String>,
 }
 
 /// Backs up topics of the client's namespace, or, if none is named, everything.
@@ -32,12 +35,14 @@ pub struct Created {
 /// A topic is unknown, an owner or the place does not answer. Then there is no backup, and the next one goes on from what was
 /// written.
 pub async fn create(client: &Client, place: &Place, topics: &[String], progress: Progress) -> Result<Created, Error> {
-    let cluster = format!("{:016x}", client.cluster().status().await?.cluster_id);
+    let status = client.cluster().status().await?;
+    let cluster = format!("{:016x}", status.cluster_id);
+    let exports = status.feature_level >= BACKUPS_LEVEL;
     let (id, created_ms) = new_id();
     let rest = if topics.is_empty() { Some(definitions::cluster(client).await?) } else { None };
-    let described = definitions::topics(client, topics).await?;
+    let described = definitions::topics(client, topics, exports).await?;
     let mut copies = Vec::new();
-    for (number, Described { topic, held, compacted }) in described.iter().enumerate() {
+    for (number, Described { topic, held, pending, compacted }) in described.iter().enumerate() {
         let folder = place::topic(&cluster, topic.id);
         // Of a compacted topic all is copied anew: beside older events it may lack what said that their keys are gone.
         let mut there = if *compacted { BTreeMap::new() } else { place.held(&folder).await? };
@@ -52,6 +57,7 @@ pub async fn create(client: &Client, place: &Place, topics: &[String], progress:
                 start: *start,
                 end: *end,
                 compacted: *compacted,
+                pending: if exports { pending[partition] } else { Pending::default() },
                 held: there.remove(&index).unwrap_or_default(),
                 progress: progress.clone(),
                 written: 0,
@@ -59,6 +65,10 @@ pub async fn create(client: &Client, place: &Place, topics: &[String], progress:
             copies.push((number, partition, copy));
         }
     }
+    let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
+    let warnings = (!exports && delayed > 0).then(|| {
+        format!("delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {BACKUPS_LEVEL}")
+    });
     let mut manifest = Manifest { topics: Vec::new(), cluster: rest };
     for Described { mut topic, held, .. } in described {
         topic.partitions = vec![Partition::default(); held.len()];
@@ -67,7 +77,7 @@ pub async fn create(client: &Client, place: &Place, topics: &[String], progress:
     let written = copy_all(copies, &mut manifest).await?;
     let (head, text) = manifest.write(&id, created_ms, &cluster);
     place.finish(&id, text).await?;
-    Ok(Created { head, written })
+    Ok(Created { head, written, warnings: warnings.into_iter().collect() })
 }
 
 /// Copies partitions, by the numbers of their topics, some at a time; returns the bytes that were written.
@@ -94,6 +104,17 @@ async fn copy_all(copies: Vec<(usize, usize, Copy)>, manifest: &mut Manifest) ->
     let mut numbers = 0..;
     manifest.topics.retain(|_| numbers.next().is_some_and(|number| !deleted.contains(&number)));
     Ok(written)
+}
+
+/// Whether a name has the form of a backup's ID, such as `20261220T020000Z-3f9a`.
+pub(crate) fn is_id(name: &str) -> bool {
+    const FORM: &[u8] = b"99999999T999999Z-ffff";
+    let matches = |(byte, form): (u8, &u8)| match form {
+        b'9' => byte.is_ascii_digit(),
+        b'f' => byte.is_ascii_hexdigit(),
+        _ => byte == *form,
+    };
+    name.len() == FORM.len() && name.bytes().zip(FORM).all(matches)
 }
 
 /// An id that says when, and is nobody else's; and when, in milliseconds since 1970.

@@ -1,6 +1,6 @@
 //! Where the events of a partition are once they are stored anew, and what its groups have handled of them.
 
-use weft_proto::v1::{AckedRange, GroupCursor};
+use weft_proto::v1::GroupCursor;
 
 use crate::object::Object;
 
@@ -10,17 +10,22 @@ pub(crate) fn moved(objects: &[Object], offset: u64) -> u64 {
     objects.iter().map(|object| offset.clamp(object.first, object.end) - object.first).sum()
 }
 
-/// What a group has handled, first and last, by new offsets.
+/// The first and last offset of each range that a group has acked.
+pub(crate) fn acked(cursor: &GroupCursor) -> impl Iterator<Item = (u64, u64)> {
+    let below = cursor.acked_below.checked_sub(1).map(|last| (0, last));
+    below.into_iter().chain(cursor.acked.iter().map(|range| (range.first, range.last)))
+}
+
+/// The same ranges after the events are renumbered.
 pub(crate) fn handled(objects: &[Object], cursor: &GroupCursor) -> Vec<(u64, u64)> {
-    let before = AckedRange { first: 0, last: cursor.acked_below.saturating_sub(1) };
-    let before = (cursor.acked_below > 0).then_some(before);
-    let ranges = before.iter().chain(&cursor.acked);
-    let ranges = ranges.map(|range| (moved(objects, range.first), moved(objects, range.last.saturating_add(1))));
+    let ranges = acked(cursor).map(|(first, last)| (moved(objects, first), moved(objects, last.saturating_add(1))));
     ranges.filter(|(first, end)| first < end).map(|(first, end)| (first, end - 1)).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_proto::v1::AckedRange;
+
     use super::*;
 
     fn objects(ranges: &[(u64, u64)]) -> Vec<Object> {

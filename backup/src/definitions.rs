@@ -9,7 +9,8 @@ use weft_proto::v1::{ConfigureServiceRequest, Handler, Schedule, Schema, Topic, 
 use weft_sdk::{Client, ErrorCode};
 
 use crate::error::Error;
-use crate::manifest::{self, Cluster, Group};
+use crate::export::Pending;
+use crate::manifest::{self, Cluster, Group, Ticks};
 use crate::message::write;
 
 /// In place of a namespace: all of them.
@@ -23,12 +24,14 @@ const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) struct Described {
     pub(crate) topic: manifest::Topic,
     pub(crate) held: Vec<(u64, u64)>,
+    /// What each partition has that only an export returns.
+    pub(crate) pending: Vec<Pending>,
     /// Single events of it go.
     pub(crate) compacted: bool,
 }
 
-/// The topics of these names, or of all namespaces if there are none.
-pub(crate) async fn topics(client: &Client, named: &[String]) -> Result<Vec<Described>, Error> {
+/// The topics of these names, or of all namespaces if there are none. `exports`: the cluster can export partitions.
+pub(crate) async fn topics(client: &Client, named: &[String], exports: bool) -> Result<Vec<Described>, Error> {
     let mut found = Vec::new();
     if named.is_empty() {
         found = client.in_namespace(ALL).topics().list().await?;
@@ -44,7 +47,7 @@ pub(crate) async fn topics(client: &Client, named: &[String]) -> Result<Vec<Desc
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Listed::read(&client).await?),
         };
-        match describe(&client, &topic, listed).await {
+        match describe(&client, &topic, listed, exports).await {
             Ok(known) => described.push(known),
             // It was deleted since it was listed.
             Err(Error::Cluster(error)) if named.is_empty() && error.code() == ErrorCode::UnknownTopic => {}
@@ -96,7 +99,7 @@ impl Listed {
     }
 }
 
-async fn describe(client: &Client, topic: &Topic, listed: &Listed) -> Result<Described, Error> {
+async fn describe(client: &Client, topic: &Topic, listed: &Listed, exports: bool) -> Result<Described, Error> {
     let mut schemas = Vec::new();
     for newest in listed.schemas.iter().filter(|schema| schema.topic == topic.name) {
         for version in newest.first_version..=newest.version {
@@ -115,23 +118,51 @@ async fn describe(client: &Client, topic: &Topic, listed: &Listed) -> Result<Des
         })
     });
     let schedules = listed.schedules.iter().filter(|schedule| schedule.topic == topic.name);
+    // Read after the end offsets, so that a restored schedule never repeats the number of a restored tick.
+    let mut ticks = BTreeMap::new();
+    for schedule in schedules.clone() {
+        ticks.extend(ticks_of(client, &schedule.name).await?.map(|ticks| (schedule.name.clone(), ticks)));
+    }
+    let former_ids = match exports {
+        true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?.former_topic_ids,
+        false => Vec::new(),
+    };
     let held = |place: &weft_sdk::PartitionDescription| {
         (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default())
     };
     Ok(Described {
         held: answered.partitions.iter().map(held).collect(),
+        pending: answered.partitions.iter().map(|partition| Pending::of(&answered, partition)).collect(),
         compacted: topic.retention.is_some_and(|retention| retention.compacted()),
         topic: manifest::Topic {
             id: topic.id,
+            former_ids,
             namespace: topic.namespace.clone(),
             name: topic.name.clone(),
             settings: write(topic),
             schemas,
             groups: groups.collect(),
             schedules: schedules.map(write).collect(),
+            ticks,
             partitions: Vec::new(),
         },
     })
+}
+
+/// Returns a schedule's progress, or `None` if it was deleted since it was listed.
+async fn ticks_of(client: &Client, schedule: &str) -> Result<Option<Ticks>, Error> {
+    let until = Instant::now() + OWNERS_TIMEOUT;
+    while Instant::now() < until {
+        let described = match client.schedules().describe(schedule).await {
+            Err(error) if error.code() == ErrorCode::NotFound => return Ok(None),
+            described => described?,
+        };
+        if let Some(count) = described.ticks {
+            return Ok(Some(Ticks { partition: described.partition, count, last_ms: described.last_ms }));
+        }
+        tokio::time::sleep(OWNERS_PAUSE).await;
+    }
+    Err(Error::Refused(format!("the leader of schedule {schedule} is not responding; see `weft cluster status`")))
 }
 
 /// A topic, once the owners of all its partitions have answered.

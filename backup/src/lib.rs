@@ -5,6 +5,7 @@
 //! | Object | Contents |
 //! |---|---|
 //! | `events/CLUSTER-TOPIC/PARTITION/…` | A partition's stored batches, concatenated unchanged ([`object`]). Immutable |
+//! | `delayed/CLUSTER-TOPIC/PARTITION/…` | A partition's delayed events, numbered from 0, in the same format |
 //! | `backups/ID.json` | The manifest: the backup's objects and all definitions ([`manifest`]). Written last |
 //!
 //! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new ones.
@@ -12,7 +13,9 @@
 mod create;
 mod cursors;
 mod definitions;
+mod directory;
 mod error;
+mod export;
 mod manifest;
 mod message;
 mod object;
@@ -38,6 +41,9 @@ pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 /// ahead: together less than 300 MiB.
 const AT_ONCE: usize = 8;
 
+/// The feature level from which a cluster can export partitions and restore their offsets.
+const BACKUPS_LEVEL: u32 = 3;
+
 /// Does work of many milliseconds, as hashing an object is, where it holds up no connection.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic, and nobody aborts it")
@@ -56,5 +62,7 @@ pub async fn list(place: &Place) -> Result<Vec<Head>, Error> {
     Ok(heads)
 }
 
+#[cfg(test)]
+mod registry_fields;
 #[cfg(test)]
 mod tests;

@@ -1,12 +1,16 @@
 //! The manifest of a backup: a line that says what it is, and a line with all of it, both JSON.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_proto::v1::Retention;
 
 use crate::error::Error;
 use crate::object::{Object, sha256};
 
-/// The form that this version writes, and the newest that it reads.
+/// The format that this version writes, and the newest that it reads. Fields with a serde default were added after release 2, which
+/// ignores them.
 const FORMAT: u32 = 1;
 
 /// The first line is no longer than this.
@@ -59,9 +63,12 @@ pub(crate) struct Cluster {
     pub(crate) quotas: Vec<Value>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Topic {
     pub(crate) id: u32,
+    /// The IDs that it had before earlier restores, newest first.
+    #[serde(default)]
+    pub(crate) former_ids: Vec<u32>,
     pub(crate) namespace: String,
     pub(crate) name: String,
     /// `weft.v1.Topic`
@@ -71,6 +78,9 @@ pub(crate) struct Topic {
     pub(crate) groups: Vec<Group>,
     /// `weft.v1.Schedule`
     pub(crate) schedules: Vec<Value>,
+    /// The progress of its schedules, by name.
+    #[serde(default)]
+    pub(crate) ticks: BTreeMap<String, Ticks>,
     /// In the order of their numbers.
     pub(crate) partitions: Vec<Partition>,
 }
@@ -90,6 +100,42 @@ pub(crate) struct Partition {
     /// The offset after its last event.
     pub(crate) end: u64,
     pub(crate) objects: Vec<Object>,
+    /// The first retained offset. The first object can start below it, or above it after compaction.
+    #[serde(default)]
+    pub(crate) start: Option<u64>,
+    /// Its delayed events.
+    #[serde(default)]
+    pub(crate) delayed: Vec<Object>,
+    /// The offsets of acked events that await redelivery, by the ID of their group.
+    #[serde(default)]
+    pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
+}
+
+/// The ticks that a schedule has published.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Ticks {
+    pub(crate) partition: u32,
+    pub(crate) count: u64,
+    /// The time of the last one, as Unix time in milliseconds.
+    pub(crate) last_ms: i64,
+}
+
+impl Partition {
+    /// Whether the backup has a retained event at this offset.
+    pub(crate) fn holds(&self, offset: u64) -> bool {
+        let object = self.objects.get(self.objects.partition_point(|object| object.end <= offset));
+        offset >= self.start.unwrap_or(0) && object.is_some_and(|object| object.first <= offset)
+    }
+
+    /// Returns the first retained offset.
+    ///
+    /// Release 2 did not record it. If compaction is the topic's only retention rule, the partition starts at 0, and otherwise at
+    /// its first event.
+    pub(crate) fn first_offset(&self, retention: &Retention) -> u64 {
+        let Some(first) = self.objects.first() else { return self.end };
+        let trims = retention.age_ms() > 0 || retention.partition_bytes() > 0 || retention.acked();
+        self.start.unwrap_or(if retention.compacted() && !trims { 0 } else { first.first })
+    }
 }
 
 impl Topic {
@@ -101,6 +147,11 @@ impl Topic {
     pub(crate) fn objects(&self) -> impl Iterator<Item = (usize, &Object)> {
         let each = self.partitions.iter().enumerate();
         each.flat_map(|(index, partition)| partition.objects.iter().map(move |object| (index, object)))
+    }
+
+    pub(crate) fn delayed_objects(&self) -> impl Iterator<Item = (usize, &Object)> {
+        let each = self.partitions.iter().enumerate();
+        each.flat_map(|(index, partition)| partition.delayed.iter().map(move |object| (index, object)))
     }
 }
 
@@ -176,19 +227,10 @@ mod tests {
     fn manifest() -> Manifest {
         let object = |first, end| Object { first, end, term: 1, index: end, bytes: 100, sha256: "ab".into() };
         let partitions = vec![
-            Partition { end: 20, objects: vec![object(0, 10), object(10, 20)] },
-            Partition { end: 5, objects: vec![object(3, 5)] },
+            Partition { end: 20, objects: vec![object(0, 10), object(10, 20)], ..Partition::default() },
+            Partition { end: 5, objects: vec![object(3, 5)], ..Partition::default() },
         ];
-        let topic = Topic {
-            id: 3,
-            namespace: "default".into(),
-            name: "orders".into(),
-            settings: Value::Null,
-            schemas: Vec::new(),
-            groups: Vec::new(),
-            schedules: Vec::new(),
-            partitions,
-        };
+        let topic = Topic { id: 3, namespace: "default".into(), name: "orders".into(), partitions, ..Topic::default() };
         Manifest { topics: vec![topic], cluster: None }
     }
 
@@ -206,6 +248,18 @@ mod tests {
             assert!(matches!(Manifest::read("b1", &damaged), Err(Error::Damaged(_))), "byte {place}");
         }
         assert!(matches!(Manifest::read("b1", b""), Err(Error::Damaged(_))));
+    }
+
+    #[test]
+    fn infers_the_start_of_a_partition_from_release_2() {
+        let read = |json: &str| serde_json::from_str::<Partition>(json).expect("a partition");
+        let objects = r#""objects":[{"first":40,"end":50,"term":1,"index":9,"bytes":1,"sha256":""}]"#;
+        let compacted = Retention { compacted: Some(true), ..Retention::default() };
+        let both = Retention { age_ms: Some(1_000), ..compacted };
+        let old = read(&format!(r#"{{"end":50,{objects}}}"#));
+        assert_eq!([Retention::default(), compacted, both].map(|it| old.first_offset(&it)), [40, 0, 40]);
+        assert_eq!(read(r#"{"end":50,"objects":[]}"#).first_offset(&both), 50);
+        assert_eq!(read(&format!(r#"{{"end":50,"start":45,{objects}}}"#)).first_offset(&compacted), 45);
     }
 
     #[test]

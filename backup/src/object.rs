@@ -32,7 +32,9 @@ impl Object {
         let numbers: Result<Vec<u64>, _> = numbers.split('-').map(str::parse).collect();
         let [first, end, term, index, _] = numbers.ok()?[..] else { return None };
         let object = Object { first, end, term, index, bytes, sha256: sha256.to_owned() };
-        (first < end && object.name() == name).then_some(object)
+        // An editor's copy of an object, such as `NAME~`, has the same size.
+        let is_hash = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_hash && first < end && object.name() == name).then_some(object)
     }
 
     /// Whether `bytes` are its content.

@@ -4,6 +4,7 @@ use weft_sdk::{Client, ErrorCode, StartAt};
 
 use crate::definitions::answered;
 use crate::error::Error;
+use crate::export::Pending;
 use crate::manifest::Partition;
 use crate::object::{Object, Writer, chain};
 use crate::{Place, Progress, aside, place};
@@ -21,6 +22,8 @@ pub(crate) struct Copy {
     pub(crate) end: u64,
     /// Some of them go while others come.
     pub(crate) compacted: bool,
+    /// What has to be exported in addition to the events.
+    pub(crate) pending: Pending,
     /// What the place has of the partition.
     pub(crate) held: Vec<Object>,
     pub(crate) progress: Progress,
@@ -31,10 +34,16 @@ pub(crate) struct Copy {
 impl Copy {
     /// Copies; returns what the partition consists of then, and the bytes that were written for it.
     pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
+        let exported = self.export().await?;
+        let objects = self.events().await?;
+        Ok((Partition { start: Some(self.start), end: self.end, objects, ..exported }, self.written))
+    }
+
+    async fn events(&mut self) -> Result<Vec<Object>, Error> {
         while self.start < self.end {
             let before = chain(&self.held, self.start, self.end);
             match self.go_on(before).await {
-                Ok(Some(objects)) => return Ok((Partition { end: self.end, objects }, self.written)),
+                Ok(Some(objects)) => return Ok(objects),
                 Ok(None) => {}
                 // Events have been deleted because they were old, and the rest is still wanted.
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::OffsetTrimmed => {
@@ -47,7 +56,7 @@ impl Copy {
                 Err(error) => return Err(error),
             }
         }
-        Ok((Partition { end: self.end, objects: Vec::new() }, self.written))
+        Ok(Vec::new())
     }
 
     /// Writes what comes behind these objects. `None` if the last of them is of another log: then it is forgotten.
@@ -74,7 +83,7 @@ impl Copy {
                 continue;
             }
             if !writer.takes(&stored.batch) {
-                self.write(&mut writer, &mut objects).await?;
+                objects.extend(self.write(&mut writer, self.folder.clone()).await?);
             }
             gaps |= at < header.base_offset;
             at = header.end_offset();
@@ -92,17 +101,17 @@ impl Copy {
             );
             return Err(Error::Refused(message));
         }
-        self.write(&mut writer, &mut objects).await?;
+        objects.extend(self.write(&mut writer, self.folder.clone()).await?);
         Ok(Some(objects))
     }
 
-    async fn write(&mut self, writer: &mut Writer, objects: &mut Vec<Object>) -> Result<(), Error> {
+    /// Writes the gathered batches, if any, as an object in `folder`.
+    pub(crate) async fn write(&mut self, writer: &mut Writer, folder: String) -> Result<Option<Object>, Error> {
         let mut full = std::mem::take(writer);
-        let Some((object, bytes)) = aside(move || full.finish()).await else { return Ok(()) };
+        let Some((object, bytes)) = aside(move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.place.put(&place::object(&self.folder, self.partition, &object), bytes).await?;
-        objects.push(object);
-        Ok(())
+        self.place.put(&place::object(&folder, self.partition, &object), bytes).await?;
+        Ok(Some(object))
     }
 
     /// The first offset that the partition has now, and the next to be given.

@@ -10,6 +10,8 @@ use crate::object::Writer;
 use crate::{Error, Place, Progress, list, place, verify};
 
 const CLUSTER: &str = "c0ffee";
+const FIRST: &str = "20260101T000000Z-00ab";
+const SECOND: &str = "20260102T000000Z-00ab";
 
 fn batch(base_offset: u64) -> Batch {
     let mut packer = Packer::new(Limits::default());
@@ -21,7 +23,7 @@ fn batch(base_offset: u64) -> Batch {
 
 /// Writes a backup of two objects; returns their paths.
 async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
-    let (mut partition, mut paths) = (Partition { end: 10, objects: Vec::new() }, Vec::new());
+    let (mut partition, mut paths) = (Partition { end: 10, ..Partition::default() }, Vec::new());
     for base_offset in [0, 5] {
         let mut writer = Writer::default();
         writer.push(&batch(base_offset));
@@ -36,10 +38,8 @@ async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
         namespace: "default".into(),
         name: "orders".into(),
         settings: serde_json::json!({"name": "orders"}),
-        schemas: Vec::new(),
-        groups: Vec::new(),
-        schedules: Vec::new(),
         partitions: vec![partition],
+        ..Topic::default()
     };
     let (_, text) = Manifest { topics: vec![topic], cluster: None }.write(id, 5, CLUSTER);
     place.finish(id, text).await.expect("written");
@@ -54,12 +54,12 @@ fn silent() -> Progress {
 async fn damage_is_named_with_what_is_lost() {
     let folder = tempfile::tempdir().expect("a folder");
     let place = Place::open(folder.path().to_str().expect("a plain name"), true).expect("it is made");
-    let paths = back_up(&place, folder.path(), "one").await;
-    back_up(&place, folder.path(), "two").await;
+    let paths = back_up(&place, folder.path(), FIRST).await;
+    back_up(&place, folder.path(), SECOND).await;
     let heads = list(&place).await.expect("two");
     assert_eq!(
         heads.iter().map(|head| (head.id.as_str(), head.events)).collect::<Vec<_>>(),
-        [("one", 10), ("two", 10)]
+        [(FIRST, 10), (SECOND, 10)]
     );
     let held = place.held(&place::topic(CLUSTER, 7)).await.expect("listed");
     assert_eq!(held[&0].len(), 2, "the same events are there once");
@@ -70,13 +70,13 @@ async fn damage_is_named_with_what_is_lost() {
     bytes[150] ^= 4;
     std::fs::write(&paths[0], bytes).expect("damaged");
     std::fs::remove_file(&paths[1]).expect("removed");
-    std::fs::write(folder.path().join("backups/three.json"), "").expect("an empty manifest");
+    std::fs::write(folder.path().join("backups/20260103T000000Z-00ab.json"), "").expect("an empty manifest");
     let damaged = verify(&place, None, silent()).await.expect("read").damaged;
     let whys: Vec<&str> = damaged.iter().map(|damage| damage.why.as_str()).collect();
-    assert!(whys[0].contains("manifest of backup three"), "{whys:?}");
+    assert!(whys[0].contains("manifest of backup 20260103T"), "{whys:?}");
     assert!(whys[1].contains("SHA-256") && whys[2].contains("missing"), "{whys:?}");
     assert_eq!(damaged[2].events, "default/orders, partition 0, offsets 5 to 9");
-    assert_eq!(damaged[2].backups, ["one", "two"]);
+    assert_eq!(damaged[2].backups, [FIRST, SECOND]);
     assert!(matches!(list(&place).await, Err(Error::Damaged(_))));
 }
 
@@ -91,4 +91,30 @@ async fn what_is_no_place_or_no_backup_is_told() {
     assert!(refused(&format!("{path}/none")).contains("no such directory"));
     assert!(refused("gs://bucket").contains("s3://BUCKET/PREFIX"));
     assert!(refused("s3:///x").contains("bucket is missing"));
+}
+
+#[tokio::test]
+async fn ignores_stray_files() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let place = Place::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
+    let paths = back_up(&place, directory.path(), FIRST).await;
+    let topic = place::topic(CLUSTER, 7);
+    let held = place.held(&topic).await.expect("listed");
+
+    let backups = directory.path().join("backups");
+    std::fs::create_dir(backups.join(".AppleDouble")).expect("created");
+    for name in ["._ID.json", ".DS_Store", "ID.json~", "ID copy.json", "notes.json", "Icon\r", ".AppleDouble/ID.json"] {
+        std::fs::write(backups.join(name.replace("ID", SECOND)), "stray").expect("written");
+    }
+    std::os::unix::fs::symlink("nowhere", backups.join(format!(".#{FIRST}.json"))).expect("linked");
+    for suffix in ["~", ".bak", " copy"] {
+        std::fs::copy(&paths[0], format!("{}{suffix}", paths[0].display())).expect("copied");
+    }
+    std::fs::write(paths[0].with_file_name("Icon\r"), "").expect("written");
+
+    let heads = list(&place).await.expect("listed");
+    assert_eq!(heads.iter().map(|head| head.id.as_str()).collect::<Vec<_>>(), [FIRST]);
+    assert_eq!(place.held(&topic).await.expect("listed"), held);
+    let verified = verify(&place, None, silent()).await.expect("read");
+    assert_eq!((verified.backups, verified.damaged.len()), (1, 0));
 }

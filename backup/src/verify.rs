@@ -92,6 +92,15 @@ impl Objects {
             });
             entry.backups.push(backup.to_owned());
         }
+        for (partition, object) in topic.delayed_objects() {
+            let path = place::object(&place::delayed(folder), partition, object);
+            let entry = self.0.entry(path).or_insert_with(|| Needed {
+                object: object.clone(),
+                events: format!("{}, partition {partition}, delayed events", topic.full_name()),
+                backups: Vec::new(),
+            });
+            entry.backups.push(backup.to_owned());
+        }
     }
 
     /// Reads them all, and returns those with a fault, by their paths.

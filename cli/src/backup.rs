@@ -25,13 +25,22 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let work = async |told| weft_backup::verify(&place, backup.as_deref(), told).await;
             verified(&shown(output, work).await?, output)
         }
-        Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify } => {
+        Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify, no_retention } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
             let (place, client) = (Place::open(&from, false)?, target.connect().await?);
-            let what =
-                Restore { backup, topics, exclude, name, prefix: prefix.unwrap_or_default(), into, append, no_verify };
+            let what = Restore {
+                backup,
+                topics,
+                exclude,
+                name,
+                prefix: prefix.unwrap_or_default(),
+                into,
+                append,
+                no_verify,
+                no_retention,
+            };
             let work = async |told| weft_backup::restore(&client, &place, &what, told).await;
             restored(&shown(output, work).await?, output)
         }
@@ -50,6 +59,13 @@ async fn shown<T>(
     Ok(done?)
 }
 
+/// Prints warnings on stderr. With `--json`, they are part of the result instead.
+fn warn(warnings: &[String], output: &Output) {
+    for warning in warnings.iter().filter(|_| !output.json) {
+        eprintln!("weft: warning: {warning}");
+    }
+}
+
 fn head_json(head: &Head) -> Value {
     json!({
         "id": head.id, "created_ms": head.created_ms, "version": head.version, "cluster": head.cluster,
@@ -58,9 +74,11 @@ fn head_json(head: &Head) -> Value {
 }
 
 fn created(created: &Created, output: &mut Output) -> Result<(), Failure> {
-    let Created { head, written } = created;
+    let Created { head, written, warnings } = created;
+    warn(warnings, output);
     let mut object = head_json(head);
     object["written"] = json!(written);
+    object["warnings"] = json!(warnings);
     let sentence = format!(
         "created backup {}: {}, {}, {} ({} newly written)",
         head.id,
@@ -117,10 +135,12 @@ fn verified(verified: &Verified, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn restored(restored: &Restored, output: &mut Output) -> Result<(), Failure> {
-    let Restored { backup, topics, events, before, moved, refused } = restored;
+    let Restored { backup, topics, events, before, moved, refused, warnings } = restored;
+    warn(warnings, output);
     if output.json {
         output.line(json!({
             "backup": backup, "topics": topics, "events": events, "before": before, "moved": moved, "refused": refused,
+            "warnings": warnings,
         }))?;
     } else {
         let there =

@@ -68,6 +68,10 @@ enum Check {
     Access(access::Args),
     /// A cluster that burns down and comes back from its backup, while nodes are killed.
     Backup(backup::Args),
+    /// Random cluster states are backed up and restored, and clients observe the same afterwards.
+    BackupRoundTrip(backup::round_trip::Args),
+    /// Backups to an S3 store whose responses stall, through proxies, and under unusual prefixes.
+    BackupS3,
     /// The stories of `examples`: Thrift programs in three languages, and what Weft promises them.
     #[command(visible_alias = "examples")]
     Stories(stories::Args),
@@ -117,6 +121,8 @@ async fn main() -> ExitCode {
         Check::Tls(args) => tls::run(args).await.print(),
         Check::Access(args) => access::run(args).await.print(),
         Check::Backup(args) => backup::run(args).await.print(),
+        Check::BackupRoundTrip(args) => backup::round_trip::run(args).await.print(),
+        Check::BackupS3 => backup::s3::run().await.print(),
         Check::Stories(args) => stories::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
         Check::Observe(args) => observe::run(args).await.print(),

@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::Value;
 use weft_proto::v1;
-use weft_proto::v1::schedule::When;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Compatibility, Error as Refusal, ErrorCode, GroupSettings, ServiceSettings, StartAt};
 
 use super::known;
-use super::plan::Target;
-use crate::cursors::handled;
+use super::plan::{Method, Target};
+use crate::cursors::{acked, handled};
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
 use crate::message::{Named, read};
@@ -26,7 +25,7 @@ const NOWHERE: &str = "127.0.0.1:1";
 const NOWHERE_TTL: Duration = Duration::from_secs(5);
 
 /// What was refused, if anything was.
-fn refusal<T>(what: String, outcome: Result<T, Refusal>) -> Option<String> {
+pub(super) fn refusal<T>(what: String, outcome: Result<T, Refusal>) -> Option<String> {
     outcome.err().map(|error| format!("{what}: {error}"))
 }
 
@@ -34,9 +33,8 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
     read(json).map_err(Error::Damaged)
 }
 
-/// A topic's settings, schemas and groups, now that its events are there: schemas and ids would have refused some of them. `renamed`:
-/// it stands beside the topic that it was.
-pub(super) async fn topic(target: &Target, renamed: bool) -> Result<Vec<String>, Error> {
+/// Restores a topic's settings, schemas and groups. This follows the events, because schemas and deduplication could reject some.
+pub(super) async fn topic(target: &Target) -> Result<Vec<String>, Error> {
     let (topics, name) = (target.client.topics(), target.full_name());
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
     let mut refused: Vec<String> =
@@ -44,10 +42,11 @@ pub(super) async fn topic(target: &Target, renamed: bool) -> Result<Vec<String>,
     let without_groups = refused.len();
     for group in &target.source.groups {
         let known: v1::Group = message(&group.settings)?;
-        let restored = set_group(target, group, &known, renamed).await?;
+        let restored = set_group(target, group, &known).await?;
         refused.extend(refusal(format!("group {} of topic {name}", known.name), restored));
     }
     let mut settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
+    settings.retention = target.settings.retention;
     // Retention comes behind the groups, and without one of them not whole: what all others have handled would go before it is read.
     if refused.len() > without_groups
         && let Some(retention) = &mut settings.retention
@@ -70,80 +69,97 @@ async fn set_schemas(target: &Target, versions: Vec<v1::Schema>) -> Result<(), R
         Err(error) if error.code() == ErrorCode::NotFound => 0,
         Err(error) => return Err(error),
     };
-    for version in versions.into_iter().skip(there) {
-        schemas.set(&target.name, version.definition.unwrap_or_default(), Compatibility::None).await?;
+    for version in with_fillers(&versions).skip(there) {
+        schemas.set(&target.name, version.definition.clone().unwrap_or_default(), Compatibility::None).await?;
     }
     let rule = newest.compatibility();
     schemas.set(&target.name, newest.definition.unwrap_or_default(), rule).await.map(drop)
 }
 
-/// A group gives nothing out before it is where it was.
-async fn set_group(
-    target: &Target,
-    group: &Group,
-    known: &v1::Group,
-    renamed: bool,
-) -> Result<Result<(), Refusal>, Error> {
-    let mut handled_before = Vec::new();
-    for cursor in &group.cursors {
-        let cursor: v1::GroupCursor = message(cursor)?;
-        if let Some(partition) = target.source.partitions.get(cursor.partition as usize) {
-            let ranges = handled(&partition.objects, &cursor);
-            handled_before.extend(ranges.into_iter().map(|(first, last)| (cursor.partition, first, last)));
-        }
-    }
-    let mut settings = known.settings.clone().unwrap_or_default();
-    if renamed {
-        // That of the other topic's group.
-        settings.dead_letter_topic = None;
-    }
-    Ok(place_group(target, &known.name, settings, &handled_before).await)
+/// Returns one schema for each version number from 1 on, so that the retained versions keep their numbers.
+///
+/// The two oldest alternate in place of those that were dropped, because setting the same definition twice adds no version. The
+/// registry drops these fillers in turn.
+fn with_fillers(versions: &[v1::Schema]) -> impl Iterator<Item = &v1::Schema> {
+    let dropped = match versions {
+        [oldest, _, ..] => oldest.version.saturating_sub(1) as usize,
+        _ => 0,
+    };
+    (1..=dropped).rev().map(|distance| &versions[distance % 2]).chain(versions)
 }
 
+/// Offset ranges of a topic: partition, first offset and last offset.
+type Ranges = Vec<(u32, u64, u64)>;
+
+async fn set_group(target: &Target, group: &Group, known: &v1::Group) -> Result<Result<(), Refusal>, Error> {
+    let mut done = Ranges::new();
+    let mut redeliveries = Ranges::new();
+    for cursor in &group.cursors {
+        let cursor: v1::GroupCursor = message(cursor)?;
+        let Some(partition) = target.source.partitions.get(cursor.partition as usize) else { continue };
+        let restored = |cursor: &v1::GroupCursor| {
+            let ranges = match target.method {
+                Method::Exact => acked(cursor).collect(),
+                Method::Republish => handled(&partition.objects, cursor),
+            };
+            ranges.into_iter().map(|(first, last)| (cursor.partition, first, last)).collect::<Ranges>()
+        };
+        done.extend(restored(&cursor));
+        let pending = partition.redeliveries.get(&known.id).into_iter().flatten();
+        let retained = pending.filter(|offset| partition.holds(**offset));
+        let ranges = retained.map(|offset| v1::AckedRange { first: *offset, last: *offset }).collect();
+        redeliveries.extend(restored(&v1::GroupCursor {
+            partition: cursor.partition,
+            acked: ranges,
+            ..Default::default()
+        }));
+    }
+    let mut settings = known.settings.clone().unwrap_or_default();
+    if target.name != target.source.name {
+        // It belongs to the group of the original topic.
+        settings.dead_letter_topic = None;
+    }
+    Ok(place_group(target, &known.name, settings, &done, &redeliveries).await)
+}
+
+/// Creates a group, which stays paused until it has its position.
 async fn place_group(
     target: &Target,
     group: &str,
     settings: GroupSettings,
-    handled: &[(u32, u64, u64)],
+    done: &[(u32, u64, u64)],
+    redeliveries: &[(u32, u64, u64)],
 ) -> Result<(), Refusal> {
-    let (groups, topic) = (target.client.groups(), &target.name);
+    let groups = target.client.groups();
+    let topic = &target.name;
     let paused = GroupSettings { paused: Some(true), ..settings.clone() };
     match known(|| groups.create(topic, group, StartAt::Earliest, paused.clone())).await {
         Ok(_) => {}
-        // An earlier try has made it.
+        // An earlier attempt created it.
         Err(error) if error.code() == ErrorCode::FailedPrecondition => {}
         Err(error) => return Err(error),
     }
-    for ranges in handled.chunks(RANGES) {
+    for ranges in done.chunks(RANGES) {
         groups.skip(topic, group, ranges).await?;
+    }
+    for ranges in redeliveries.chunks(RANGES) {
+        groups.redeliver(topic, group, ranges).await?;
     }
     groups.configure(topic, group, settings).await.map(drop)
 }
 
-/// What works with a topic's events: handlers, and schedules that are not over. `now_ms`: since 1970.
-pub(super) async fn work(target: &Target, now_ms: i64) -> Vec<String> {
+/// Binds a topic's handlers, and returns the rejections.
+pub(super) async fn handlers(target: &Target) -> Result<Vec<String>, Error> {
     let name = target.full_name();
     let mut refused = Vec::new();
     for handler in target.source.groups.iter().filter_map(|group| group.handler.as_ref()) {
-        let Ok(handler) = read::<v1::Handler>(handler) else { continue };
+        let handler: v1::Handler = message(handler)?;
         let to = weft_batch::handler_name(&handler.service, &handler.method);
         let binding = Binding { structured: handler.structured, ..Binding::default() };
         let bound = target.client.handlers().bind(&target.name, &handler.group, &to, binding).await;
         refused.extend(refusal(format!("handler of group {} of topic {name}", handler.group), bound));
     }
-    for schedule in &target.source.schedules {
-        let Ok(schedule) = read::<v1::Schedule>(schedule) else { continue };
-        if matches!(schedule.when, Some(When::AtMs(at)) if at < now_ms) {
-            continue;
-        }
-        let (what, schedules) = (format!("schedule {}", schedule.name), target.client.schedules());
-        match known(|| schedules.create(schedule.clone())).await {
-            // An earlier try has made it.
-            Err(error) if error.code() == ErrorCode::FailedPrecondition => {}
-            created => refused.extend(refusal(what, created)),
-        }
-    }
-    refused
+    Ok(refused)
 }
 
 /// Roles, grants, the settings of services, and last of all quotas: they would hold up the rest.

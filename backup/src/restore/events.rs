@@ -1,4 +1,4 @@
-//! Brings the events of a topic back, each once however often that begins anew.
+//! Restores a topic by publishing its events again, so they get new offsets and log times. See `exact` for the usual way.
 //!
 //! Their producer has a name that says what is restored, so it has the same id each time, and the events of a partition are numbered from
 //! 0. Shards refuse numbers that they have.
@@ -9,23 +9,15 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
-use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, Producer, StartAt, TopicDescription};
 
-use super::known;
+use super::chunks::read_object;
 use super::plan::Target;
+use super::{Copied, known};
 use crate::definitions::answered;
 use crate::error::Error;
-use crate::message::read;
-use crate::object::{Object, batches};
-use crate::{AT_ONCE, Place, Progress, aside, place};
-
-/// What has become of a topic.
-pub(super) struct Copied {
-    pub(super) events: u64,
-    /// Those that were there.
-    pub(super) before: u64,
-}
+use crate::object::Object;
+use crate::{AT_ONCE, Place, Progress};
 
 /// The producer of all that this backup brings to a topic.
 pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, Error> {
@@ -42,7 +34,7 @@ pub(super) async fn copy(
     progress: &Progress,
     turns: &Arc<Semaphore>,
 ) -> Result<Copied, Error> {
-    let settings: v1::Topic = read(&target.source.settings).map_err(Error::Damaged)?;
+    let settings = &target.settings;
     let topics = target.client.topics();
     let create = || topics.create_sized(&target.name, settings.partitions, settings.event_bytes_max);
     match known(create).await {
@@ -84,7 +76,7 @@ pub(super) async fn copy(
     if !append {
         stand_alone(target, &counts, producer.id()).await?;
     }
-    Ok(Copied { events: counts.values().sum(), before: stored.values().sum() })
+    Ok(Copied { events: counts.values().sum(), before: stored.values().sum(), oldest_ms: None })
 }
 
 /// Whether the events of each partition are its first: somebody may have published in between, and groups would begin at the wrong
@@ -142,15 +134,7 @@ impl Copy {
 
     /// `number`: that of its first event.
     async fn object(&self, object: &Object, mut number: u64) -> Result<(), Error> {
-        let path = place::object(&self.folder, self.partition as usize, object);
-        let damaged = |why: String| {
-            let message = format!("{path}: {why}; `weft backup verify` lists all corrupt objects");
-            Error::Damaged(message)
-        };
-        let bytes = self.place.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
-        let object = object.clone();
-        let checked = aside(move || object.check(&bytes).and_then(|()| batches(bytes))).await;
-        for batch in checked.map_err(damaged)? {
+        for batch in read_object(&self.place, &self.folder, self.partition, object).await? {
             if number >= self.stored {
                 self.producer.copy(self.partition, number, &batch).await?;
             }
@@ -181,15 +165,7 @@ pub(super) async fn stored(
     let mut answers = futures::stream::iter(asked).buffer_unordered(AT_ONCE);
     let mut stored = BTreeMap::new();
     while let Some((partition, count)) = answers.next().await {
-        let foreign = || {
-            let message = format!(
-                "topic {} holds events that are not from this backup (partition {partition}): restore under another name \
-             with --as or --prefix, after them with --append, or skip the topic with --exclude",
-                target.full_name()
-            );
-            Error::Refused(message)
-        };
-        stored.insert(partition, count?.ok_or_else(foreign)?);
+        stored.insert(partition, count?.ok_or_else(|| target.foreign_events(partition))?);
     }
     Ok(stored)
 }

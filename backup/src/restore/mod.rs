@@ -1,8 +1,11 @@
 //! Restores a backup, or topics of it, into a cluster.
 
+mod chunks;
 mod definitions;
 mod events;
+mod exact;
 mod plan;
+mod schedules;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,8 +15,9 @@ use tokio::sync::Semaphore;
 use weft_sdk::{Client, Retry};
 
 use crate::error::Error;
+use crate::manifest::Partition;
 use crate::{AT_ONCE, Place, Progress};
-use plan::Plan;
+use plan::{Method, Plan, Target};
 
 /// Topics whose events are restored at a time: one with few partitions does not keep a cluster busy. The producer of each holds up to
 /// 32 MiB.
@@ -38,6 +42,8 @@ pub struct Restore {
     pub append: bool,
     /// The events are not read once before anything is changed: a damaged object ends the restore when it comes to it.
     pub no_verify: bool,
+    /// Topics get no retention policy, so events that have become too old since the backup are not deleted.
+    pub no_retention: bool,
 }
 
 impl Restore {
@@ -58,11 +64,12 @@ pub struct Restored {
     pub events: u64,
     /// Those of them that an earlier try had stored.
     pub before: u64,
-    /// Topics whose events have other offsets than they had: some were deleted, or compacted, before the backup. Groups are where they
-    /// were, by the new offsets.
+    /// Topics whose events were renumbered, because the offsets could not be kept. Their groups resume at the same events.
     pub moved: Vec<String>,
     /// Definitions that the cluster has refused, and why.
     pub refused: Vec<String>,
+    /// What differs from the backup, as sentences for the operator.
+    pub warnings: Vec<String>,
 }
 
 /// Restores. All is looked at first: what cannot be restored changes nothing. One that breaks off goes on where it was when it is
@@ -76,35 +83,92 @@ pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: P
     if !what.no_verify {
         plan.verify(place, &progress).await?;
     }
-    let mut restored = Restored { backup: plan.backup.clone(), topics: plan.targets.len(), ..Restored::default() };
+    let mut restored = Restored {
+        backup: plan.backup.clone(),
+        topics: plan.targets.len(),
+        warnings: plan.warnings.clone(),
+        ..Restored::default()
+    };
+    exact::create_topics(client, &plan.targets).await?;
+
     let turns = Arc::new(Semaphore::new(AT_ONCE));
-    let copies = plan.targets.iter().map(|it| events::copy(it, place, &plan.backup, what.append, &progress, &turns));
+    let copies = plan.targets.iter().map(|target| {
+        let backup = &plan.backup;
+        let progress = &progress;
+        let turns = &turns;
+        async move {
+            let copied = match target.method {
+                Method::Exact => exact::copy(target, place, progress, turns).await,
+                Method::Republish => events::copy(target, place, backup, what.append, progress, turns).await,
+            };
+            copied.map(|copied| (target, copied))
+        }
+    });
     let mut copies = futures::stream::iter(copies).buffer_unordered(TOPICS_AT_ONCE);
-    while let Some(copied) = copies.try_next().await? {
+    while let Some((target, copied)) = copies.try_next().await? {
         restored.events += copied.events;
         restored.before += copied.before;
+        restored.warnings.extend(expiry_warning(target, copied.oldest_ms));
     }
+
     for target in plan.targets.iter().filter(|_| !what.append) {
-        let moved = |partition: &crate::manifest::Partition| {
-            let mut at = 0;
-            let follows = |object: &crate::object::Object| std::mem::replace(&mut at, object.end) == object.first;
-            !partition.objects.iter().all(follows) || partition.objects.is_empty() && partition.end > 0
-        };
-        if target.source.partitions.iter().any(moved) {
+        if target.method == Method::Republish && target.source.partitions.iter().any(has_gaps) {
             restored.moved.push(target.full_name());
         }
-        restored.refused.extend(definitions::topic(target, what.is_beside()).await?);
+        restored.refused.extend(definitions::topic(target).await?);
     }
-    // When all topics are there: the events of one may go to another.
+    // Everything that publishes comes after all events, because it can publish to another topic.
+    for target in &plan.targets {
+        match target.method {
+            Method::Exact => exact::copy_delayed(target, place, &progress).await?,
+            Method::Republish if target.source.delayed_objects().next().is_some() => {
+                restored.warnings.push(format!("the delayed events of topic {} were not restored", target.full_name()));
+            }
+            Method::Republish => {}
+        }
+    }
     if !what.append && !what.is_beside() {
         for target in &plan.targets {
-            restored.refused.extend(definitions::work(target, now_ms()).await);
+            schedules::restore(target, now_ms(), &mut restored).await?;
+        }
+        for target in &plan.targets {
+            restored.refused.extend(definitions::handlers(target).await?);
         }
     }
     if let Some(cluster) = &plan.cluster {
         restored.refused.extend(definitions::cluster(client, cluster).await?);
     }
     Ok(restored)
+}
+
+/// The result of restoring a topic's events.
+#[derive(Default)]
+struct Copied {
+    events: u64,
+    /// Those that an earlier attempt had stored.
+    before: u64,
+    /// The earliest log time among the events that kept theirs, as Unix time in milliseconds.
+    oldest_ms: Option<i64>,
+}
+
+/// Whether retention or compaction had removed events from a partition.
+fn has_gaps(partition: &Partition) -> bool {
+    let mut next = 0;
+    let dense = partition.objects.iter().all(|object| std::mem::replace(&mut next, object.end) == object.first);
+    !dense || partition.objects.is_empty() && partition.end > 0
+}
+
+/// Warns if retention is about to delete events that were just restored.
+fn expiry_warning(target: &Target, oldest_ms: Option<i64>) -> Option<String> {
+    let limit_ms = target.settings.retention?.age_ms();
+    let age_ms = u64::try_from(now_ms().saturating_sub(oldest_ms?)).ok()?;
+    (limit_ms > 0 && age_ms >= limit_ms).then(|| {
+        format!(
+            "topic {} has events older than its retention age, and they will be deleted; to keep them, delete the topic \
+             and restore it with --no-retention",
+            target.full_name()
+        )
+    })
 }
 
 fn now_ms() -> i64 {

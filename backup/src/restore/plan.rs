@@ -5,13 +5,17 @@ use std::collections::BTreeMap;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
-use super::{Restore, events};
+use super::{Restore, events, exact};
 use crate::definitions::answered;
 use crate::error::Error;
 use crate::manifest::{Cluster, Manifest, Topic};
 use crate::message::read;
+use crate::object::sha256;
 use crate::verify::Objects;
-use crate::{Damage, Place, Progress, list, place};
+use crate::{BACKUPS_LEVEL, Damage, Place, Progress, list, place};
+
+/// What republishing means for a topic.
+const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
 
 /// What goes where.
 pub(super) struct Plan {
@@ -19,6 +23,7 @@ pub(super) struct Plan {
     pub(super) targets: Vec<Target>,
     /// What belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// A topic of a backup, and the one that it becomes.
@@ -29,12 +34,35 @@ pub(super) struct Target {
     pub(super) source: Topic,
     /// Where its events are in the place.
     pub(super) folder: String,
+    /// The settings that it gets.
+    pub(super) settings: v1::Topic,
+    /// Identifies the backup of this topic to its partitions.
+    pub(super) source_id: u64,
+    pub(super) method: Method,
+}
+
+/// How a topic's events are restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    /// With their original offsets and log times.
+    Exact,
+    /// By publishing them again.
+    Republish,
 }
 
 impl Target {
     /// As people write it.
     pub(super) fn full_name(&self) -> String {
         format!("{}/{}", self.client.namespace(), self.name)
+    }
+
+    /// The error for a partition that holds events from another source.
+    pub(super) fn foreign_events(&self, partition: u32) -> Error {
+        Error::Refused(format!(
+            "topic {} holds events that are not from this backup (partition {partition}): restore under another name \
+             with --as or --prefix, after them with --append, or skip the topic with --exclude",
+            self.full_name()
+        ))
     }
 }
 
@@ -49,24 +77,40 @@ impl Plan {
         let cluster = cluster.filter(|_| what.topics.is_empty() && !what.append && !what.is_beside());
         let topics = without(topics, client.namespace(), &what.exclude, &backup)?;
         let topics = placed(wanted(topics, client.namespace(), &what.topics, &backup)?, what)?;
-        let target = |((namespace, name), source): ((String, String), Topic)| {
-            let folder = place::topic(&head.cluster, source.id);
-            Target { client: client.in_namespace(&namespace), name, source, folder }
+        // Only administrators of the cluster may list quotas. Others learn of them when a topic is rejected.
+        let quotas = match client.access().quotas().await {
+            Err(error) if error.code() == ErrorCode::PermissionDenied => None,
+            quotas => Some(quotas?),
         };
-        let targets: Vec<Target> = topics.into_iter().map(target).collect();
-        let mut new = BTreeMap::<&str, usize>::new();
-        for target in &targets {
-            is_there(target, place, &backup).await?;
+        let mut warnings = Vec::new();
+        let method = choose_method(client, what, quotas.is_some(), &mut warnings).await?;
+
+        let mut targets = Vec::new();
+        let mut new = BTreeMap::<String, usize>::new();
+        for ((namespace, name), source) in topics {
+            let folder = place::topic(&head.cluster, source.id);
+            let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
+            settings.retention = settings.retention.filter(|_| !what.no_retention);
+            let source_id = source_id(&head.id, &folder);
+            let client = client.in_namespace(&namespace);
+            let mut target = Target { client, name, source, folder, settings, source_id, method };
+            is_there(&target, place, &backup).await?;
             match answered(&target.client, &target.name).await {
-                Ok(described) => fits(target, &described, &backup, what.append).await?,
+                Ok(described) => target.method = fits(&target, &described, &backup, what.append).await?,
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => {
-                    *new.entry(target.client.namespace()).or_default() += 1
+                    *new.entry(namespace).or_default() += 1
                 }
                 Err(error) => return Err(error),
             }
+            if target.method != method {
+                let name = target.full_name();
+                warnings
+                    .push(format!("topic {name} {NOT_KEPT}, because an earlier attempt began to restore it that way"));
+            }
+            targets.push(target);
         }
-        within_quotas(client, &new).await?;
-        Ok(Plan { backup, targets, cluster })
+        within_quotas(client, quotas.unwrap_or_default(), &new).await?;
+        Ok(Plan { backup, targets, cluster, warnings })
     }
 
     /// Reads all events that are to be restored.
@@ -113,12 +157,35 @@ fn named(
     Ok(topics.into_iter().partition(|topic| names.iter().any(|name| is_it(topic, name))))
 }
 
-/// Whether namespaces may have so many topics more. Whoever may not see quotas learns of them when a topic is refused.
-async fn within_quotas(client: &Client, new: &BTreeMap<&str, usize>) -> Result<(), Error> {
-    let quotas = match client.access().quotas().await {
-        Err(error) if error.code() == ErrorCode::PermissionDenied => return Ok(()),
-        quotas => quotas?,
+/// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
+async fn choose_method(
+    client: &Client,
+    what: &Restore,
+    is_admin: bool,
+    warnings: &mut Vec<String>,
+) -> Result<Method, Error> {
+    if what.append {
+        return Ok(Method::Republish);
+    }
+    let level = client.cluster().status().await?.feature_level;
+    let needed = if level < BACKUPS_LEVEL {
+        format!("feature level {BACKUPS_LEVEL}, and the cluster runs at {level} (see `weft cluster upgrade finalize`)")
+    } else if !is_admin {
+        "the admin role".to_owned()
+    } else {
+        return Ok(Method::Exact);
     };
+    warnings.push(format!("each topic {NOT_KEPT}: keeping them requires {needed}"));
+    Ok(Method::Republish)
+}
+
+fn source_id(backup: &str, folder: &str) -> u64 {
+    let hash = sha256(format!("{backup}/{folder}").as_bytes());
+    u64::from_str_radix(&hash[..16], 16).expect("a SHA-256 has 64 hexadecimal digits")
+}
+
+/// Checks that the namespaces' quotas allow this many new topics.
+async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<String, usize>) -> Result<(), Error> {
     for quota in quotas {
         let (namespace, max) = (&*quota.namespace, quota.topics_max as usize);
         let Some(new) = new.get(namespace).filter(|_| max > 0) else { continue };
@@ -172,8 +239,8 @@ async fn is_there(target: &Target, place: &Place, backup: &str) -> Result<(), Er
     Err(Error::Damaged(message))
 }
 
-/// Whether a topic that is there can take the events.
-async fn fits(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<(), Error> {
+/// Checks that an existing topic can take the events, and returns the method that continues an earlier attempt.
+async fn fits(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<Method, Error> {
     let (name, partitions) = (target.full_name(), target.source.partitions.len());
     if described.partitions.len() != partitions {
         let message = format!(
@@ -183,7 +250,7 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
         );
         return Err(Error::Refused(message));
     }
-    let topic: v1::Topic = read(&target.source.settings).map_err(Error::Damaged)?;
+    let topic = &target.settings;
     let max = described.topic.as_ref().map_or(0, |topic| topic.event_bytes_max);
     if max < topic.event_bytes_max {
         let message = format!(
@@ -194,29 +261,22 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
         return Err(Error::Refused(message));
     }
     if append || described.partitions.iter().all(|place| place.end_offset == Some(0)) {
-        return Ok(());
+        return Ok(target.method);
+    }
+    if target.method == Method::Exact && exact::can_resume(target, described).await? {
+        return Ok(Method::Exact);
     }
     let producer = events::producer(target, backup).await?;
-    events::stored(target, described, producer.id(), append).await.map(drop)
+    events::stored(target, described, producer.id(), append).await?;
+    Ok(Method::Republish)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
     fn topic(namespace: &str, name: &str) -> Topic {
-        Topic {
-            id: 1,
-            namespace: namespace.into(),
-            name: name.into(),
-            settings: Value::Null,
-            schemas: Vec::new(),
-            groups: Vec::new(),
-            schedules: Vec::new(),
-            partitions: Vec::new(),
-        }
+        Topic { id: 1, namespace: namespace.into(), name: name.into(), ..Topic::default() }
     }
 
     #[test]

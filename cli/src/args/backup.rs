@@ -5,7 +5,8 @@ use clap::Subcommand;
 /// Explains backup locations in the help of each command.
 const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX. S3 is configured with the environment \
  variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
- AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service.";
+ AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service. AWS_TIMEOUT (such as 90s) limits each request, and \
+ HTTPS_PROXY, HTTP_PROXY and NO_PROXY select a proxy.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
@@ -78,11 +79,15 @@ Examples:
         /// Restore the topics into this namespace, without their handlers and schedules.
         #[arg(long, value_name = "NAMESPACE")]
         into: Option<String>,
-        /// Append the events to existing topics. Their settings and consumer groups are not changed.
+        /// Append the events to existing topics, with new offsets and times. Their settings and consumer groups are not changed.
         #[arg(long)]
         append: bool,
         /// Skip verifying the backup before restoring. A corrupt file then stops the restore partway.
         #[arg(long)]
         no_verify: bool,
+        /// Do not restore retention policies. Events keep their original times, so a policy would delete those that have
+        /// become too old since the backup.
+        #[arg(long, conflicts_with = "append")]
+        no_retention: bool,
     },
 }

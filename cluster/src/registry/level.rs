@@ -16,6 +16,9 @@ pub const IDS: u32 = 2;
 /// The level from which on the records of a batch may be compressed. Older nodes cannot read such a batch.
 pub const COMPRESSION: u32 = 2;
 
+/// The level from which a restore keeps offsets, log times and topic IDs, and a backup includes delayed events.
+pub const BACKUPS: u32 = 3;
+
 /// A command as it is proposed: with the level that knows it.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
@@ -27,6 +30,7 @@ pub fn command(mut command: Command) -> RegistryCommand {
 /// The level that knows a command.
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
+        Command::CreateTopic(create) if !create.former_ids.is_empty() => BACKUPS,
         // Whoever does not know the window, or when events go, would make the topic without it.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,

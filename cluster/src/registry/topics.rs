@@ -17,6 +17,11 @@ use crate::hashing;
 use crate::ids::{GroupId, PartitionId, TopicId};
 use crate::retention;
 
+/// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
+const RESTORED_ID_MAX: u32 = u32::MAX / 2;
+/// The number of former IDs that a topic keeps.
+const FORMER_IDS_MAX: usize = 16;
+
 impl State {
     /// The topics that have changed since `older`, in themselves, their groups or their schedules, and those that are gone. Costs only
     /// what it returns while the two share most of their trees.
@@ -32,6 +37,12 @@ impl State {
         let mut topics = (older.next_topic_id..self.next_topic_id).map(TopicId);
         let mut groups = (older.next_group_id..self.next_group_id).map(GroupId);
         topics.any(|id| self.topic_gone(id)) || groups.any(|id| self.group_gone(id))
+    }
+
+    /// Returns the topic with this ID, if any, and then the topics that had it before they were restored. Scans all topics.
+    pub fn topics_known_as(&self, id: TopicId) -> impl Iterator<Item = &TopicRecord> {
+        let restored = self.topics_all().filter(move |topic| topic.former_ids.contains(&id.0));
+        self.topic_by_id(id).into_iter().chain(restored)
     }
 
     pub(super) fn create_topic(&mut self, command: &CreateTopic) -> Answer {
@@ -56,7 +67,9 @@ impl State {
         if self.partitions_total + u64::from(command.partitions) > PARTITIONS_TOTAL_MAX {
             return Err(full("partitions", PARTITIONS_TOTAL_MAX));
         }
-        let id = self.next_topic_id;
+        // File IDs start with the topic's ID, so a restored topic takes its former one if that was never assigned here.
+        let unused = command.former_ids.first().filter(|id| (self.next_topic_id..=RESTORED_ID_MAX).contains(id));
+        let id = unused.copied().unwrap_or(self.next_topic_id);
         self.next_topic_id = id.checked_add(1).ok_or_else(|| full("topic ids", u32::MAX))?;
         let record = TopicRecord {
             id,
@@ -68,6 +81,7 @@ impl State {
             created_ms: self.log_time.0,
             dedup_window_ms: command.dedup_window_ms,
             retention: retention::changed(None, command.retention),
+            former_ids: command.former_ids.iter().copied().filter(|it| *it != id).take(FORMER_IDS_MAX).collect(),
         };
         self.put_topic(record.clone());
         Ok(Outcome::Topic(record))

@@ -52,7 +52,7 @@ impl State {
     ///
     /// # Errors
     /// `UNKNOWN_PARTITION` or `TOO_LARGE`.
-    fn admit(&self, id: PartitionId, batch: &Batch) -> Result<(), Refusal> {
+    pub(super) fn admit(&self, id: PartitionId, batch: &Batch) -> Result<(), Refusal> {
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
         let (bytes, max) = (batch.record_bytes_max(), partition.event_bytes_max());
         if !batch.fits(max) {
@@ -163,12 +163,12 @@ impl State {
         Ok(if named.is_empty() { all() } else { named.to_vec() })
     }
 
-    fn partition_mut(&mut self, id: PartitionId) -> &mut super::Partition {
+    pub(super) fn partition_mut(&mut self, id: PartitionId) -> &mut super::Partition {
         self.partitions.get_mut(&id).expect("looked up before")
     }
 }
 
-fn stored(at: LogPosition, id: PartitionId, base_offset: Offset, log_time: Millis, batch: &Batch) -> Stored {
+pub(super) fn stored(at: LogPosition, id: PartitionId, base_offset: Offset, log_time: Millis, batch: &Batch) -> Stored {
     let header = batch.stamp(stamp(id, at, base_offset, log_time));
     let (count, epoch, body) = (batch.count(), Epoch(at.term), batch.body());
     Stored { partition: id, base_offset, count, epoch, begins_segment: false, header, body }

@@ -5,6 +5,7 @@
 //! to its own partition; the same entry ends the ticket. A bucket is dropped when nothing in it waits any more.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use weft_batch::Batch;
 use weft_proto::internal::v1::{DelayedBucket, DelayedState, EndedTicket, Fire};
@@ -102,11 +103,19 @@ impl Delayed {
 
     /// Events that wait, those first that are due first. Two of one time are in the order in which they were published.
     pub fn by_due(&self) -> impl Iterator<Item = Due> {
-        self.by_due.iter().map(|&(at, ticket)| {
-            let partition = self.waiting[&ticket].partition;
-            let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("what waits is in a bucket");
-            Due { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
-        })
+        self.by_due.iter().map(|&(at, ticket)| self.due(at, ticket))
+    }
+
+    /// Returns a partition's waiting events whose tickets are in `tickets`, in ticket order.
+    pub fn waiting_in(&self, partition: PartitionId, tickets: Range<u64>) -> impl Iterator<Item = Due> {
+        let waiting = self.waiting.range(tickets).filter(move |(_, waiting)| waiting.partition == partition);
+        waiting.map(|(ticket, waiting)| self.due(waiting.due, *ticket))
+    }
+
+    fn due(&self, at: Millis, ticket: u64) -> Due {
+        let partition = self.waiting[&ticket].partition;
+        let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("what waits is in a bucket");
+        Due { at, ticket, partition, bucket: PartitionId { topic: BUCKETS, index: bucket.index } }
     }
 
     /// What has become of a ticket of a partition; `None` if there was none, or it ended long ago.

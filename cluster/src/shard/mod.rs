@@ -12,6 +12,7 @@ mod outcome;
 pub mod parked;
 mod partition;
 mod producers;
+mod restore;
 mod schedules;
 mod seen;
 mod snapshot;
@@ -35,6 +36,7 @@ pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, Stored, Trimmed};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Failed, Group, Partition};
 pub use producers::{PRODUCER_BATCHES_KEPT, PRODUCERS_PER_PARTITION_MAX};
+pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
 pub use seen::SEEN_IDS_MAX;
 pub use snapshot::StateError;
@@ -74,6 +76,7 @@ impl State {
     /// damaged here. Nothing is changed; the replica must stop, for its log differs from the others'.
     pub fn apply(&mut self, at: LogPosition, entry: ShardEntry, out: &mut Outcome) -> Result<(), ApplyError> {
         let batches = append::check_all(entry.appends)?;
+        let restores = restore::check_all(entry.restores)?;
         let timed = entry.timed.map(timed::check).transpose()?;
         self.advance(at);
         self.log_time = self.log_time.max(Millis(entry.log_time_ms));
@@ -82,6 +85,9 @@ impl State {
         }
         for put in &entry.put_groups {
             self.put_group(put);
+        }
+        for restore in &restores {
+            out.restores.push(self.restore(at, restore));
         }
         for append in batches {
             out.appends.push(self.append(at, &append));

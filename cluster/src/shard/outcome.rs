@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use weft_proto::v1::ErrorCode;
 
+use super::RestoreOutcome;
 use crate::ids::{Epoch, Offset, PartitionId};
 
 /// What an entry did.
@@ -12,6 +13,8 @@ pub struct Outcome {
     pub appends: Vec<AppendResult>,
     /// For each ack of the entry, in its order.
     pub acks: Vec<Result<(), Refusal>>,
+    /// For each restore of the entry, in its order.
+    pub restores: Vec<Result<RestoreOutcome, Refusal>>,
     /// What was due: delayed events and ticks.
     pub timed: Vec<Stored>,
     /// Partitions that are new.

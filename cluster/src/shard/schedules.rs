@@ -47,6 +47,17 @@ impl Schedules {
         }
     }
 
+    /// Continues a schedule after the ticks in a backup, unless it is already further.
+    pub(super) fn restore(&mut self, partition: PartitionId, saved: &ScheduleProgress, now: Millis) {
+        self.put(&PutSchedule { schedule: saved.schedule, topic: partition.topic.0, partition: partition.index });
+        let known = self.all.get_mut(&ScheduleId(saved.schedule));
+        if let Some(progress) = known.filter(|progress| progress.ticks < saved.ticks) {
+            // Half of the numbers stay available for new ticks.
+            progress.ticks = saved.ticks.min(u64::MAX / 2);
+            progress.last = Millis(saved.last_ms).min(now).max(progress.last);
+        }
+    }
+
     /// Where a tick's event goes, if the tick is the next one.
     pub(super) fn accepts(&self, tick: &Tick) -> Option<PartitionId> {
         let progress = self.all.get(&ScheduleId(tick.schedule))?;

@@ -103,6 +103,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition) -> PartitionState 
         rewritten_below: partition.compaction.rewritten.0,
         producers: producers.collect(),
         cursors: cursors.collect(),
+        restore: partition.restore.as_deref().copied(),
     }
 }
 
@@ -153,6 +154,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
         },
         producers,
         groups,
+        restore: state.restore.map(Box::new),
     })
 }
 

@@ -17,6 +17,7 @@ use super::*;
 use crate::ids::Offset;
 
 mod producers;
+mod restore;
 mod retries;
 mod timed;
 mod trim;

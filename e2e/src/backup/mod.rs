@@ -3,6 +3,8 @@
 
 mod burnt;
 mod moto;
+pub(crate) mod round_trip;
+pub(crate) mod s3;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -242,6 +244,8 @@ impl Running {
         let mut command = command()?;
         command.args(["--json", "--server", &nodes.join(",")]).args(arguments);
         if let Some(store) = store {
+            // The store is on this machine, whatever proxy the environment names.
+            command.env("NO_PROXY", "127.0.0.1");
             command.env("AWS_ENDPOINT_URL", &store.url).env("AWS_REGION", "eu-central-1");
             command.env("AWS_ACCESS_KEY_ID", &store.key).env("AWS_SECRET_ACCESS_KEY", &store.secret);
         }

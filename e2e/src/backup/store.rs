@@ -1,5 +1,4 @@
-//! As much of S3 as a backup speaks: objects by their keys, listed by how these begin. It can refuse to take more, which a real
-//! one cannot be made to do.
+//! A mock of the S3 operations that backups use. Unlike a real store, it can be made to reject uploads and to stall.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -7,9 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use futures::StreamExt;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -33,12 +34,23 @@ struct Held {
     objects: BTreeMap<String, Bytes>,
     /// How many more it takes.
     room: usize,
+    stall: Stall,
 }
+
+/// The responses whose bodies stop halfway, while the connection stays open.
+#[derive(Clone, Copy)]
+pub(super) enum Stall {
+    /// The next downloads, up to this number.
+    Objects(usize),
+    Listings,
+}
+
+type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 impl Store {
     pub(super) async fn start() -> Result<Store> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("listen as an S3 store")?;
-        let held = Arc::new(Mutex::new(Held { objects: BTreeMap::new(), room: usize::MAX }));
+        let held = Arc::new(Mutex::new(Held { objects: BTreeMap::new(), room: usize::MAX, stall: Stall::Objects(0) }));
         let url = format!("http://{}", listener.local_addr()?);
         let store = Store { endpoint: Endpoint { url, key: "key".into(), secret: "secret".into() }, held };
         let serving = store.clone();
@@ -60,25 +72,49 @@ impl Store {
         self.held().room = room;
     }
 
+    pub(super) fn stall(&self, stall: Stall) {
+        self.held().stall = stall;
+    }
+
+    /// Returns the number of objects whose bucket and key start with `prefix`.
+    pub(super) fn count(&self, prefix: &str) -> usize {
+        self.held().objects.keys().filter(|key| key.starts_with(prefix)).count()
+    }
+
+    /// Moves the objects under one prefix to another.
+    pub(super) fn rename(&self, from: &str, to: &str) {
+        let mut held = self.held();
+        let objects = std::mem::take(&mut held.objects).into_iter();
+        held.objects = objects.map(|(key, object)| (key.replacen(from, to, 1), object)).collect();
+    }
+
     fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().expect("nothing panics while it holds the objects")
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let key = head.uri.path().trim_start_matches('/').to_owned();
-        let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
-            return said(StatusCode::BAD_REQUEST, "IncompleteBody");
-        };
-        match (head.method, head.uri.query()) {
-            (Method::PUT, _) => self.put(key, body),
-            (Method::GET, Some(query)) if query.contains("list-type=2") => self.list(&key, query),
-            (Method::GET, _) => self.get(&key, head.headers.get("range").and_then(|range| range.to_str().ok())),
+        let key = decoded(head.uri.path().trim_start_matches('/'));
+        let listing = head.uri.query().filter(|query| query.contains("list-type=2"));
+        let response = match (&head.method, listing, body.collect().await) {
+            (_, _, Err(_)) => said(StatusCode::BAD_REQUEST, "IncompleteBody"),
+            (&Method::PUT, _, Ok(body)) => self.put(key, body.to_bytes()),
+            (&Method::GET, Some(query), _) => self.list(&key, query),
+            (&Method::GET, None, _) => self.get(&key, head.headers.get("range").and_then(|range| range.to_str().ok())),
             _ => said(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
-        }
+        };
+        let stalls = match &mut self.held().stall {
+            Stall::Listings => listing.is_some(),
+            Stall::Objects(left) if *left > 0 && head.method == Method::GET && listing.is_none() => {
+                *left -= 1;
+                true
+            }
+            Stall::Objects(_) => false,
+        };
+        response.map(|body| if stalls { stalled(&body) } else { Full::new(body).boxed_unsync() })
     }
 
-    fn put(&self, key: String, body: Bytes) -> Response<Full<Bytes>> {
+    fn put(&self, key: String, body: Bytes) -> Response<Bytes> {
         let mut held = self.held();
         if held.room == 0 {
             return said(StatusCode::FORBIDDEN, "QuotaExceeded");
@@ -89,7 +125,7 @@ impl Store {
     }
 
     /// `range`: as `bytes=0-4095`.
-    fn get(&self, key: &str, range: Option<&str>) -> Response<Full<Bytes>> {
+    fn get(&self, key: &str, range: Option<&str>) -> Response<Bytes> {
         let Some(object) = self.held().objects.get(key).cloned() else {
             return said(StatusCode::NOT_FOUND, "NoSuchKey");
         };
@@ -104,10 +140,10 @@ impl Store {
         answer(StatusCode::PARTIAL_CONTENT, &[("content-range", &part)], object.slice(first..end))
     }
 
-    fn list(&self, bucket: &str, query: &str) -> Response<Full<Bytes>> {
+    fn list(&self, bucket: &str, query: &str) -> Response<Bytes> {
         let prefix = query.split('&').find_map(|part| part.strip_prefix("prefix=")).unwrap_or_default();
         let bucket = format!("{}/", bucket.trim_end_matches('/'));
-        let prefix = format!("{bucket}{}", prefix.replace("%2F", "/"));
+        let prefix = format!("{bucket}{}", decoded(&prefix.replace('+', " ")));
         let held = self.held();
         let found = held.objects.iter().filter(|(key, _)| key.starts_with(&prefix));
         let entries = found.map(|(key, object)| {
@@ -121,14 +157,31 @@ impl Store {
     }
 }
 
-fn said(status: StatusCode, code: &str) -> Response<Full<Bytes>> {
+fn said(status: StatusCode, code: &str) -> Response<Bytes> {
     answer(status, &[], format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>").into())
 }
 
-fn answer(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Full<Bytes>> {
+fn answer(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> Response<Bytes> {
     let mut response = Response::builder().status(status).header("etag", "\"1\"").header("last-modified", MODIFIED);
     for (name, value) in headers {
         response = response.header(*name, *value);
     }
-    response.body(Full::new(body)).expect("the headers are good")
+    response.header("content-length", body.len()).body(body).expect("the headers are good")
+}
+
+/// A body that sends the first half of `content`, and never ends.
+fn stalled(content: &Bytes) -> Body {
+    let half = Ok(Frame::data(content.slice(..content.len() / 2)));
+    StreamBody::new(futures::stream::iter([half]).chain(futures::stream::pending())).boxed_unsync()
+}
+
+/// Decodes the percent-encoding of a URL.
+fn decoded(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
+        bytes.extend(u8::from_str_radix(digits, 16));
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -25,7 +25,7 @@ use super::message_limits::Messages;
 use super::split::{SUBSCRIBE_PATH, SplitMessages};
 
 /// The services that this port serves itself.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 12] = [
     "weft.v1.Events",
     "weft.v1.Topics",
     "weft.v1.Cluster",
@@ -34,6 +34,7 @@ const SERVICES: [&str; 11] = [
     "weft.v1.Services",
     "weft.v1.Handlers",
     "weft.v1.Access",
+    "weft.v1.Backups",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",

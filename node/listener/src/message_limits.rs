@@ -6,7 +6,7 @@
 use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
-use weft_batch::HEADERS_MAX;
+use weft_batch::{HEADERS_MAX, RESTORE_BATCHES_MAX};
 use weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX;
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
@@ -17,6 +17,8 @@ pub(super) const HEAD_BYTES: usize = 5;
 const SMALL_BYTES: usize = 64 << 10;
 /// Whose messages hold events, and may be as large as `api.message_bytes_max`.
 const EVENTS: &str = "/weft.v1.Events/";
+/// The one other method whose messages hold events.
+const RESTORE_PATH: &str = "/weft.v1.Backups/RestorePartition";
 
 /// How often a repeated field may be in one message, named by the numbers of the fields that lead to it.
 struct Rule {
@@ -42,6 +44,10 @@ const PUBLISH_STREAM: &[Rule] = &[
 ];
 const REQUEST: &[Rule] = &[rule(&[3, 9], "headers_max", HEADERS_MAX)];
 const REPLY: &[Rule] = &[rule(&[2, 9], "headers_max", HEADERS_MAX)];
+const RESTORE: &[Rule] = &[
+    rule(&[4, 3], "restore_batches_max", RESTORE_BATCHES_MAX),
+    rule(&[4, 4], "restore_batches_max", RESTORE_BATCHES_MAX),
+];
 const SUBSCRIBE: &[Rule] = &[
     rule(&[3, 2], "ack_ranges_max", ACK_RANGES_MAX),
     rule(&[4, 1], "ack_ranges_max", ACK_RANGES_MAX),
@@ -71,9 +77,10 @@ impl Messages {
             Some("Subscribe") => SUBSCRIBE,
             Some("Request") => REQUEST,
             Some("Reply") => REPLY,
+            None if path == RESTORE_PATH => RESTORE,
             _ => &[],
         };
-        let (limit, bytes_max) = match path.starts_with(EVENTS) {
+        let (limit, bytes_max) = match path.starts_with(EVENTS) || path == RESTORE_PATH {
             true => ("api.message_bytes_max", message_bytes_max),
             false => ("request_bytes_max", REQUEST_BYTES_MAX),
         };

@@ -26,6 +26,7 @@ mod timer;
 mod topic_metrics;
 
 mod backlog;
+mod backup;
 mod dispatch;
 mod feed;
 pub mod fetch;

@@ -55,6 +55,10 @@ impl Machine {
 
     /// Keeps what an entry did. The replica's lock is held, so that no checkpoint sees half of it.
     fn store(&mut self, outcome: &Outcome) -> io::Result<()> {
+        for restored in outcome.restores.iter().flatten() {
+            super::backup::store(&self.replica.segments, restored)?;
+            self.ends.insert(restored.partition, restored.end);
+        }
         for append in &outcome.appends {
             // Nobody reads a bucket live.
             if let AppendResult::Delayed { stored, .. } = append {
@@ -137,8 +141,9 @@ impl StateMachine for Machine {
         let unreadable = |reason: String| invalid(format!("cannot apply shard entry {at}: {reason}"));
         let entry = ShardEntry::decode(command).map_err(|error| unreadable(error.to_string()))?;
         let parks = entry.acks.iter().any(|ack| !ack.parked.is_empty());
-        let timed = entry.timed.is_some();
-        let trims = !entry.trims.is_empty();
+        let timed = entry.timed.is_some() || !entry.restores.is_empty();
+        // A restore can move the start of a partition, too.
+        let trims = !entry.trims.is_empty() || !entry.restores.is_empty();
         let settles = trims || !entry.acks.is_empty() || !entry.drop_groups.is_empty() || !entry.drop_topics.is_empty();
         let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
         let mut outcome = Outcome::default();

@@ -19,11 +19,11 @@ use weft_cluster::shard::{AppendResult, Outcome, Refusal};
 use weft_cluster::view::ClusterView;
 use weft_host::{BoxFuture, Stage};
 use weft_proto::internal::v1::{Append as AppendCommand, ShardEntry};
-use weft_proto::v1::{Ack as AckLevel, Error, Receipt};
+use weft_proto::v1::{Ack as AckLevel, Error, Receipt, RestoreProgress};
 use weft_raft::{Command, Committed, Leadership, ProposeError, RaftReplica};
 
 use super::bytes_of;
-use super::queue::{Ack, Append, OutboxProgress, Timed, Trim, Work};
+use super::queue::{Ack, Append, OutboxProgress, Restore, Timed, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::state_gauges::Held;
@@ -205,6 +205,7 @@ impl Owner {
                 }
                 Work::Timed(timed) => timed.add_to(&mut entry),
                 Work::Trim(trim) => entry.trims.extend(&trim.trims),
+                Work::Restore(restore) => entry.restores.push(restore.command.clone()),
             }
         }
         let (registry, topics) = (view.registry.clone(), self.topics.clone());
@@ -305,6 +306,7 @@ impl Round {
         };
         let witnesses = Witnesses::new(view, &committed.fsynced);
         let (mut appends, mut acks) = (outcome.appends.into_iter(), outcome.acks.into_iter());
+        let mut restores = outcome.restores.into_iter();
         let metrics = &replica.shared.metrics;
         outcome.trimmed.iter().for_each(|trimmed| metrics.trimmed(trimmed));
         for work in self.works {
@@ -327,6 +329,10 @@ impl Round {
                 Work::Outbox(outbox) => outbox.answer(Ok(())),
                 Work::Timed(timed) => timed.answer(Ok(())),
                 Work::Trim(trim) => trim.answer(Ok(())),
+                Work::Restore(restore) => {
+                    let result = restores.next().expect("an outcome for each restore");
+                    restore.answer(result.map(|restored| restored.progress).map_err(refused));
+                }
             }
         }
         assert!(appends.next().is_none(), "an entry holds no append that its round did not ask for");
@@ -400,6 +406,7 @@ impl Work {
             Work::Outbox(outbox) => outbox.answer(Err(error.clone())),
             Work::Timed(timed) => timed.answer(Err(error.clone())),
             Work::Trim(trim) => trim.answer(Err(error.clone())),
+            Work::Restore(restore) => restore.answer(Err(error.clone())),
         }
     }
 }
@@ -438,6 +445,13 @@ impl Timed {
 
 impl Trim {
     fn answer(self, result: Result<(), Error>) {
+        drop(self.permit);
+        let _ = self.reply.send(result);
+    }
+}
+
+impl Restore {
+    fn answer(self, result: Result<RestoreProgress, Error>) {
         drop(self.permit);
         let _ = self.reply.send(result);
     }

@@ -10,8 +10,10 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_cluster::ids::PartitionId;
-use weft_proto::internal::v1::{AckCommand, Awaited, OutboxRoute, OutboxSent, TimedCommands, TrimPartition};
-use weft_proto::v1::{Error, Receipt};
+use weft_proto::internal::v1::{
+    AckCommand, Awaited, OutboxRoute, OutboxSent, RestoreCommand, TimedCommands, TrimPartition,
+};
+use weft_proto::v1::{Error, Receipt, RestoreProgress};
 
 /// What an ack command counts against the limits, in bytes.
 const ACK_BYTES: usize = 256;
@@ -42,6 +44,7 @@ pub(super) enum Work {
     Outbox(OutboxProgress),
     Timed(Timed),
     Trim(Trim),
+    Restore(Restore),
 }
 
 /// A checked batch.
@@ -95,12 +98,24 @@ pub(super) struct Trim {
     pub(super) permit: Option<Permit>,
 }
 
+/// A validated part of a backup.
+pub(super) struct Restore {
+    pub(super) command: RestoreCommand,
+    /// The total size of its batches.
+    pub(super) bytes: usize,
+    /// Receives the result once the command is applied.
+    pub(super) reply: oneshot::Sender<Result<RestoreProgress, Error>>,
+    /// `None` until the queue has capacity.
+    pub(super) permit: Option<Permit>,
+}
+
 impl Work {
     fn bytes(&self) -> usize {
         match self {
             Work::Append(append) => append.packed.len(),
             Work::Ack(_) | Work::Outbox(_) | Work::Trim(_) => ACK_BYTES,
             Work::Timed(timed) => ACK_BYTES + timed.packed_bytes(),
+            Work::Restore(restore) => restore.bytes.max(ACK_BYTES),
         }
     }
 
@@ -111,6 +126,7 @@ impl Work {
             Work::Outbox(outbox) => &mut outbox.permit,
             Work::Timed(timed) => &mut timed.permit,
             Work::Trim(trim) => &mut trim.permit,
+            Work::Restore(restore) => &mut restore.permit,
         }
     }
 }

@@ -82,6 +82,9 @@ impl PeerDispatcher {
                 answer.map_or_else(control_response::Response::Error, control_response::Response::AwaitHandled);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
+        if let Some(response) = self.shards.serve_backup(reply.restore, reply.export).await {
+            return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
+        }
         let event = Event::decode(reply.event).map_err(|error| unreadable("reply's event", &error))?;
         let response = match self.inboxes.deliver(reply.inbox, event) {
             Ok(()) => control_response::Response::Done(Done {}),

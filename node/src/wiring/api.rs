@@ -9,6 +9,7 @@ use weft_auth::{AuditLog, AuditRecord, Authenticator};
 use weft_broker::sessions::SessionManager;
 use weft_cluster::caller::Caller;
 use weft_control::audit::AuditPublisher;
+use weft_control::metadata::backups::BackupAdmin;
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
 use weft_control::metadata::schedules::ScheduleAdmin;
@@ -32,6 +33,7 @@ pub(super) struct Api {
     /// With `access.admin_token_file`: cancelled once the registry has been told of it.
     pub(super) admin_told: Option<CancellationToken>,
     pub(super) topics: TopicAdmin,
+    pub(super) backups: BackupAdmin,
     pub(super) schemas: SchemaAdmin,
     pub(super) schedules: ScheduleAdmin,
     pub(super) bindings: HandlerAdmin,
@@ -73,6 +75,7 @@ impl Api {
             access,
             rights,
             admin_told,
+            backups: BackupAdmin::new(store.clone(), forward.clone(), host.clone()),
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
             bindings: HandlerAdmin::new(store.clone(), handlers.clone()),

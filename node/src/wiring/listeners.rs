@@ -9,6 +9,7 @@ use tonic::service::Routes;
 use weft_api::reflection::DescriptorCache;
 use weft_cluster::caller::Caller;
 use weft_console::Console;
+use weft_frontend_grpc::backups::BackupsService;
 use weft_frontend_grpc::cluster::ClusterService;
 use weft_frontend_grpc::events::EventsService;
 use weft_frontend_grpc::handlers::HandlersService;
@@ -79,6 +80,7 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
     let (reflection, reflection_alpha) = reflection.context("read the API's descriptors")?.services();
     Ok(Routes::new(events)
         .add_service(TopicsService::new(api.topics.clone()).service())
+        .add_service(BackupsService::new(api.backups.clone()).service(message_bytes_max))
         .add_service(SchedulesService::new(api.schedules.clone()).service())
         .add_service(SchemasService::new(api.schemas.clone()).service())
         .add_service(weft_frontend_grpc::access::AccessService::new(api.rights.clone()).service())

@@ -11,12 +11,12 @@ use weft_batch::{HEADER_BYTES, Header};
 use weft_cluster::ids::{Offset, PartitionId};
 use weft_cluster::retention;
 
-use super::SegmentInfo;
 use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
 use super::segment::{Extent, Segment};
 use super::space::unsynced;
+use super::{SegmentInfo, Segments};
 use weft_host::DiskFile;
 
 /// What a replica has applied waits in memory up to here before it is written: the journal has it, and one write of many
@@ -61,6 +61,23 @@ struct State {
     snapshots: u64,
 }
 
+/// Whether a batch may start above the end of the previous one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gaps {
+    Rejected,
+    Allowed,
+}
+
+impl Segments {
+    /// Appends a batch from a backup, in a new segment if `begins`. Unlike with `append`, compaction may have left a gap before it.
+    ///
+    /// # Errors
+    /// `InvalidData` if header, body and `base` do not match, or if `base` is below the partition's end.
+    pub fn restore(&self, partition: PartitionId, base: Offset, batch: (Bytes, Bytes), begins: bool) -> io::Result<()> {
+        self.files()?.store(partition, base, batch, begins, Gaps::Allowed)
+    }
+}
+
 impl ShardFiles {
     pub(super) fn new(files: Arc<Files>, dir: PathBuf) -> Arc<ShardFiles> {
         Arc::new(ShardFiles { files, dir, state: Mutex::default(), flush: Mutex::default() })
@@ -88,8 +105,19 @@ impl ShardFiles {
         &self,
         partition: PartitionId,
         base: Offset,
+        batch: (Bytes, Bytes),
+        begins: bool,
+    ) -> io::Result<()> {
+        self.store(partition, base, batch, begins, Gaps::Rejected)
+    }
+
+    fn store(
+        &self,
+        partition: PartitionId,
+        base: Offset,
         (header, body): (Bytes, Bytes),
         begins: bool,
+        gaps: Gaps,
     ) -> io::Result<()> {
         let stamped = Header::read(&header).map_err(|error| invalid(format!("a batch to store: {error}")))?;
         let bytes = (header.len() + body.len()) as u64;
@@ -101,7 +129,7 @@ impl ShardFiles {
             let segments = state.partitions.entry(partition).or_default();
             let last = segments.last().map(|last| (Arc::clone(last), last.all()));
             match last {
-                Some((_, all)) if base != all.end => {
+                Some((_, all)) if base < all.end || base > all.end && gaps == Gaps::Rejected => {
                     return Err(invalid(format!("{partition}: offset {base} cannot follow {}", all.end)));
                 }
                 Some((last, all)) if all.bytes == 0 || !begins && all.bytes + bytes <= self.files.segment_bytes => last,

@@ -50,6 +50,9 @@ pub const BATCH_BYTES_MAX: usize = EVENT_BYTES_MAX + (64 << 10);
 /// The most events in one batch.
 pub const BATCH_EVENTS_MAX: usize = 65_536;
 
+/// Maximum number of batches in one request that restores a partition.
+pub const RESTORE_BATCHES_MAX: usize = 4_096;
+
 /// The type of an event that says that its key is gone, in a compacted topic. It has a key and no data.
 pub const TOMBSTONE: &str = "weft.tombstone";
 

@@ -90,6 +90,9 @@ pub const ROUTES: &[Route] = &[
 pub const ELSEWHERE: &[(&str, &str)] = &[
     ("Events/PublishStream", "a stream of requests: /v1/topics/{topic}/events takes batches"),
     ("Events/Subscribe", "a stream of requests: /v1/topics/{topic}/events and a group's own paths serve subscribers"),
+    ("Backups/ExportPartition", "it returns packed batches: use `weft backup`"),
+    ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),
+    ("Backups/RestorePartition", "it takes packed batches: use `weft backup`"),
     ("EventHandler/Handle", "handlers serve it, and no node"),
     ("EventHandler/HandleBatch", "handlers serve it, and no node"),
 ];

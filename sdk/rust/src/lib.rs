@@ -62,6 +62,7 @@ mod tls;
 mod token;
 
 pub mod access;
+pub mod backups;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;

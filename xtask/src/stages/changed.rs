@@ -24,7 +24,7 @@ const NARROW_PACKAGES: [(&str, &[&str], &[&str]); 5] = [
     ("weft-frontend-http", &["http", "sockets", "uploads"], &["http", "web", "json"]),
     ("weft-frontend-thrift", &["thrift"], &["thrift"]),
     ("weft-console", &[], &["console", "access"]),
-    ("weft-backup", &[], &["backup"]),
+    ("weft-backup", &[], &["backup", "backup-round-trip", "backup-s3"]),
 ];
 
 /// Paths outside all packages: path, whether unit tests read it, end-to-end checks that use it.

@@ -25,7 +25,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks of `test` and `proof`. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 21] = [
+pub(super) const CHECKS: [Check; 23] = [
     Check::new(
         &["stories"],
         Light,
@@ -108,6 +108,11 @@ pub(super) const CHECKS: [Check; 21] = [
         )
     },
     Check::new(&["backup"], Heavy, &[("flip", "weft backup verify")]),
+    Check {
+        short_args: &["--seeds", "3"],
+        ..Check::new(&["backup-round-trip"], Heavy, &[("retention", "settings: was ")])
+    },
+    Check::new(&["backup-s3"], Light, &[]),
     Check::new(&["retention"], Heavy, &[("keep", "each partition holds no more than it may")]),
     Check::new(&["grpc"], Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
     Check::new(&["web"], Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),

@@ -280,8 +280,7 @@ fn states_do_not_change() {
             event_bytes_max: 100,
             pool: "p".into(),
             created_ms: 7,
-            dedup_window_ms: 0,
-            retention: None,
+            ..TopicRecord::default()
         }],
         producers: vec![ProducerRecord { name: "p".into(), id: 2, epoch: 3 }],
         groups: vec![GroupRecord {

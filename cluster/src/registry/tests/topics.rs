@@ -56,3 +56,44 @@ fn topics_change_no_places() {
         before = log.state.clone();
     }
 }
+
+fn restore(name: &str, former_ids: &[u32]) -> Command {
+    let name = name.to_owned();
+    let former_ids = former_ids.to_vec();
+    Command::CreateTopic(CreateTopic {
+        name,
+        partitions: 1,
+        event_bytes_max: 100,
+        former_ids,
+        ..CreateTopic::default()
+    })
+}
+
+#[test]
+fn a_restored_topic_takes_its_former_id_only_if_it_was_never_assigned() {
+    let mut log = Log::founded();
+    log.refused_with(restore("early", &[5]), ErrorCode::FeatureLevel, "level 3");
+    log.state.level = BACKUPS;
+    for (name, former_ids, id, kept) in [
+        ("unused", &[5, 9][..], 5, &[9][..]),
+        ("taken", &[5], 6, &[5]),
+        ("skipped", &[2], 7, &[2]),
+        ("huge", &[u32::MAX - 1], 8, &[u32::MAX - 1]),
+    ] {
+        let Outcome::Topic(topic) = log.run_level(BACKUPS, restore(name, former_ids)) else {
+            panic!("{name} is rejected")
+        };
+        assert_eq!((topic.id, &topic.former_ids[..]), (id, kept), "{name}");
+    }
+    let known_as = |id| log.state.topics_known_as(TopicId(id)).map(|topic| topic.name.as_str()).collect::<Vec<_>>();
+    assert_eq!(known_as(5), ["unused", "taken"]);
+    assert_eq!(known_as(9), ["unused"]);
+}
+
+#[test]
+fn the_format_of_former_ids_does_not_change() {
+    use prost::Message;
+    let record = TopicRecord { id: 6, former_ids: vec![5, 2], ..TopicRecord::default() };
+    let bytes = [command(restore("t", &[5, 2])).encode_to_vec(), record.encode_to_vec()].concat();
+    weft_fuzz::golden("registry-restored-topic", &bytes);
+}

@@ -4,7 +4,7 @@ use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, Retry};
 
 use super::FileId;
 use super::file::StoredFile;
@@ -28,8 +28,25 @@ impl Found {
     /// # Errors
     /// `NOT_FOUND`, `OFFSET_TRIMMED`; its events cannot be read.
     pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<Found, Error> {
-        let nothing = || error(ErrorCode::NotFound, format!("there is no file {id}"));
-        let topic = topic(opener, id).await?.filter(|topic| id.partition < topic.partitions).ok_or_else(nothing)?;
+        let mut first_error = None;
+        for topic in topics(opener, id).await?.into_iter().filter(|topic| id.partition < topic.partitions) {
+            match Found::read_in(opener, caller, id, topic).await {
+                Ok(found) => return Ok(found),
+                // After a transient error the file may still be in this topic, and another topic may hold another file.
+                Err(error) if error.retry() != Retry::Never => return Err(error),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| not_found(id)))
+    }
+
+    async fn read_in(
+        opener: &SubscriptionOpener,
+        caller: &Caller,
+        id: FileId,
+        topic: TopicRecord,
+    ) -> Result<Found, Error> {
+        let nothing = || not_found(id);
         let from = |offset| LogReader { topic: &topic, partition: id.partition, offset };
         let first = Log::open(opener, caller, from(id.offset), None).await?.next().await?;
         let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(nothing)?;
@@ -93,13 +110,20 @@ impl Found {
     }
 }
 
-/// The topic of an id. One that this node does not know may be new: the registry is asked.
-async fn topic(opener: &SubscriptionOpener, id: FileId) -> Result<Option<TopicRecord>, Error> {
+fn not_found(id: FileId) -> Error {
+    error(ErrorCode::NotFound, format!("there is no file {id}"))
+}
+
+/// The topics that can hold a file: the one that its ID names, and those that were restored from a topic with that ID.
+///
+/// If this node knows none, the topic may be new, so the registry's leader is queried.
+async fn topics(opener: &SubscriptionOpener, id: FileId) -> Result<Vec<TopicRecord>, Error> {
     let inner = &opener.sessions.inner;
     let topic = TopicId(id.topic);
-    if let Some(topic) = inner.forward.view().registry.topic_by_id(topic) {
-        return Ok(Some(topic.clone()));
+    let known: Vec<TopicRecord> = inner.forward.view().registry.topics_known_as(topic).cloned().collect();
+    if !known.is_empty() {
+        return Ok(known);
     }
     inner.registry.settled()?;
-    Ok(inner.registry.read(inner.config.open_timeout).await?.topic_by_id(topic).cloned())
+    Ok(inner.registry.read(inner.config.open_timeout).await?.topics_known_as(topic).cloned().collect())
 }

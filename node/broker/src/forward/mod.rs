@@ -1,6 +1,7 @@
 //! Forwards packed batches to their shard leader and deliveries back from it, following the leader through failovers.
 
 mod attempt;
+mod backup;
 mod buffered;
 mod config;
 mod deliver;

@@ -51,7 +51,7 @@ impl Forwarder {
     }
 
     /// Asks whoever owns a partition, until one answers or the time is over.
-    async fn ask_owner<'a, T>(
+    pub(super) async fn ask_owner<'a, T>(
         &self,
         partition: PartitionId,
         timeout: Duration,
@@ -83,7 +83,7 @@ impl Forwarder {
         if !self.view().usable(node) {
             return Err(error(ErrorCode::NotFound, "the node that was waiting for this reply is unreachable"));
         }
-        let body = DeliverReply { inbox, event, caller: caller.to_wire(), await_handled: None }.encode_to_vec();
+        let body = DeliverReply { inbox, event, caller: caller.to_wire(), ..DeliverReply::default() }.encode_to_vec();
         let answer = self.inner.links.request(node, Lane::Deliver, vec![body.into()], REPLY_TIMEOUT).await;
         let lost = || {
             error(
@@ -144,11 +144,11 @@ impl Forwarder {
 }
 
 /// What this node itself answers, if it does so in time.
-async fn in_time<T>(until: Instant, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(super) async fn in_time<T>(until: Instant, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = |_| Err(rejections::outcome_unknown("the request to the shard leader timed out"));
     tokio::time::timeout_at(until, answer).await.unwrap_or_else(late)
 }
 
-fn unexpected() -> Error {
+pub(super) fn unexpected() -> Error {
     error(ErrorCode::Internal, "the shard leader returned an unexpected response")
 }

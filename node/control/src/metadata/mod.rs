@@ -4,6 +4,7 @@
 //! them visible to the next request on this node.
 
 pub mod access;
+pub mod backups;
 pub mod cluster;
 pub mod handlers;
 pub mod schedules;

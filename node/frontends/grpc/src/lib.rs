@@ -3,6 +3,7 @@
 //! Each service translates its requests into calls to the broker, the control plane or the mesh. Connections belong to `weft-listener`.
 
 pub mod access;
+pub mod backups;
 pub mod cluster;
 pub mod events;
 pub mod handlers;

@@ -1,0 +1,61 @@
+//! A backup location in a local directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use object_store::local::LocalFileSystem;
+
+use crate::error::Error;
+use crate::place::{ListedFile, Stores, explained};
+
+/// Opens a directory. With `make`, creates it if it does not exist.
+pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
+    let unusable = |why: String| Error::Place(format!("{}: {why}", path.display()));
+    if make {
+        std::fs::create_dir_all(&path).map_err(|error| unusable(format!("create the directory: {error}")))?;
+    }
+    if !path.is_dir() {
+        return Err(unusable("there is no such directory".to_owned()));
+    }
+    let store = LocalFileSystem::new_with_prefix(&path).map_err(|error| unusable(explained(&error)))?;
+    let store = Arc::new(store.with_fsync(true));
+    Ok(Stores { reader: store.clone(), writer: store, encoded: None, directory: Some(path) })
+}
+
+/// Lists the files in a directory and in its subdirectories that are named after a partition, sorted by path.
+///
+/// `object_store` cannot do this: its listing fails on stray files with unusual names, and on unreadable subdirectories.
+pub(crate) fn list(directory: &Path) -> io::Result<Vec<ListedFile>> {
+    let mut files = Vec::new();
+    for (name, metadata) in entries(directory)? {
+        if metadata.is_file() {
+            files.push((name, metadata.len()));
+        } else if metadata.is_dir() && name.parse::<u32>().is_ok() {
+            let objects = entries(&directory.join(&name))?.into_iter().filter(|(_, metadata)| metadata.is_file());
+            files.extend(objects.map(|(object, metadata)| (format!("{name}/{object}"), metadata.len())));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Returns the entries whose names start with a digit, as all of a backup's do. A missing directory is empty.
+fn entries(directory: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
+    let listing = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listing => listing?,
+    };
+    let mut entries = Vec::new();
+    for entry in listing {
+        let entry = entry?;
+        let name = entry.file_name().into_string().ok();
+        let Some(name) = name.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) else { continue };
+        match std::fs::metadata(entry.path()) {
+            // A broken link, or the temporary file of a concurrent backup.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            metadata => entries.push((name, metadata?)),
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,49 @@
+//! Reads a backup's objects, and divides their batches into requests.
+
+use bytes::Bytes;
+use weft_batch::{Batch, RESTORE_BATCHES_MAX};
+
+use crate::error::Error;
+use crate::object::{Object, batches};
+use crate::{Place, aside, place};
+
+/// The size of a request, unless a single batch is larger.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Returns the batches of an object, after checking its hash.
+pub(super) async fn read_object(
+    place: &Place,
+    folder: &str,
+    partition: u32,
+    object: &Object,
+) -> Result<Vec<Batch>, Error> {
+    let path = place::object(folder, partition as usize, object);
+    let damaged =
+        |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
+    let bytes = place.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
+    let object = object.clone();
+    aside(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
+}
+
+/// Collects consecutive batches into requests.
+#[derive(Default)]
+pub(super) struct Chunker {
+    batches: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Chunker {
+    /// Adds a batch. If it does not fit with the earlier ones, returns those.
+    pub(super) fn push(&mut self, batch: &Batch) -> Option<Vec<Bytes>> {
+        let is_full = self.bytes + batch.bytes().len() > CHUNK_BYTES || self.batches.len() == RESTORE_BATCHES_MAX;
+        let full = if is_full { self.take() } else { None };
+        self.bytes += batch.bytes().len();
+        self.batches.push(batch.bytes().clone());
+        full
+    }
+
+    /// Removes and returns the collected batches, if there are any.
+    pub(super) fn take(&mut self) -> Option<Vec<Bytes>> {
+        Some(std::mem::take(self).batches).filter(|batches| !batches.is_empty())
+    }
+}

@@ -1,0 +1,177 @@
+//! Restores a topic with its ID, and its events with their offsets and log times.
+//!
+//! Each partition records how much of which backup it holds, so an interrupted restore resumes from there.
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::Semaphore;
+use weft_proto::v1::{RestoreChunk, RestoreProgress, RestoreTopicRequest};
+use weft_sdk::{Client, ErrorCode, TopicDescription};
+
+use super::chunks::{Chunker, read_object};
+use super::plan::{Method, Target};
+use super::{Copied, known};
+use crate::definitions::answered;
+use crate::error::Error;
+use crate::manifest::Partition;
+use crate::{AT_ONCE, Place, Progress, place};
+
+/// Creates the missing topics, in an order that lets as many as possible keep their IDs.
+pub(super) async fn create_topics(client: &Client, targets: &[Target]) -> Result<(), Error> {
+    let mut targets: Vec<&Target> = targets.iter().filter(|target| target.method == Method::Exact).collect();
+    if targets.is_empty() {
+        return Ok(());
+    }
+    // A cluster assigns IDs in ascending order. Topics whose IDs are taken go last, or they would take those of others.
+    let highest = client.in_namespace("*").topics().list().await?.iter().map(|topic| topic.id).max();
+    targets.sort_by_key(|target| (Some(target.source.id) <= highest, target.source.id));
+    for target in targets {
+        let request = RestoreTopicRequest {
+            name: target.name.clone(),
+            partitions: target.settings.partitions,
+            event_bytes_max: target.settings.event_bytes_max,
+            former_ids: [&[target.source.id][..], &target.source.former_ids].concat(),
+            ..RestoreTopicRequest::default()
+        };
+        let backups = target.client.backups();
+        match known(|| backups.restore_topic(request.clone())).await {
+            Err(error) if error.code() != ErrorCode::TopicExists => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether a topic's events are from an earlier attempt that kept their offsets.
+///
+/// # Errors
+/// `Refused` if they are, but other clients have published since.
+pub(super) async fn can_resume(target: &Target, described: &TopicDescription) -> Result<bool, Error> {
+    for (held, saved) in described.partitions.iter().zip(&target.source.partitions) {
+        if held.end_offset() == 0 {
+            continue;
+        }
+        let query = RestoreChunk { source: target.source_id, ..RestoreChunk::default() };
+        let progress = match target.client.backups().restore_partition(&target.name, held.partition, query).await {
+            // Permission is denied for the audit topic.
+            Err(error) if matches!(error.code(), ErrorCode::FailedPrecondition | ErrorCode::PermissionDenied) => {
+                return Ok(false);
+            }
+            progress => progress?,
+        };
+        // The last steps of a restore start delayed events and schedules, which publish on their own.
+        let publishes = progress.delayed > 0 || target.source.ticks.values().any(|it| it.partition == held.partition);
+        if held.end_offset() > progress.end_offset && !(publishes && progress.end_offset >= saved.end) {
+            return Err(target.foreign_events(held.partition));
+        }
+    }
+    Ok(true)
+}
+
+/// Restores the events that a topic does not have yet. Each partition holds one of `turns` meanwhile.
+pub(super) async fn copy(
+    target: &Target,
+    place: &Place,
+    progress: &Progress,
+    turns: &Semaphore,
+) -> Result<Copied, Error> {
+    let described = answered(&target.client, &target.name).await?;
+    let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
+        let _turn = turns.acquire().await.expect("the semaphore is never closed");
+        PartitionRestore { target, place, progress, index: held.partition, saved }.events(held.end_offset() > 0).await
+    });
+    let mut copies = futures::stream::iter(copies).buffer_unordered(AT_ONCE);
+    let mut total = Copied::default();
+    while let Some(copied) = copies.try_next().await? {
+        total.events += copied.events;
+        total.before += copied.before;
+        total.oldest_ms = total.oldest_ms.into_iter().chain(copied.oldest_ms).min();
+    }
+    Ok(total)
+}
+
+/// Restores a topic's delayed events. Those that are due by now are delivered immediately.
+pub(super) async fn copy_delayed(target: &Target, place: &Place, progress: &Progress) -> Result<(), Error> {
+    for (saved, index) in target.source.partitions.iter().zip(0..) {
+        PartitionRestore { target, place, progress, index, saved }.delayed().await?;
+    }
+    Ok(())
+}
+
+struct PartitionRestore<'a> {
+    target: &'a Target,
+    place: &'a Place,
+    progress: &'a Progress,
+    index: u32,
+    saved: &'a Partition,
+}
+
+impl PartitionRestore<'_> {
+    /// `resumes`: the partition is not empty.
+    async fn events(&self, resumes: bool) -> Result<Copied, Error> {
+        let start = self.saved.first_offset(&self.target.settings.retention.unwrap_or_default());
+        let stored = if resumes { self.send(RestoreChunk::default()).await?.end_offset } else { 0 };
+        let mut copied =
+            Copied { events: self.count(start, u64::MAX), before: self.count(start, stored), oldest_ms: None };
+
+        let from = start.max(stored);
+        let mut chunker = Chunker::default();
+        for object in self.saved.objects.iter().filter(|object| object.end > from) {
+            let batches = read_object(self.place, &self.target.folder, self.index, object).await?;
+            for batch in batches.iter().filter(|batch| batch.header().end_offset() > from) {
+                copied.oldest_ms.get_or_insert(batch.header().log_time_ms);
+                if let Some(full) = chunker.push(batch) {
+                    self.send_events(start, full).await?;
+                }
+                (self.progress)(batch.bytes().len() as u64);
+            }
+        }
+        let rest = chunker.take();
+        // A partition whose events were all deleted still has to start at its end offset.
+        if rest.is_some() || stored < start {
+            self.send_events(start, rest.unwrap_or_default()).await?;
+        }
+        Ok(copied)
+    }
+
+    async fn delayed(&self) -> Result<(), Error> {
+        let folder = place::delayed(&self.target.folder);
+        let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
+        let mut chunker = Chunker::default();
+        for object in &self.saved.delayed {
+            for batch in read_object(self.place, &folder, self.index, object).await? {
+                if let Some(full) = chunker.push(&batch) {
+                    send(full).await?;
+                }
+                (self.progress)(batch.bytes().len() as u64);
+            }
+        }
+        if let Some(rest) = chunker.take() {
+            send(rest).await?;
+        }
+        Ok(())
+    }
+
+    /// The number of the backup's events with offsets from `first` to below `end`.
+    fn count(&self, first: u64, end: u64) -> u64 {
+        self.saved.objects.iter().map(|object| object.end.min(end).saturating_sub(object.first.max(first))).sum()
+    }
+
+    async fn send_events(&self, start_offset: u64, batches: Vec<Bytes>) -> Result<RestoreProgress, Error> {
+        let dedup_window_ms = self.target.settings.dedup_window_ms;
+        let retention = self.target.settings.retention;
+        self.send(RestoreChunk { start_offset, batches, dedup_window_ms, retention, ..RestoreChunk::default() }).await
+    }
+
+    async fn send(&self, chunk: RestoreChunk) -> Result<RestoreProgress, Error> {
+        let chunk = RestoreChunk { source: self.target.source_id, ..chunk };
+        match self.target.client.backups().restore_partition(&self.target.name, self.index, chunk).await {
+            Err(error) if error.code() == ErrorCode::FailedPrecondition => Err(Error::Refused(format!(
+                "other clients published to topic {} during the restore, so its offsets cannot be kept; stop the \
+                 publishers, delete the topic, and restore it again",
+                self.target.full_name()
+            ))),
+            progress => Ok(progress?),
+        }
+    }
+}

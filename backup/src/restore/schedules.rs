@@ -1,0 +1,53 @@
+//! Restores a topic's schedules, and the numbers of their ticks.
+
+use weft_proto::v1::schedule::When;
+use weft_proto::v1::{RestoredTicks, Schedule};
+use weft_sdk::ErrorCode;
+
+use super::definitions::refusal;
+use super::plan::{Method, Target};
+use super::{Restored, known};
+use crate::error::Error;
+use crate::manifest::Ticks;
+use crate::message::read;
+
+/// Creates the schedules that can still fire after `now_ms`, which is Unix time in milliseconds.
+pub(super) async fn restore(target: &Target, now_ms: i64, restored: &mut Restored) -> Result<(), Error> {
+    for schedule in &target.source.schedules {
+        let schedule: Schedule = read(schedule).map_err(Error::Damaged)?;
+        let ticks = target.source.ticks.get(&schedule.name);
+        let what = format!("schedule {}", schedule.name);
+        if matches!(schedule.when, Some(When::AtMs(at)) if at < now_ms) {
+            if ticks.is_some_and(|ticks| ticks.count == 0) {
+                restored.warnings.push(format!("{what} was not restored: its time has passed, and it had not fired"));
+            }
+            continue;
+        }
+        let created = match ticks.filter(|_| target.method == Method::Exact) {
+            Some(ticks) => continue_after(target, schedule, ticks).await,
+            None => create(target, schedule).await,
+        };
+        restored.refused.extend(refusal(what, created));
+    }
+    Ok(())
+}
+
+/// Creates a schedule that continues its numbering. Ticks get their IDs from their numbers, so those must not repeat.
+async fn continue_after(target: &Target, schedule: Schedule, saved: &Ticks) -> Result<(), weft_sdk::Error> {
+    create(target, Schedule { paused: true, ..schedule.clone() }).await?;
+    let ticks = RestoredTicks { schedule: schedule.name.clone(), ticks: saved.count, last_ms: saved.last_ms };
+    target.client.backups().restore_ticks(&target.name, saved.partition, target.source_id, ticks).await?;
+    if !schedule.paused {
+        target.client.schedules().pause(&schedule.name, false).await?;
+    }
+    Ok(())
+}
+
+async fn create(target: &Target, schedule: Schedule) -> Result<(), weft_sdk::Error> {
+    let schedules = target.client.schedules();
+    match known(|| schedules.create(schedule.clone())).await {
+        // An earlier attempt created it.
+        Err(error) if error.code() == ErrorCode::FailedPrecondition => Ok(()),
+        created => created.map(drop),
+    }
+}

@@ -1,0 +1,252 @@
+//! A property test: a random cluster state is backed up and restored, and clients must observe the same in both clusters.
+//!
+//! A seed determines the state. Replay one with `--first-seed SEED --seeds 1`.
+
+mod definitions;
+mod observe;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use tempfile::TempDir;
+use weft_batch::rng::SeededRng;
+use weft_e2e::cluster::{Cluster, binary};
+use weft_sdk::{Ack, Client, Event, StartAt};
+
+use self::observe::{Facts, Scope};
+use crate::frame;
+use crate::report::Report;
+
+/// How long a condition may take to hold.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const VARIABLES: &[(&str, &str)] = &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")];
+/// The topic of an event that becomes due during the round trip. It is not compared.
+const TIMER: &str = "timer";
+
+/// Faults to inject. Each must make the check fail.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Break {
+    /// Restore with `--no-retention`.
+    Retention,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    frame: frame::Args<Break>,
+    /// The first seed.
+    #[arg(long, default_value_t = 0)]
+    first_seed: u64,
+    /// The number of seeds.
+    #[arg(long, default_value_t = 30)]
+    seeds: u64,
+    /// Build and back up the state with this `weft` of release 2, and compare only what its backups contain.
+    #[arg(long, value_name = "PATH")]
+    source: Option<PathBuf>,
+}
+
+/// Runs the check.
+pub(crate) async fn run(args: Args) -> Report {
+    let mut report = frame::report("backup-round-trip", args.frame.how);
+    report.figure("seed", args.first_seed);
+    for seed in args.first_seed..args.first_seed + args.seeds {
+        if let Err(error) = Box::pin(round_trip(seed, &args, &mut report)).await {
+            report.fail(format!("seed {seed}: {error:#}"));
+        }
+        if !report.passed() {
+            break;
+        }
+    }
+    report
+}
+
+/// Seeded random choices.
+struct Dice(SeededRng);
+
+impl Dice {
+    fn within(&mut self, range: std::ops::Range<u32>) -> u32 {
+        range.start + u32::try_from(self.0.below(u64::from(range.end - range.start))).expect("it is below a u32")
+    }
+
+    fn flip(&mut self) -> bool {
+        self.0.below(2) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.0.below(choices.len() as u64) as usize]
+    }
+
+    /// Returns a number from the range or, half of the time, none.
+    fn maybe(&mut self, range: std::ops::Range<u32>) -> Option<u32> {
+        self.flip().then(|| self.within(range))
+    }
+}
+
+/// A cluster, as the SDK and the command line reach it.
+#[derive(Clone)]
+struct Site {
+    client: Client,
+    program: PathBuf,
+    servers: String,
+}
+
+impl Site {
+    async fn of(cluster: &Cluster, program: &Path) -> Result<Site> {
+        let client = Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).connect().await?;
+        Ok(Site { client, program: program.to_owned(), servers: cluster.addresses().join(",") })
+    }
+
+    fn in_namespace(&self, namespace: &str) -> Site {
+        Site { client: self.client.in_namespace(namespace), ..self.clone() }
+    }
+
+    /// Runs a command in the client's namespace, and returns its output.
+    fn weft(&self, arguments: &[&str]) -> Result<Vec<u8>> {
+        let mut command = Command::new(&self.program);
+        command.args(["--server", &self.servers, "--namespace", self.client.namespace()]).args(arguments);
+        let output = command.output().context("start weft")?;
+        ensure!(
+            output.status.success(),
+            "weft {}: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+        Ok(output.stdout)
+    }
+
+    fn json(&self, arguments: &[&str]) -> Result<Value> {
+        serde_json::from_slice(&self.weft(&[&["--json"], arguments].concat())?).context("weft prints JSON")
+    }
+}
+
+/// Polls until a condition holds.
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let began = Instant::now();
+    while !holds().await? {
+        ensure!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+fn now_ms() -> i64 {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
+    let mut dice = Dice(SeededRng::new(seed));
+    let directory = TempDir::with_prefix("weft-e2e-round-trip-").context("create a directory")?;
+    let location = directory.path().join("backup");
+    let location = location.to_str().context("a directory with a plain name")?;
+    // With three nodes, most requests are forwarded to a shard leader.
+    let nodes = if seed % 3 == 2 { 3 } else { 1 };
+    let scope = if args.source.is_some() { Scope::Release2 } else { Scope::All };
+    // The instances and webhooks of the state point here.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").context("listen as an instance")?;
+    let instance = listener.local_addr()?.to_string();
+
+    let source_program = args.source.clone().map_or_else(binary, Ok)?;
+    let mut expected = None;
+    let back_up = async |cluster: &mut Cluster, _: &mut Report| {
+        let site = Site::of(cluster, &source_program).await?;
+        let ticking = definitions::start_ticking(&site).await?;
+        Box::pin(topics::create(&site, &mut dice, directory.path())).await.with_context(|| format!("seed {seed}"))?;
+        definitions::create(&site, &mut dice, &instance, ticking).await.with_context(|| format!("seed {seed}"))?;
+        expected = Some(Box::pin(back_up(&site, location, scope)).await?);
+        Ok(())
+    };
+    frame::on(Cluster::start_other(nodes, VARIABLES, &source_program).await?, args.frame.keep, report, back_up).await;
+    let Some(expected) = expected else { return Ok(()) };
+
+    let restore = async |cluster: &mut Cluster, _: &mut Report| {
+        let site = Site::of(cluster, &binary()?).await?;
+        // In a cluster that has had topics, the restored ones cannot keep their IDs.
+        for _ in 0..seed % 2 * 20 {
+            site.client.topics().create("earlier", 1).await?;
+            site.client.topics().delete("earlier").await?;
+        }
+        let flags: &[&str] = if args.frame.how.is_some() { &["--no-retention"] } else { &[] };
+        Box::pin(restore(&site, location, flags, &expected, scope)).await.with_context(|| format!("seed {seed}"))
+    };
+    frame::on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
+    Ok(())
+}
+
+/// Creates a backup, and returns what clients observed both before and after it.
+async fn back_up(site: &Site, location: &str, scope: Scope) -> Result<Facts> {
+    let mut before = observe::facts(site, scope).await?;
+    site.client.topics().create(TIMER, 1).await?;
+    let due = Event { deliver_at_ms: now_ms() + 1_000, ..weft_sdk::event("key", "due") };
+    site.client.publish(TIMER, vec![due], Ack::Committed).await?.remove(0)?;
+    for _ in 0..5 {
+        site.json(&["backup", "create", "--to", location])?;
+        let after = observe::facts(site, scope).await?;
+        if after == before {
+            return Ok(after);
+        }
+        before = after;
+    }
+    bail!("the state keeps changing")
+}
+
+async fn restore(site: &Site, location: &str, flags: &[&str], expected: &Facts, scope: Scope) -> Result<()> {
+    let command = [&["backup", "restore", "--from", location], flags].concat();
+    site.json(&command)?;
+    compare(expected, &observe::facts(site, scope).await?).context("after the restore")?;
+    let again = site.json(&command)?;
+    ensure!(again["before"] == again["events"], "a second restore stored events: {again}");
+    compare(expected, &observe::facts(site, scope).await?).context("after a second restore")?;
+
+    if scope == Scope::All {
+        let timer = async || Ok::<_, anyhow::Error>(site.client.topics().describe(TIMER).await?.partitions.remove(0));
+        until("the delayed event is due", async || Ok(timer().await?.delayed == Some(0))).await?;
+        let end = timer().await?.end_offset;
+        ensure!(end == Some(1), "one delayed event became {end:?} events");
+    }
+    for topic in site.client.in_namespace("*").topics().list().await? {
+        let client = site.client.in_namespace(&topic.namespace);
+        let groups = client.groups().list(Some(&topic.name)).await?;
+        if groups.iter().any(|group| group.name == topics::WORKER) {
+            let retried = tokio::time::timeout(TIMEOUT, Box::pin(retry_dead_letters(&client, &topic.name))).await;
+            retried.with_context(|| format!("the dead letters of {} are not redelivered", topic.name))??;
+        }
+    }
+    Ok(())
+}
+
+fn compare(expected: &Facts, found: &Facts) -> Result<()> {
+    let names: std::collections::BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
+    let changed = names.into_iter().filter(|name| expected.get(*name) != found.get(*name));
+    let lines: Vec<String> =
+        changed.map(|name| format!("{name}: was {:?}, is {:?}", expected.get(name), found.get(name))).collect();
+    ensure!(lines.is_empty(), "{} facts differ:\n{}", lines.len(), lines.join("\n"));
+    Ok(())
+}
+
+/// Checks that the dead letters still refer to their originals.
+async fn retry_dead_letters(client: &Client, topic: &str) -> Result<()> {
+    let parked = client.groups().parked(topic, topics::WORKER, "").await?;
+    let mut awaited: BTreeMap<_, _> =
+        parked.events.iter().map(|it| ((it.partition, it.offset), it.event.data.clone())).collect();
+    let kept = parked.retry().await?;
+    ensure!(kept.is_empty(), "{} dead letters of {topic} have lost their originals", kept.len());
+    let mut consumer = client.subscriber(topic).start(StartAt::Earliest).group(topics::WORKER).await?;
+    while !awaited.is_empty() {
+        let delivery = consumer.next().await?;
+        if let Some(data) = awaited.remove(&(delivery.partition, delivery.offset)) {
+            ensure!(
+                data == delivery.event.data,
+                "retrying offset {} of {topic} delivered another event",
+                delivery.offset
+            );
+        }
+        delivery.handle.ack();
+    }
+    Ok(consumer.close().await?)
+}

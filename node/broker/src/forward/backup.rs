@@ -1,0 +1,64 @@
+//! Forwards the requests of backups and restores to shard leaders.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use prost::Message;
+use tokio::time::Instant;
+use weft_cluster::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_link::Lane;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{ControlResponse, DeliverReply, ExportQuery, RestoreCommand};
+use weft_proto::v1::{Error, PartitionExport, RestoreProgress};
+
+use super::Forwarder;
+use super::peer_requests::{in_time, unexpected};
+
+impl Forwarder {
+    /// Stores a part of a backup in a partition. The cluster must run at feature level 3. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
+    pub async fn restore(&self, command: RestoreCommand, timeout: Duration) -> Result<RestoreProgress, Error> {
+        let partition = PartitionId { topic: TopicId(command.topic), index: command.partition };
+        let request = DeliverReply { restore: Some(command), ..DeliverReply::default() };
+        let ask = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
+        match self.ask_owner(partition, timeout, ask).await? {
+            Response::Restore(progress) => Ok(progress),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns one page of a partition's export. The cluster must run at feature level 3.
+    ///
+    /// # Errors
+    ///
+    /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
+    pub async fn export(&self, query: ExportQuery, timeout: Duration) -> Result<PartitionExport, Error> {
+        let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let request = DeliverReply { export: Some(query), ..DeliverReply::default() };
+        let ask = |owner, until| self.backup_request(owner, request.clone(), until).boxed();
+        match self.ask_owner(partition, timeout, ask).await? {
+            Response::Export(export) => Ok(export),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn backup_request(&self, owner: NodeId, request: DeliverReply, until: Instant) -> Result<Response, Error> {
+        let response = if owner == self.inner.links.me().id {
+            in_time(until, self.inner.shards.serve_backup(request.restore, request.export).map(Ok)).await?
+        } else {
+            let timeout = until.saturating_duration_since(Instant::now());
+            let body = vec![request.encode_to_vec().into()];
+            let answer = self.inner.links.request(owner, Lane::Deliver, body, timeout).await;
+            let answer = answer.map_err(|_| rejections::outcome_unknown("the shard leader did not respond"))?;
+            ControlResponse::decode(answer).ok().and_then(|answer| answer.response)
+        };
+        match response {
+            Some(Response::Error(error)) => Err(error),
+            response => response.ok_or_else(unexpected),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The admin API for backups and restores.
+
+use std::sync::Arc;
+
+use weft_api::{checks, error};
+use weft_batch::Batch;
+use weft_broker::forward::Forwarder;
+use weft_cluster::access::On;
+use weft_cluster::caller::Caller;
+use weft_cluster::registry::{BACKUPS, State, place_of};
+use weft_cluster::rejections::bad_batch;
+use weft_host::Host;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{CreateTopic, ExportQuery, RestoreCommand, ScheduleProgress, TopicRecord};
+use weft_proto::v1::{self, ErrorCode, Permission};
+
+use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
+
+/// Exports and restores partitions. Cheap to clone.
+///
+/// Restoring requires permission to administer the cluster, because it bypasses quotas and schemas and chooses topic IDs. Every
+/// method returns `FEATURE_LEVEL` below level 3.
+#[derive(Clone)]
+pub struct BackupAdmin {
+    store: MetadataStore,
+    forward: Forwarder,
+    host: Arc<dyn Host>,
+}
+
+impl BackupAdmin {
+    /// Creates the API on top of `store`.
+    pub fn new(store: MetadataStore, forward: Forwarder, host: Arc<dyn Host>) -> BackupAdmin {
+        BackupAdmin { store, forward, host }
+    }
+
+    /// Returns one page of a partition's delayed events and pending redeliveries.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `PERMISSION_DENIED`, or the error of the partition's leader.
+    pub async fn export_partition(
+        &self,
+        caller: &Caller,
+        request: v1::ExportPartitionRequest,
+    ) -> Result<v1::PartitionExport, v1::Error> {
+        let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket } = request;
+        let topic = self.topic(&namespace, &topic, partition).await?;
+        self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        let query = ExportQuery { topic: topic.id, partition, from_ticket };
+        let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
+        Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, ..export })
+    }
+
+    /// Creates a topic with its former ID, if the cluster has not used that ID.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED` or `TOPIC_EXISTS`.
+    pub async fn restore_topic(
+        &self,
+        caller: &Caller,
+        request: v1::RestoreTopicRequest,
+    ) -> Result<v1::RestoreTopicResponse, v1::Error> {
+        self.store.settled()?;
+        self.store.check(caller, Permission::Admin, On::Cluster)?;
+        let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids } = request;
+        let create = CreateTopic { namespace, name, partitions, event_bytes_max, former_ids, ..CreateTopic::default() };
+        match self.store.change(caller, Command::CreateTopic(create)).await? {
+            Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Stores a part of a backup in a partition. Idempotent.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `PERMISSION_DENIED`, or `FAILED_PRECONDITION` if the partition holds other events.
+    pub async fn restore_partition(
+        &self,
+        caller: &Caller,
+        request: v1::RestorePartitionRequest,
+    ) -> Result<v1::RestoreProgress, v1::Error> {
+        let v1::RestorePartitionRequest { topic, namespace, partition, chunk, ticks } = request;
+        let topic = self.topic(&namespace, &topic, partition).await?;
+        self.store.check(caller, Permission::Admin, On::Cluster)?;
+        // This protects the audit topic, to which not even an administrator may write.
+        self.store.check(caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+        let chunk = self.host.run_blocking(move || check_records(chunk.unwrap_or_default())).await?;
+        let schedule = match ticks {
+            Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
+            None => None,
+        };
+        let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule };
+        self.forward.restore(command, CHANGE_TIMEOUT).await
+    }
+
+    async fn schedule_progress(
+        &self,
+        topic: &TopicRecord,
+        partition: u32,
+        saved: &v1::RestoredTicks,
+    ) -> Result<ScheduleProgress, v1::Error> {
+        let id_in = |registry: &State| {
+            let record = registry.schedule(&topic.namespace, &saved.schedule)?;
+            (record.topic == topic.id && place_of(record, topic.partitions).index == partition).then_some(record.id)
+        };
+        let registry = self.store.with(|registry| id_in(registry).is_some()).await?;
+        let Some(schedule) = id_in(&registry) else {
+            let message =
+                format!("no schedule {:?} publishes to partition {partition} of topic {}", saved.schedule, topic.name);
+            return Err(error(ErrorCode::NotFound, message));
+        };
+        Ok(ScheduleProgress { schedule, topic: topic.id, partition, ticks: saved.ticks, last_ms: saved.last_ms })
+    }
+
+    async fn topic(&self, namespace: &str, name: &str, partition: u32) -> Result<TopicRecord, v1::Error> {
+        self.store.settled()?;
+        checks::topic(namespace, name)?;
+        let has = |registry: &State| registry.level() >= BACKUPS && registry.topic(namespace, name).is_some();
+        let registry = self.store.with(has).await?;
+        registry.knows(BACKUPS)?;
+        let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic {name}"));
+        let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
+        if partition >= topic.partitions {
+            let message =
+                format!("partition {partition} does not exist: the topic's partition count is {}", topic.partitions);
+            return Err(error(ErrorCode::UnknownPartition, message));
+        }
+        Ok(topic.clone())
+    }
+}
+
+/// Rejects a chunk with a batch that cannot be decompressed, which would block the partition's readers.
+fn check_records(chunk: v1::RestoreChunk) -> Result<v1::RestoreChunk, v1::Error> {
+    for packed in chunk.batches.iter().chain(&chunk.delayed) {
+        let batch = Batch::parse(packed.clone()).map_err(bad_batch)?;
+        batch.check_body().and_then(|()| batch.plain()).map_err(bad_batch)?;
+    }
+    Ok(chunk)
+}

@@ -1,0 +1,40 @@
+//! The `weft.v1.Backups` service: the operations that `weft backup` needs in addition to the rest of the API.
+
+use tonic::{Request, Response};
+use weft_api::{caller, status};
+use weft_control::metadata::backups::BackupAdmin;
+use weft_proto::v1;
+use weft_proto::v1::backups_server::{self, BackupsServer};
+
+type Answer<T> = Result<Response<T>, tonic::Status>;
+
+/// Implements `weft.v1.Backups`. Cheap to clone.
+#[derive(Clone)]
+pub struct BackupsService(BackupAdmin);
+
+impl BackupsService {
+    /// Creates the service over its backend.
+    pub fn new(backups: BackupAdmin) -> BackupsService {
+        BackupsService(backups)
+    }
+
+    /// Returns the gRPC service, which accepts requests of up to `message_bytes_max` bytes.
+    pub fn service(&self, message_bytes_max: usize) -> BackupsServer<BackupsService> {
+        BackupsServer::new(self.clone()).max_decoding_message_size(message_bytes_max)
+    }
+}
+
+#[tonic::async_trait]
+impl backups_server::Backups for BackupsService {
+    async fn export_partition(&self, request: Request<v1::ExportPartitionRequest>) -> Answer<v1::PartitionExport> {
+        self.0.export_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> Answer<v1::RestoreTopicResponse> {
+        self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_partition(&self, request: Request<v1::RestorePartitionRequest>) -> Answer<v1::RestoreProgress> {
+        self.0.restore_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+}

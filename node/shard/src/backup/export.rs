@@ -1,0 +1,117 @@
+//! Exports what subscribers cannot read of a partition: its delayed events and its pending redeliveries.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
+use weft_cluster::errors::error;
+use weft_cluster::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_cluster::rejections;
+use weft_cluster::shard::{Delayed, Partition};
+use weft_proto::internal::v1::ExportQuery;
+use weft_proto::v1::{Error, ErrorCode, PartitionExport, PendingRedeliveries};
+
+use crate::ShardManager;
+use crate::replica::ShardReplica;
+
+/// A page ends with the batch that reaches this size.
+const PAGE_BYTES: usize = 512 << 10;
+/// A page ends after this many batches, because each takes a read.
+const PAGE_BATCHES: usize = 1_024;
+
+/// A batch of a delay log, and the delivery time of its events.
+type DelayedBatch = (Batch, Millis);
+
+impl ShardManager {
+    /// Returns one page of a partition's export as the shard leader.
+    ///
+    /// # Errors
+    ///
+    /// `NOT_OWNER`, `NOT_READY`, or `CORRUPT` if a delay log cannot be read.
+    pub async fn export(&self, query: ExportQuery) -> Result<PartitionExport, Error> {
+        let id = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let replica = self.replica_of(id)?;
+        replica.confirm().await?;
+        let (batches, next_ticket) = read_page(&replica, id, query.from_ticket).await?;
+
+        // Under one lock, so that each event of the page is either still waiting or below the end offset.
+        let mut export = PartitionExport { next_ticket, ..PartitionExport::default() };
+        let waiting: Vec<Vec<Range<u32>>> = {
+            let state = replica.state();
+            let not_here = || error(ErrorCode::NotReady, format!("partition {id} is not in this shard yet"));
+            let partition = state.shard.partition(id).ok_or_else(not_here)?;
+            export.end_offset = partition.end().0;
+            if query.from_ticket == 0 {
+                export.redeliveries = redeliveries(partition);
+            }
+            batches.iter().map(|(batch, _)| waiting_runs(state.shard.delayed(), id, batch.header())).collect()
+        };
+        for ((batch, due), runs) in batches.iter().zip(waiting) {
+            export.delayed.extend(exported(batch, &runs, *due).map_err(|error| unreadable(id, error))?);
+        }
+        Ok(export)
+    }
+}
+
+/// Reads the batches that hold waiting events, from ticket `next` on. Also returns the first ticket of the next page.
+async fn read_page(
+    replica: &ShardReplica,
+    id: PartitionId,
+    mut next: u64,
+) -> Result<(Vec<DelayedBatch>, Option<u64>), Error> {
+    let first_waiting = |from| replica.state().shard.delayed().waiting_in(id, from..u64::MAX).next();
+    let mut batches = Vec::new();
+    let mut bytes = 0;
+    while let Some(due) = first_waiting(next) {
+        if bytes >= PAGE_BYTES || batches.len() == PAGE_BATCHES {
+            return Ok((batches, Some(due.ticket)));
+        }
+        let read = replica.segments.read(due.bucket, Offset(due.ticket), 1).await;
+        let packed = read.map_err(|error| unreadable(id, error))?.into_iter().next();
+        match packed.map(Batch::parse).transpose().map_err(|error| unreadable(id, error))? {
+            Some(batch) => {
+                next = batch.header().end_offset();
+                bytes += batch.plain_len();
+                batches.push((batch, due.at));
+            }
+            None if first_waiting(next) == Some(due) => return Err(unreadable(id, "an event is missing")),
+            // The event was delivered or cancelled meanwhile, and its delay log was deleted.
+            None => {}
+        }
+    }
+    Ok((batches, None))
+}
+
+/// Returns the ranges of a batch's events that are still waiting.
+fn waiting_runs(delayed: &Delayed, id: PartitionId, header: &Header) -> Vec<Range<u32>> {
+    let mut runs: Vec<Range<u32>> = Vec::new();
+    for due in delayed.waiting_in(id, header.base_offset..header.end_offset()) {
+        let index = u32::try_from(due.ticket - header.base_offset).expect("the ticket is within the batch");
+        match runs.last_mut() {
+            Some(run) if run.end == index => run.end += 1,
+            _ => runs.push(index..index + 1),
+        }
+    }
+    runs
+}
+
+/// Returns a batch for each range, with the delivery time as its log time.
+fn exported(batch: &Batch, runs: &[Range<u32>], due: Millis) -> Result<Vec<Bytes>, BatchError> {
+    let with_due = |part: Bytes| {
+        let header = Header { log_time_ms: due.0, producer: None, ..Header::read(&part)? };
+        Ok([&header.write()[..], &part[HEADER_BYTES..]].concat().into())
+    };
+    batch.parts(runs)?.into_iter().map(with_due).collect()
+}
+
+fn redeliveries(partition: &Partition) -> Vec<PendingRedeliveries> {
+    let groups = partition.groups().map(|(id, group)| {
+        let offsets = group.failed.keys().copied().filter(|offset| group.cursor.contains(*offset));
+        PendingRedeliveries { group: id.0, offsets: offsets.collect() }
+    });
+    groups.filter(|pending| !pending.offsets.is_empty()).collect()
+}
+
+fn unreadable(id: PartitionId, cause: impl std::fmt::Display) -> Error {
+    rejections::corrupt(format!("cannot read the delayed events of partition {id} on this node: {cause}"))
+}
