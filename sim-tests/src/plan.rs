@@ -155,7 +155,7 @@ pub enum Fault {
 
 impl Fault {
     /// How long the network must be left alone after it begins.
-    fn lasts(&self) -> Duration {
+    pub fn lasts(&self) -> Duration {
         match self {
             Fault::PowerLoss { away, .. }
             | Fault::Kill { away, .. }

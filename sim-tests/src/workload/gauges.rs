@@ -45,6 +45,18 @@ impl Shared {
     pub async fn gauge(&self, node: usize, name: &str) -> Result<i64> {
         Ok(sum(&page(self, node).await?, name))
     }
+
+    /// Reads several metrics of a node at the same moment.
+    ///
+    /// # Errors
+    /// The node does not respond, or lacks one of the metrics.
+    pub async fn gauges<const N: usize>(&self, node: usize, names: [&str; N]) -> Result<[i64; N]> {
+        let page = page(self, node).await?;
+        if let Some(missing) = names.iter().find(|name| !page.contains(**name)) {
+            anyhow::bail!("there is no metric {missing}");
+        }
+        Ok(names.map(|name| sum(&page, name)))
+    }
 }
 
 async fn page(shared: &Shared, node: usize) -> Result<String> {

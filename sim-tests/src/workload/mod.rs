@@ -107,6 +107,11 @@ impl Shared {
         }
     }
 
+    /// Returns the seed of the run.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     fn phase(&self) -> Phase {
         *self.phase.borrow()
     }
@@ -125,9 +130,7 @@ impl Shared {
         let mut servers = self.servers.clone();
         servers.rotate_left(first % self.servers.len());
         servers.truncate(if pinned { 1 } else { servers.len() });
-        let connector = Connector::new(|address: String| async move {
-            crate::net::connect(None, crate::host::resolve(&address)?).await
-        });
+        let connector = Connector::new(dial);
         let builder = self.token.iter().cloned().fold(Client::builder(), Builder::token);
         builder
             .servers(servers)
@@ -159,6 +162,14 @@ impl Shared {
         }
         unreachable!("the loop has no end")
     }
+}
+
+/// Opens a simulated TCP connection.
+///
+/// # Errors
+/// The address is unknown, or nothing listens there.
+pub async fn dial(address: String) -> std::io::Result<impl weft_sdk::Io> {
+    crate::net::connect(None, crate::host::resolve(&address)?).await
 }
 
 /// The event with the number `id`; its data follow from the number.

@@ -2,8 +2,10 @@
 
 mod access;
 mod calls;
+mod combinations;
 mod commands;
 mod compaction;
+mod dead_letters;
 mod drain;
 mod edges;
 mod feeds;

@@ -1,0 +1,296 @@
+//! Dead letters: events at their limits, destinations that reject them, retries, and consumers that crash.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use weft_batch::{EVENT_BYTES_MAX, HEADERS_MAX, parked};
+use weft_sdk::{Client, Connector, Consumer, Event, GroupSettings, ParkedEvent, Retention, StartAt};
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::{Phase, Shared, dial};
+
+use super::combinations::events::{fill_headers, pad_to};
+use super::scenarios::{conduct, ms, plan};
+
+const TOPIC: &str = "orders";
+const GROUP: &str = "billing";
+const TIMEOUT: Duration = ms(60_000);
+
+/// Polls `probe` until it returns a value.
+pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = probe().await {
+            return found;
+        }
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        sleep(ms(250)).await;
+    }
+}
+
+/// Connects to a cluster once it is healthy.
+pub(crate) async fn connect(shared: &Shared) -> Client {
+    let client = shared.connect_surely(0).await;
+    let is_healthy = async || client.cluster().status().await.ok().filter(|status| status.healthy);
+    eventually("the cluster is healthy", is_healthy).await;
+    client
+}
+
+async fn publish(client: &Client, topic: &str, events: impl IntoIterator<Item = Event>) -> turmoil::Result {
+    let producer = client.producer(topic).timeout(TIMEOUT).open().await?;
+    for event in events {
+        producer.send(event).await?.await?;
+    }
+    Ok(())
+}
+
+async fn park(client: &Client, topic: &str, count: usize) -> turmoil::Result {
+    let mut consumer = client.subscriber(topic).group(GROUP).await?;
+    for _ in 0..count {
+        timeout(TIMEOUT, consumer.next()).await??.handle.park("r".repeat(2_000));
+    }
+    Ok(consumer.close().await?)
+}
+
+async fn listed(client: &Client, topic: &str, count: usize) -> Vec<ParkedEvent> {
+    let list = async || {
+        let list = client.groups().parked(topic, GROUP, "").await.ok()?;
+        (list.events.len() == count).then_some(list.events)
+    };
+    eventually(&format!("{count} events of {topic} are listed"), list).await
+}
+
+fn into_topic(name: &str) -> GroupSettings {
+    GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() }
+}
+
+fn timed(key: &str, data: &str) -> Event {
+    Event { time_ms: 1, ..weft_sdk::event(key.to_owned(), data.to_owned()) }
+}
+
+#[test]
+fn an_event_of_the_maximum_size_is_listed_with_all_its_data_and_headers() {
+    conduct(plan(301, TIMEOUT, Vec::new()), |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create_sized(TOPIC, 1, EVENT_BYTES_MAX as u32).await?;
+        client.topics().create_sized("failed", 1, 1_000).await?;
+        client.groups().create(TOPIC, GROUP, StartAt::Earliest, into_topic("failed")).await?;
+        shared.phase.send_replace(Phase::Storm);
+
+        let mut largest = timed("a", "");
+        fill_headers(&mut largest, HEADERS_MAX, weft_batch::HEADERS_BYTES_MAX);
+        pad_to(&mut largest, EVENT_BYTES_MAX);
+        publish(&client, TOPIC, [largest.clone(), timed("b", "small")]).await?;
+        park(&client, TOPIC, 2).await?;
+
+        let is_stored = async || {
+            let failed = client.topics().describe("failed").await.ok()?;
+            (failed.partitions[0].end_offset() == 2).then_some(())
+        };
+        eventually("both copies are in the named topic", is_stored).await;
+        let copy = listed(&client, TOPIC, 2).await.remove(0).event;
+        assert!(copy.data == largest.data);
+        assert!(largest.headers.iter().all(|(name, value)| copy.headers.get(name) == Some(value)));
+        assert_eq!(copy.headers[parked::OFFSET], "0");
+        Ok(())
+    });
+}
+
+/// The group that tracks the list of `stuck` cannot be created while the dead-letter topic has its maximum number of groups.
+#[test]
+fn a_blocked_destination_is_reported_and_blocks_no_other() {
+    conduct(Plan { shards: 1, ..plan(302, TIMEOUT, Vec::new()) }, |shared| async move {
+        let client = connect(&shared).await;
+        for topic in ["stuck", TOPIC, "failed"] {
+            client.topics().create(topic, 1).await?;
+        }
+        client.groups().create("stuck", GROUP, StartAt::Earliest, into_topic("failed")).await?;
+        let create = async |number| {
+            let name = format!("g{number}");
+            client.groups().create("failed", &name, StartAt::Earliest, GroupSettings::default()).await
+        };
+        let numbers: Vec<usize> = (0..weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX).collect();
+        for numbers in numbers.chunks(50) {
+            futures::future::try_join_all(numbers.iter().copied().map(&create)).await?;
+        }
+        shared.phase.send_replace(Phase::Storm);
+
+        for topic in ["stuck", TOPIC] {
+            publish(&client, topic, [timed("a", "1")]).await?;
+            park(&client, topic, 1).await?;
+        }
+        listed(&client, TOPIC, 1).await;
+        for node in 0..shared.servers.len() {
+            let client = shared.connect_surely(node).await;
+            let is_reported = async || {
+                let status = client.cluster().status().await.ok()?;
+                let names_it = status.problems.iter().any(|problem| problem.contains("topic default/stuck"));
+                (names_it && !status.healthy).then_some(())
+            };
+            eventually("the status names the blocked group", is_reported).await;
+        }
+
+        client.groups().delete("failed", "g0").await?;
+        listed(&client, "stuck", 1).await;
+        connect(&shared).await;
+        Ok(())
+    });
+}
+
+/// Retries the only dead letter, and returns the next delivery.
+async fn retry(client: &Client) -> Result<(Consumer, weft_sdk::Delivery), Box<dyn std::error::Error>> {
+    listed(client, TOPIC, 1).await;
+    let left = client.groups().parked(TOPIC, GROUP, "").await?.retry().await?;
+    assert!(left.is_empty(), "it was not retried");
+    listed(client, TOPIC, 0).await;
+    let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+    let delivery = timeout(TIMEOUT, consumer.next()).await??;
+    Ok((consumer, delivery))
+}
+
+#[test]
+fn a_retry_delivers_the_copy_if_another_event_has_its_offset() {
+    conduct(plan(303, TIMEOUT, Vec::new()), |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 1).await?;
+        shared.phase.send_replace(Phase::Storm);
+        publish(&client, TOPIC, [timed("a", "poison")]).await?;
+        park(&client, TOPIC, 1).await?;
+        listed(&client, TOPIC, 1).await;
+
+        client.topics().delete(TOPIC).await?;
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 1).await?;
+        publish(&client, TOPIC, [timed("a", "innocent")]).await?;
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        consumer.next().await?.handle.ack();
+        consumer.close().await?;
+
+        let (consumer, delivery) = retry(&client).await?;
+        assert_eq!(delivery.event, timed("a", "poison"));
+        delivery.handle.ack_confirmed().await?;
+        Ok(consumer.close().await?)
+    });
+}
+
+#[test]
+fn a_retried_copy_survives_a_failover_and_can_be_parked_again() {
+    let restart = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
+    conduct(plan(304, TIMEOUT, vec![(ms(0), restart)]), |shared| async move {
+        let client = connect(&shared).await;
+        let retention = Retention { acked: Some(true), ..Retention::default() };
+        client.topics().create_kept(TOPIC, 1, 0, Duration::ZERO, retention).await?;
+        publish(&client, TOPIC, [timed("a", "poison")]).await?;
+        park(&client, TOPIC, 1).await?;
+        let is_trimmed = async || {
+            let topic = client.topics().describe(TOPIC).await.ok()?;
+            (topic.partitions[0].start_offset() == 1).then_some(())
+        };
+        eventually("the original is deleted", is_trimmed).await;
+
+        let (consumer, delivery) = retry(&client).await?;
+        delivery.handle.park("still failing");
+        consumer.close().await?;
+        let again = listed(&client, TOPIC, 1).await.remove(0);
+        assert_eq!((again.offset, again.reason.as_str()), (0, "still failing"));
+
+        let (consumer, _unacked) = retry(&client).await?;
+        consumer.close().await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(1_000)).await;
+        let client = connect(&shared).await;
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        let delivery = timeout(TIMEOUT, consumer.next()).await??;
+        assert_eq!(delivery.event, timed("a", "poison"));
+        delivery.handle.ack_confirmed().await?;
+        assert_eq!(client.groups().describe(TOPIC, GROUP).await?.cursors[0].retrying, 0);
+        Ok(())
+    });
+}
+
+/// A client whose connections break, without any farewell, when `crash` is cancelled.
+async fn mortal_client(shared: &Shared, crash: &CancellationToken) -> Result<Client, weft_sdk::Error> {
+    let crash = crash.clone();
+    let connector = Connector::new(move |address: String| {
+        let crash = crash.clone();
+        async move {
+            let mut socket = dial(address).await?;
+            let (near, mut far) = tokio::io::duplex(64 << 10);
+            tokio::spawn(async move {
+                crash.run_until_cancelled(tokio::io::copy_bidirectional(&mut socket, &mut far)).await;
+            });
+            Ok(near)
+        }
+    });
+    Client::builder().servers(shared.servers.clone()).connector(connector).seed(1).connect().await
+}
+
+/// Consumes events of several shards in order, and crashes at the poison event. Returns how often it crashed.
+async fn crash_at_poison(shared: &Shared, max_deliveries: u32) -> Result<u32, Box<dyn std::error::Error>> {
+    const GOOD: usize = 20;
+    let client = connect(shared).await;
+    client.topics().create(TOPIC, 6).await?;
+    let settings = GroupSettings { max_deliveries: Some(max_deliveries), ..GroupSettings::default() };
+    client.groups().create(TOPIC, GROUP, StartAt::Earliest, settings).await?;
+    let good = (0..GOOD).map(|number| timed(&format!("k{number}"), "good"));
+    publish(&client, TOPIC, [timed("p", "poison")].into_iter().chain(good)).await?;
+
+    let mut handled = BTreeMap::new();
+    let mut crashes = 0;
+    let began = Instant::now();
+    loop {
+        let is_done = |group: weft_sdk::GroupDescription| {
+            group.cursors.len() == 6 && group.cursors.iter().all(|cursor| cursor.lag == 0)
+        };
+        if client.groups().describe(TOPIC, GROUP).await.is_ok_and(is_done) {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{} events were handled after {crashes} crashes", handled.len());
+        let crash = CancellationToken::new();
+        let Ok(mortal) = mortal_client(shared, &crash).await else { continue };
+        let Ok(mut consumer) = mortal.subscriber(TOPIC).group(GROUP).await else { continue };
+        while let Ok(Ok(delivery)) = timeout(ms(1_000), consumer.next()).await {
+            if delivery.event.data == "poison" {
+                // Other events are prefetched meanwhile.
+                sleep(ms(100)).await;
+                crash.cancel();
+                crashes += 1;
+                shared.phase.send_replace(Phase::Storm);
+                sleep(ms(500)).await;
+                break;
+            }
+            handled.insert(delivery.event.key.clone(), delivery.attempt);
+            delivery.handle.ack();
+        }
+    }
+    assert_eq!(handled.len(), GOOD, "good events were dead-lettered");
+    let parked = listed(&client, TOPIC, 1).await.remove(0);
+    assert_eq!((&parked.event.data[..], parked.failures), (&b"poison"[..], max_deliveries));
+    Ok(crashes)
+}
+
+#[test]
+fn only_the_event_that_crashes_its_consumer_is_parked() {
+    conduct(plan(305, TIMEOUT, Vec::new()), |shared| async move {
+        assert_eq!(crash_at_poison(&shared, 2).await?, 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_first_crash_parks_nothing_even_if_one_delivery_is_allowed() {
+    conduct(plan(306, TIMEOUT, Vec::new()), |shared| async move {
+        assert_eq!(crash_at_poison(&shared, 1).await?, 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn suspects_stay_isolated_after_a_failover() {
+    let restart = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
+    conduct(plan(307, TIMEOUT, vec![(ms(300), restart)]), |shared| async move {
+        crash_at_poison(&shared, 2).await?;
+        Ok(())
+    });
+}
