@@ -37,6 +37,7 @@ pub mod retention;
 pub mod route;
 pub mod schedule;
 pub mod shard;
+pub mod stalls;
 pub mod view;
 
 pub use weft_batch::{Backoff, rng};

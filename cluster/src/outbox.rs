@@ -5,6 +5,9 @@ use weft_proto::internal::v1::OutboxRecord;
 use crate::ids::{GroupId, TopicId};
 use crate::registry::State;
 
+/// The feature level that adds redrives, copies above the maximum event size, and reports of lost consumers.
+pub const DEAD_LETTERS_LEVEL: u32 = 3;
+
 /// What may be done about a record now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -19,7 +19,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
     };
     let certificate = |port: &str| Some((port.to_owned(), value(page, &format!("weft_{port}_certificate_days_left"))?));
     let (receive, send) = (value(page, "weft_link_socket_receive_bytes"), value(page, "weft_link_socket_send_bytes"));
-    let mtu = || Some((value(page, "weft_link_mtu_bytes")?, carried(members)?));
+    let mtu = || Some((value(page, "weft_link_mtu_bytes").filter(|mtu| *mtu > 0.0)?, carried(members)?));
     Measures {
         clocks: read(page).filter_map(clock).collect(),
         // A port without TLS has no certificate, and says 0.

@@ -18,18 +18,20 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
         Command::Retry(which) => {
             let parked = chosen(client, &which).await?;
             let (count, dead_letters) = (parked.events.len(), parked.dead_letter_topic.clone());
-            let gone = parked.retry().await?.len();
-            if gone > 0 {
-                let topic = &which.topic;
-                let gone = plural(gone, "event");
-                eprintln!(
-                    "weft: cannot retry {gone} no longer stored in topic {topic}; the parked copies \
-                     remain listed and in {dead_letters}"
-                );
-            }
-            let count = count - gone;
+            let left = parked.retry().await?.len();
+            let count = count - left;
             let text = format!("redelivering {} to group {}", plural(count, "event"), which.group);
-            output.say(&json!({"retried": count}), text)
+            output.say(&json!({"retried": count}), text)?;
+            if left == 0 {
+                return Ok(());
+            }
+            output.flush()?;
+            Err(Failure::failed(format!(
+                "cannot retry {} no longer stored in topic {}: delivery from {dead_letters} needs feature level 3 and a \
+                 copy of at most 3 MiB; the copies remain listed",
+                plural(left, "event"),
+                which.topic
+            )))
         }
         Command::Drop(which) => {
             let parked = chosen(client, &which).await?;

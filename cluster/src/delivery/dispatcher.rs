@@ -1,6 +1,6 @@
 //! The dispatcher: takes in what consumers and the log do, and says what is given out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::consumers::Consumers;
@@ -9,7 +9,7 @@ use super::timers::{Place, Timers};
 use super::window::{Phase, Window};
 use super::{
     Config, ConsumerId, Delivery, Effect, Failures, Input, NACK_DELAY_MAX, OffsetRange, Outline, ProposedRange,
-    RefusedBecause, Verdict,
+    REDRIVE_OFFSETS_FROM, RefusedBecause, Verdict,
 };
 use crate::ids::Epoch;
 
@@ -20,6 +20,8 @@ pub struct Dispatcher {
     epoch: Epoch,
     windows: BTreeMap<u32, Window>,
     consumers: Consumers,
+    /// The consumers that isolate suspects.
+    isolating: BTreeSet<ConsumerId>,
     timers: Timers,
     /// To be given out again: before anything new.
     again: VecDeque<Place>,
@@ -39,6 +41,7 @@ impl Dispatcher {
             windows: BTreeMap::new(),
             // The timers have the seed itself.
             consumers: Consumers::new(!seed),
+            isolating: BTreeSet::new(),
             timers: Timers::new(seed),
             again: VecDeque::new(),
             ready: VecDeque::new(),
@@ -59,7 +62,7 @@ impl Dispatcher {
             }
             Input::Redeliver { partition, offset, bytes, failures } => {
                 let window = self.windows.get_mut(&partition);
-                let phase = window.and_then(|window| window.redeliver(now, offset, bytes, failures));
+                let phase = window.and_then(|window| window.redeliver(now, offset, bytes, failures, &self.config));
                 self.enter((partition, offset), phase);
             }
             Input::Trim { partition, start } => self.trim(partition, start),
@@ -69,6 +72,12 @@ impl Dispatcher {
             Input::Join { consumer, credit, room } => {
                 self.leave(now, consumer, true, effects);
                 self.consumers.add(consumer, credit, room);
+            }
+            Input::Isolate { consumer } => drop(self.isolating.insert(consumer)),
+            Input::Sole { consumer, range, is_sole } => {
+                for (partition, offset) in self.held(consumer, vec![range]) {
+                    self.window(partition).blame(offset).is_sole = is_sole;
+                }
             }
             Input::Leave { consumer, lost } => self.leave(now, consumer, lost, effects),
             Input::Credit { consumer, events } => self.consumers.grant(consumer, events),
@@ -113,6 +122,21 @@ impl Dispatcher {
     /// Partitions of which no further events are looked at, whatever their keys, until some of those that take long are done.
     pub fn stalled(&self) -> usize {
         self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
+    }
+
+    /// Whether an event must reach its consumer alone.
+    pub fn is_suspect(&self, partition: u32, offset: u64) -> bool {
+        self.config.max_deliveries.is_some()
+            && self.windows.get(&partition).is_some_and(|window| window.is_suspect(offset))
+    }
+
+    /// Whether any event is a suspect. A new dispatcher would know only those on their last attempt.
+    pub fn has_suspects(&self) -> bool {
+        self.config.max_deliveries.is_some() && self.windows.values().any(Window::has_suspects)
+    }
+
+    fn window(&mut self, partition: u32) -> &mut Window {
+        self.windows.get_mut(&partition).expect("the event was just found there")
     }
 
     fn trim(&mut self, partition: u32, start: u64) {
@@ -174,16 +198,35 @@ impl Dispatcher {
 
     fn leave(&mut self, now: Instant, gone: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
         self.consumers.remove(gone);
+        self.isolating.remove(&gone);
         let held = |(partition, window): (&u32, &Window)| {
             let partition = *partition;
             window.held_by(gone).into_iter().map(move |offset| (partition, offset))
         };
         for place in self.windows.iter().flat_map(held).collect::<Vec<_>>() {
             if lost {
-                self.fail(now, place, |_| Duration::ZERO, "its consumer was lost", effects);
+                self.fail_unanswered(now, place, "its consumer was lost", effects);
             } else {
                 self.return_ready(place);
             }
+        }
+    }
+
+    /// A delivery ended with a crash or a missed deadline, which another event may have caused.
+    fn fail_unanswered(&mut self, now: Instant, place: Place, why: &str, effects: &mut Vec<Effect>) {
+        let (partition, offset) = place;
+        let max_deliveries = self.config.max_deliveries;
+        let window = self.window(partition);
+        let blame = *window.blame(offset);
+        window.blame(offset).is_suspect = max_deliveries.is_some();
+
+        let would_park = |max| window.failures(offset).saturating_add(1) >= max;
+        // A suspect that was not alone was still waiting for its turn in the session.
+        let is_excused = max_deliveries.map(would_park).is_some_and(|would_park| would_park || blame.is_suspect);
+        if is_excused && !blame.is_sole {
+            self.return_ready(place);
+        } else {
+            self.fail(now, place, |_| Duration::ZERO, why, effects);
         }
     }
 
@@ -246,7 +289,7 @@ impl Dispatcher {
                     }
                 }
                 let unknown = range.first.max(window.next_offset());
-                if unknown <= range.last {
+                if unknown <= range.last && unknown < REDRIVE_OFFSETS_FROM {
                     answer.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
                 }
             } else {
@@ -317,13 +360,17 @@ impl Dispatcher {
                         false => (*delay).min(NACK_DELAY_MAX),
                     };
                     let why = if reason.is_empty() { "its consumers gave it back" } else { reason };
+                    self.window(place.0).blame(place.1).is_suspect = false;
                     self.fail(now, place, wait, why, effects);
                 }
                 Verdict::Park(reason) => {
                     self.windows.get_mut(&place.0).expect("`held` found it there").failed(place.1);
                     self.park(place, reason, effects);
                 }
-                Verdict::Release => self.return_ready(place),
+                Verdict::Release => {
+                    self.window(place.0).uncount_attempt(place.1);
+                    self.return_ready(place);
+                }
             }
         }
     }
@@ -366,7 +413,7 @@ impl Dispatcher {
     fn expire(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while let Some((at, place)) = self.timers.pop_deadline(now) {
             if deadline_of(&self.windows, place) == Some(at) {
-                self.fail(now, place, |_| Duration::ZERO, "its ack deadline passed", effects);
+                self.fail_unanswered(now, place, "its ack deadline passed", effects);
             }
         }
         while let Some((at, place)) = self.timers.pop_backoff(now) {
@@ -406,6 +453,7 @@ impl Dispatcher {
             }
             let consumer = self.consumers.choose(preferred).expect("there is free credit");
             let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
+            window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
             self.timers.deadline(deadline, place);
             self.consumers.give(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
         }

@@ -16,6 +16,10 @@
 //! the next owner counts on; and after as many as the group allows the event is parked: for its lane and its cursor that is
 //! an ack.
 //!
+//! **When a consumer crashes.** A lost consumer or a missed deadline does not say which event is to blame. With `max_deliveries`, the
+//! events in flight become suspects, which the consumer's session passes on one at a time. Such a failure parks an event only if the
+//! session has reported that the client had no other event, from any shard.
+//!
 //! **When its time to live is over.** An event whose turn comes too late is skipped. While nobody consumes, nothing expires.
 //!
 //! **When compaction takes it.** Offsets without an event count as handled once the group comes to them.
@@ -55,6 +59,9 @@ pub const NACK_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 ///
 /// Replicas refuse more, too, so it stays as it is: those of two versions must agree.
 pub const REDELIVERED_MAX: usize = 10_000;
+
+/// The first offset under which dead-letter copies are delivered. No partition reaches it, and JavaScript represents it exactly.
+pub const REDRIVE_OFFSETS_FROM: u64 = 1 << 52;
 
 /// Settings of a group, as far as delivery is concerned.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -236,6 +243,20 @@ pub enum Input {
         /// And how many bytes of them; the last event may exceed it.
         room: i64,
     },
+    /// A consumer that has just joined isolates suspects and reports `Sole`. For other consumers, every failure is attributed to its event.
+    Isolate {
+        /// Its stream.
+        consumer: ConsumerId,
+    },
+    /// An event in flight is, or no longer is, the only one that the consumer's client has.
+    Sole {
+        /// Its stream.
+        consumer: ConsumerId,
+        /// The event.
+        range: OffsetRange,
+        /// Whether a crash or a missed deadline is attributed to the event.
+        is_sole: bool,
+    },
     /// A consumer is gone: what it had in flight is given to others at once.
     Leave {
         /// Its stream.
@@ -316,7 +337,7 @@ pub enum Verdict {
     Again(Duration, String),
     /// Never given out again. Why, for a person.
     Park(String),
-    /// It has not looked at them: whoever has credit gets them at once, and they count as no failure.
+    /// It has not looked at them: whoever has credit gets them at once, and they count as neither a failure nor an attempt.
     Release,
 }
 
@@ -393,8 +414,7 @@ pub struct Delivery {
     pub partition: u32,
     /// The event.
     pub offset: u64,
-    /// Counts the deliveries of the event, from 1, for whatever reason it was given out again. Of those before the epoch only
-    /// the failed ones count.
+    /// Counts the deliveries of the event from 1, except those that were released. Of earlier epochs, only failures count.
     pub attempt: u32,
 }
 
@@ -433,6 +453,8 @@ pub enum RefusedBecause {
 mod model;
 #[cfg(test)]
 mod sharing;
+#[cfg(test)]
+mod suspects;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use super::{Config, ConsumerId, Failures, Outline, REDELIVERED_MAX};
+use super::{Config, ConsumerId, Failures, Outline, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
 
 /// The events of one partition from the first whose ack is not committed, as far as they are looked at.
@@ -49,7 +49,27 @@ struct Slot {
     attempt: u32,
     /// Those that failed: nacked, past their deadline, or lost with their consumer.
     failures: u32,
+    blame: Blame,
     phase: Phase,
+}
+
+/// What is known about an event's part in crashes and missed deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Blame {
+    /// Its last failure was a crash or a missed deadline.
+    pub(super) is_suspect: bool,
+    /// If the current delivery ends in that way, this event is the cause.
+    pub(super) is_sole: bool,
+}
+
+impl Blame {
+    const NONE: Blame = Blame { is_suspect: false, is_sole: false };
+
+    /// The shard's state does not record how an event failed, so it is a suspect if one more failure would park it.
+    fn inherited(failures: u32, config: &Config) -> Blame {
+        let is_last_attempt = config.max_deliveries.is_some_and(|max| failures.saturating_add(1) >= max);
+        Blame { is_suspect: failures > 0 && is_last_attempt, ..Blame::NONE }
+    }
 }
 
 /// Where an event is on its way.
@@ -79,6 +99,7 @@ impl Slot {
         behind: false,
         attempt: 0,
         failures: 0,
+        blame: Blame::NONE,
         phase: Phase::Acked,
     };
 
@@ -175,11 +196,14 @@ impl Window {
     }
 
     pub(super) fn phase(&self, offset: u64) -> Option<Phase> {
+        self.find(offset).map(|slot| slot.phase)
+    }
+
+    fn find(&self, offset: u64) -> Option<&Slot> {
         if let Some(slot) = self.redelivered.get(&offset).or_else(|| self.aside.get(&offset)) {
-            return Some(slot.phase);
+            return Some(slot);
         }
-        let index = usize::try_from(offset.checked_sub(self.base)?).ok()?;
-        self.slots.get(index).map(|slot| slot.phase)
+        self.slots.get(usize::try_from(offset.checked_sub(self.base)?).ok()?)
     }
 
     /// Goes on at `start`, unless it is past that. All that is looked at before is committed.
@@ -195,7 +219,7 @@ impl Window {
     pub(super) fn pass_over(&mut self, first: u64, last: u64) {
         self.passed.retain(|passed| passed.0 < first || last < passed.1);
         let first = first.max(self.next_offset());
-        if first <= last {
+        if first <= last && first < REDRIVE_OFFSETS_FROM {
             self.acked_before.ack(first, last);
         }
     }
@@ -238,7 +262,8 @@ impl Window {
                 (phase, _) => phase,
             };
             let behind = phase == Phase::Waiting;
-            let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt: failures, failures, phase };
+            let blame = Blame::inherited(failures, config);
+            let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt: failures, failures, blame, phase };
             self.slots.push_back(slot);
             if matches!(phase, Phase::Ready | Phase::Backoff(_) | Phase::Acked) {
                 first(offset, phase);
@@ -267,14 +292,24 @@ impl Window {
     }
 
     /// Takes an acked event that is given out once more; returns its phase. `None` if it is here already, or too many are.
-    pub(super) fn redeliver(&mut self, now: Instant, offset: u64, bytes: u32, failures: Failures) -> Option<Phase> {
-        if self.redelivered.len() >= REDELIVERED_MAX || self.redelivered.contains_key(&offset) {
+    pub(super) fn redeliver(
+        &mut self,
+        now: Instant,
+        offset: u64,
+        bytes: u32,
+        failures: Failures,
+        config: &Config,
+    ) -> Option<Phase> {
+        // Redrives have their own limit, in the shard's state.
+        let redrives = || self.redelivered.range(REDRIVE_OFFSETS_FROM..).count();
+        let is_full = offset < REDRIVE_OFFSETS_FROM && self.redelivered.len() >= REDELIVERED_MAX + redrives();
+        if is_full || self.redelivered.contains_key(&offset) {
             return None;
         }
         let phase = if failures.due > now { Phase::Backoff(failures.due) } else { Phase::Ready };
         let count = failures.count;
-        let (expires, next, behind) = (None, None, false);
-        let slot = Slot { key_hash: 0, bytes, expires, next, behind, attempt: count, failures: count, phase };
+        let blame = Blame::inherited(count, config);
+        let slot = Slot { bytes, attempt: count, failures: count, blame, phase, ..Slot::EMPTY };
         self.redelivered.insert(offset, slot);
         Some(phase)
     }
@@ -302,6 +337,27 @@ impl Window {
         let slot = self.slot(offset);
         slot.attempt = slot.attempt.saturating_add(1);
         (slot.attempt, slot.bytes)
+    }
+
+    /// Takes back the attempt of a delivery that nobody has looked at.
+    pub(super) fn uncount_attempt(&mut self, offset: u64) {
+        let slot = self.slot(offset);
+        slot.attempt = slot.attempt.saturating_sub(1);
+    }
+
+    pub(super) fn blame(&mut self, offset: u64) -> &mut Blame {
+        &mut self.slot(offset).blame
+    }
+
+    /// Whether an event is a suspect. False if it is not in the window.
+    pub(super) fn is_suspect(&self, offset: u64) -> bool {
+        self.find(offset).is_some_and(|slot| slot.blame.is_suspect)
+    }
+
+    /// Whether a suspect still awaits its outcome.
+    pub(super) fn has_suspects(&self) -> bool {
+        let mut slots = self.redelivered.values().chain(self.aside.values()).chain(&self.slots);
+        slots.any(|slot| slot.blame.is_suspect && !matches!(slot.phase, Phase::Acked | Phase::Committed))
     }
 
     /// Moves an event that is in flight or backing off. Its lane stays where it is.

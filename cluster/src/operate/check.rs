@@ -236,9 +236,9 @@ pub fn node(measures: &Measures) -> Vec<Finding> {
         finding("UDP buffers", worst(false, bytes < SOCKET_BYTES), said, mend)
     }));
     found.extend(mtu.map(|(sent, carried)| {
-        let said = format!("peer connections send {sent}-byte packets; the interface MTU is {carried}");
+        let said = format!("link.mtu is {sent}; the interface MTU is {carried}");
         let fits = sent + HEADS_BYTES <= carried;
-        finding("MTU", worst(!fits, false), said, format!("on all nodes: link.mtu = {}", carried - HEADS_BYTES))
+        finding("MTU", worst(false, !fits), said, "remove link.mtu: links discover the packet size")
     }));
     found
 }
@@ -386,7 +386,7 @@ mod tests {
             (files(1_000.0, 1_024.0), ("open files", Verdict::Bad)),
             (Measures { free_bytes: Some(1e9), ..Measures::default() }, ("disk", Verdict::Warn)),
             (Measures { socket_bytes: Some(212_992.0), ..Measures::default() }, ("UDP buffers", Verdict::Warn)),
-            (Measures { mtu: Some((1_452.0, 1_450.0)), ..Measures::default() }, ("MTU", Verdict::Bad)),
+            (Measures { mtu: Some((1_452.0, 1_450.0)), ..Measures::default() }, ("MTU", Verdict::Warn)),
         ] {
             assert_eq!(wrong(&node(&measures)), [wanted], "{measures:?}");
         }

@@ -12,6 +12,7 @@ mod outcome;
 pub mod parked;
 mod partition;
 mod producers;
+mod redrive;
 mod schedules;
 mod seen;
 mod snapshot;
@@ -35,6 +36,7 @@ pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, Stored, Trimmed};
 pub use partition::{Compaction, EVENT_BYTES_MAX_DEFAULT, Failed, Group, Partition};
 pub use producers::{PRODUCER_BATCHES_KEPT, PRODUCERS_PER_PARTITION_MAX};
+pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use schedules::{Progress, Schedules};
 pub use seen::SEEN_IDS_MAX;
 pub use snapshot::StateError;
@@ -57,6 +59,7 @@ pub struct State {
     limited: BTreeSet<PartitionId>,
     dropped_topics: BTreeSet<TopicId>,
     outbox: Outbox,
+    redrives: Redrives,
     delayed: Delayed,
     schedules: Schedules,
     awaited: Awaited,
@@ -90,7 +93,7 @@ impl State {
             self.run_timed(at, timed, out);
         }
         for ack in entry.acks {
-            out.acks.push(self.ack(at, &ack));
+            out.acks.push(self.ack(at, ack));
         }
         for trim in &entry.trims {
             self.trim(trim, out);
@@ -227,6 +230,7 @@ impl State {
         for partition in self.of_topic(TopicId(drop.topic)) {
             partition.drop_group(GroupId(drop.group));
         }
+        self.redrives.drop_of(TopicId(drop.topic), Some(GroupId(drop.group)));
         self.awaited.drop_group(TopicId(drop.topic), GroupId(drop.group), self.log_time);
     }
 
@@ -238,6 +242,7 @@ impl State {
             out.dropped.push(id);
         }
         self.outbox.drop_topic(topic);
+        self.redrives.drop_of(topic, None);
         self.delayed.drop_topic(topic);
         self.schedules.drop_topic(topic);
         self.awaited.drop_topic(topic);
@@ -248,17 +253,19 @@ impl State {
         }
     }
 
-    fn ack(&mut self, at: LogPosition, ack: &AckCommand) -> Result<(), Refusal> {
+    fn ack(&mut self, at: LogPosition, mut ack: AckCommand) -> Result<(), Refusal> {
         let id = PartitionId { topic: TopicId(ack.topic), index: ack.partition };
         // Followers refuse acks of epoch 7 in an entry of term 8: a stale owner's deliveries may be out again.
         if ack.epoch != at.term {
             let (given, now) = (Epoch(ack.epoch), Epoch(at.term));
             return Err(Refusal::new(ErrorCode::StaleEpoch, format!("delivered under {given}, the epoch is {now}")));
         }
+        let redrives = self.split_redrives(id, &mut ack)?;
         let partition = self.partitions.get_mut(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        partition.ack(self.log_time, ack)?;
+        partition.ack(self.log_time, &ack)?;
         let start = partition.start().0;
-        self.settle_awaited(id, ack);
+        self.apply_redrives(id, redrives);
+        self.settle_awaited(id, &ack);
         // An event that is let go while a consumer has it cannot be published elsewhere.
         for parked in ack.parked.iter().filter(|parked| parked.offset >= start) {
             self.outbox.add(OutboxRecord {

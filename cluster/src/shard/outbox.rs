@@ -9,10 +9,13 @@ use std::collections::BTreeMap;
 use weft_batch::Producer;
 use weft_proto::internal::v1::{OutboxPlace, OutboxRecord, OutboxRoute, OutboxState, OutboxTarget};
 
-use crate::ids::{Offset, PartitionId, ShardId, TopicId};
+use crate::ids::{GroupId, Offset, PartitionId, ShardId, TopicId};
 
 /// Records above which a shard's owner parks no more, and leaves events where they are until there is room.
 pub const OUTBOX_RECORDS_MAX: usize = 100_000;
+
+/// The records that each group may have in a full outbox.
+const GROUP_RESERVE: usize = 256;
 
 /// Producer ids from here on are the shards'. The registry gives out those below, from 1.
 const SHARD_PRODUCERS: u64 = 1 << 63;
@@ -41,12 +44,14 @@ impl Outbox {
     /// The first event of a partition that waits here: it has to stay there.
     pub fn first_of(&self, id: PartitionId) -> Option<Offset> {
         let of_partition = self.records().filter(|record| (record.topic, record.partition) == (id.topic.0, id.index));
-        of_partition.map(|record| Offset(record.offset)).min()
+        of_partition.filter(|record| record.event.is_none()).map(|record| Offset(record.offset)).min()
     }
 
-    /// Whether its owner may add more.
-    pub fn has_room(&self) -> bool {
-        self.records.len() < OUTBOX_RECORDS_MAX
+    /// Whether a group may add records. An outbox that other groups have filled still accepts a few, so that one blocked destination
+    /// does not stop all groups of the shard.
+    pub fn has_capacity(&self, group: GroupId) -> bool {
+        let has_few = || self.records().filter(|record| record.group == group.0).nth(GROUP_RESERVE).is_none();
+        self.records.len() < OUTBOX_RECORDS_MAX || (self.records.len() < 2 * OUTBOX_RECORDS_MAX && has_few())
     }
 
     /// Adds a record; its id is given here.

@@ -9,7 +9,7 @@ use weft_proto::internal::v1::{
 use super::partition::{Compaction, Failed, Group, boxed};
 use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
-use super::{Awaited, Cursor, Delayed, Outbox, Partition, Schedules, State};
+use super::{Awaited, Cursor, Delayed, Outbox, Partition, Redrives, Schedules, State};
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
 use crate::registry::{effective_ack_deadline_ms, stored_group_settings};
 use crate::retention::Filling;
@@ -29,6 +29,7 @@ impl State {
             partitions: self.partitions.iter().map(|(id, partition)| partition_to_proto(*id, partition)).collect(),
             dropped_topics: self.dropped_topics.iter().map(|topic| topic.0).collect(),
             outbox: Some(self.outbox.to_proto()),
+            redrives: self.redrives.to_proto(),
             delayed: self.delayed.to_proto(),
             schedules: self.schedules.to_proto(),
             awaited: self.awaited.to_proto(),
@@ -59,6 +60,7 @@ impl State {
             limited,
             dropped_topics: state.dropped_topics.into_iter().map(TopicId).collect(),
             outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
+            redrives: state.redrives.map(Redrives::from_proto).unwrap_or_default(),
             delayed: delayed
                 .map_err(|what| StateError(format!("{what} among the delayed events")))?
                 .unwrap_or_default(),

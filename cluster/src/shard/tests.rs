@@ -17,6 +17,7 @@ use super::*;
 use crate::ids::Offset;
 
 mod producers;
+mod redrive;
 mod retries;
 mod timed;
 mod trim;

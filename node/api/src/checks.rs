@@ -95,7 +95,7 @@ pub fn events_count(count: usize) -> Result<(), Error> {
 /// Checks an event's fields, and its encoded size against the topic's `event_bytes_max`.
 pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
     let bytes = prost::Message::encoded_len(event);
-    if bytes > event_bytes_max as usize {
+    if bytes > event_bytes_max as usize && !weft_batch::is_copy_of_largest(event, event_bytes_max as usize) {
         let message = format!("the event has {bytes} bytes encoded; the topic's event_bytes_max is {event_bytes_max}");
         return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(event_bytes_max), message));
     }
@@ -130,7 +130,7 @@ fn too_long(what: &str, bytes: usize, bytes_max: usize) -> Error {
 }
 
 fn headers(event: &Event) -> Result<(), Error> {
-    let count = event.headers.len();
+    let count = weft_batch::counted_headers(event).count();
     if count > HEADERS_MAX {
         let message = format!("the event has {count} headers; at most {HEADERS_MAX} are allowed");
         return Err(over(ErrorCode::TooLarge, "headers_max", HEADERS_MAX as u64, message));
@@ -143,7 +143,7 @@ fn headers(event: &Event) -> Result<(), Error> {
             return Err(too_long("header name", name.len(), HEADER_NAME_BYTES_MAX));
         }
     }
-    let bytes: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let bytes: usize = weft_batch::counted_headers(event).map(|(name, value)| name.len() + value.len()).sum();
     if bytes > HEADERS_BYTES_MAX {
         let message =
             format!("the event's headers have {bytes} bytes in total; at most {HEADERS_BYTES_MAX} are allowed");
@@ -240,8 +240,13 @@ pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<S
     topic(&request.namespace, &request.topic)?;
     name("group", &request.group)?;
     let settlement = match Settlement::try_from(request.settlement) {
-        Ok(settlement @ (Settlement::Skip | Settlement::Redeliver)) => settlement,
-        _ => return Err(invalid(format!("settlement is {}; use 1 (skip) or 2 (redeliver)", request.settlement))),
+        Ok(settlement @ (Settlement::Skip | Settlement::Redeliver | Settlement::RetryParked)) => settlement,
+        _ => {
+            return Err(invalid(format!(
+                "settlement is {}; use 1 (skip), 2 (redeliver) or 3 (retry parked)",
+                request.settlement
+            )));
+        }
     };
     if request.ranges.len() > ACK_RANGES_MAX {
         let message = format!("the request contains {} ranges; send at most {ACK_RANGES_MAX}", request.ranges.len());

@@ -6,7 +6,7 @@ use weft_batch::{
 };
 use weft_cluster::delivery::ASIDE_EVENTS_MAX;
 use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
-use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, RESULT_BYTES_MAX};
+use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
 
 use super::checks::{
     ACK_RANGES_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, PUBLISH_EVENTS_MAX, REPLIES_BYTES_MAX, REQUEST_BYTES_MAX,
@@ -75,6 +75,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
         ATTRIBUTE_BYTES_MAX as u64,
         "Each of an event's `id`, `source`, `type`, `subject` and `datacontenttype`",
     ),
+    ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
     ("headers_max", HEADERS_MAX as u64, "Headers of an event"),
     ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "The name of an event header"),
     ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All headers of an event"),

@@ -202,7 +202,7 @@ async fn parked_events_are_retried_or_dropped() {
     let listed = get(&used(false), "/groups/orders/billing").await.body;
     assert!(listed.contains("value=\"3/1001/0/1\"") && listed.contains("value=\"3/1002/0/2\""), "{listed}");
     for (what, changes) in [
-        ("retry", &["redeliver orders billing 3/1001 3/1002", "skip orders.billing.parked billing 0/1 0/2"][..]),
+        ("retry", &["retry_parked orders billing 0/1 0/2"][..]),
         ("drop", &["skip orders.billing.parked billing 0/1 0/2"][..]),
     ] {
         let fake = used(false);

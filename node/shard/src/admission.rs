@@ -103,6 +103,10 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
         let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
         return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
     }
+    // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
+    if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
+        view.registry.knows(weft_cluster::outbox::DEAD_LETTERS_LEVEL)?;
+    }
     let header = batch.header();
     if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
         return Err(invalid(format!("the batch was packed for partition t{}/{}", header.topic, header.partition)));

@@ -20,6 +20,7 @@ mod compaction;
 mod owner;
 mod retention;
 mod settings;
+mod stalls;
 mod state_gauges;
 mod tickets;
 mod timer;
@@ -57,6 +58,7 @@ use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 pub use config::ShardConfig;
 pub use dispatch::room_of;
 pub use metrics::ShardMetrics;
+pub use stalls::StallTracker;
 
 use cache::TailCache;
 use queue::NodeRoom;
@@ -77,6 +79,7 @@ struct Shared {
     room: Arc<NodeRoom>,
     /// Some outbox has something to send.
     outboxes: watch::Sender<()>,
+    stalls: StallTracker,
     /// Held by the replica that compacts a partition.
     compacting: tokio::sync::Mutex<()>,
 }
@@ -140,8 +143,22 @@ impl ShardManager {
         let outboxes = watch::Sender::new(());
         let tracer = telemetry.tracer;
         let compacting = tokio::sync::Mutex::default();
-        let shared =
-            Shared { host, storage, links, view, config, metrics, tracer, tasks, cache, room, outboxes, compacting };
+        let stalls = StallTracker::start(links.clone(), view.clone(), metrics.held.stalls.clone(), &tasks);
+        let shared = Shared {
+            host,
+            storage,
+            links,
+            view,
+            config,
+            metrics,
+            tracer,
+            tasks,
+            cache,
+            room,
+            outboxes,
+            stalls,
+            compacting,
+        };
         ShardManager {
             inner: Arc::new(Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() }),
         }
@@ -150,6 +167,11 @@ impl ShardManager {
     /// Returns the metrics.
     pub fn metrics(&self) -> &ShardMetrics {
         &self.inner.shared.metrics
+    }
+
+    /// Returns the tracker of background work that keeps failing.
+    pub fn stalls(&self) -> &StallTracker {
+        &self.inner.shared.stalls
     }
 
     /// Returns the tracer for event spans.

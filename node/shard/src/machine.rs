@@ -141,6 +141,7 @@ impl StateMachine for Machine {
         let trims = !entry.trims.is_empty();
         let settles = trims || !entry.acks.is_empty() || !entry.drop_groups.is_empty() || !entry.drop_topics.is_empty();
         let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
+        let concerns_groups = concerns_groups || entry.acks.iter().any(|ack| !ack.redrive.is_empty());
         let mut outcome = Outcome::default();
         let replica = self.replica.clone();
         let mut state = replica.state();
@@ -295,12 +296,13 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
     let bytes = replica.segments.bytes(id);
     let state = replica.state();
     let partition = state.shard.partition(id)?;
+    let redrives = state.shard.redrives();
     let group = |(group, state): (weft_cluster::ids::GroupId, &weft_cluster::shard::Group)| GroupStat {
         group: group.0,
         acked_below: state.cursor.acked_below(),
         acked_above: state.cursor.acked_above(),
         acked: state.cursor.ranges().take(ACKED_RANGES_TOLD).map(|(first, last)| AckedRange { first, last }).collect(),
-        retrying: state.failed.len() as u64,
+        retrying: (state.failed.len() + redrives.pending(id, group, 0).count()) as u64,
         expired: state.expired,
         missed: state.missed,
         members: replica.dispatchers.members(id.topic, group),

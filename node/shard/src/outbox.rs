@@ -29,10 +29,18 @@ impl ShardManager {
         self.replicas().values().filter(waits).map(|replica| replica.shard).collect()
     }
 
-    /// Returns up to `count` of the oldest records in a shard's outbox, or none if this node does not lead it.
-    pub fn outbox(&self, shard: ShardId, count: usize) -> Vec<OutboxRecord> {
-        let replica = self.replica(shard).filter(|replica| replica.acting().is_ok());
-        replica.map_or_else(Vec::new, |replica| replica.state().shard.outbox().records().take(count).cloned().collect())
+    /// Returns up to `count` of the oldest records in a shard's outbox that `select` accepts. Returns `None` if the outbox is empty or
+    /// this node does not lead the shard.
+    pub fn outbox(
+        &self,
+        shard: ShardId,
+        count: usize,
+        select: impl Fn(&OutboxRecord) -> bool,
+    ) -> Option<Vec<OutboxRecord>> {
+        let replica = self.replica(shard).filter(|replica| replica.acting().is_ok())?;
+        let state = replica.state();
+        let records = state.shard.outbox().records();
+        (records.len() > 0).then(|| records.filter(|record| select(record)).take(count).cloned().collect())
     }
 
     /// Commits an outbox's progress.

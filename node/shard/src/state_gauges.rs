@@ -11,6 +11,8 @@ pub(super) struct Gauges {
     awaited: Gauge,
     ids: Gauge,
     outbox: Gauge,
+    /// Set by the stall tracker.
+    pub(super) stalls: Gauge,
 }
 
 impl Gauges {
@@ -27,6 +29,11 @@ impl Gauges {
             "weft_shard_outbox_events",
             "Number of events waiting to be published to dead-letter topics",
             &self.outbox,
+        );
+        gauge(
+            "weft_shard_blocked_queues",
+            "Number of queues of dead letters, delayed events or deliveries that keep failing, as listed in the cluster status",
+            &self.stalls,
         );
     }
 

@@ -88,6 +88,10 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
         }
         Request::Decisions(asked) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&asked) }),
         Request::DiskSpace(_) => Response::DiskSpace(DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
+        Request::Stalls(notice) => {
+            shards.stalls().announced(from, &notice);
+            done
+        }
         Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.stats_here() }),
     })
 }
@@ -158,6 +162,27 @@ mod tests {
         let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
         let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
         weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn dead_letter_messages_do_not_change() {
+        use weft_proto::internal::v1::{
+            DeliverOpen, DeliverRequest, Redrive, SoleDelivery, StallNotice, deliver_request,
+        };
+
+        let copies =
+            vec![Redrive { copy_topic: 9, copy_partition: 2, copy_offset: 5, origin_offset: 17, event: "e".into() }];
+        let retry = Settle { settlement: Settlement::RetryParked.into(), copies, ..Settle::default() };
+        let requests = [Request::Settle(retry), Request::Stalls(StallNotice { problems: vec!["stuck".into()] })];
+        let requests = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
+        let event = Some(v1::OffsetRange { partition: 1, epoch: 2, first: 3, last: 3, dispatch: 4 });
+        let frames = [
+            deliver_request::Frame::Open(DeliverOpen { isolates_suspects: true, ..DeliverOpen::default() }),
+            deliver_request::Frame::Sole(SoleDelivery { event, is_sole: true }),
+            deliver_request::Frame::Leave(false),
+        ];
+        let frames = frames.map(|frame| DeliverRequest { frame: Some(frame) }.encode_to_vec());
+        weft_fuzz::golden("control-dead-letters", &[requests.concat(), frames.concat()].concat());
     }
 
     #[test]

@@ -98,9 +98,13 @@ impl Batch {
         self.sizes.record_max
     }
 
-    /// Whether no event is larger than `event_bytes_max`. The time that a packer fills in does not count.
+    /// Whether no event is larger than `event_bytes_max`. The time that a packer fills in does not count, nor do the
+    /// headers of a dead letter that exceeds [`EVENT_BYTES_MAX`] only because of them.
     pub fn fits(&self, event_bytes_max: u32) -> bool {
-        self.sizes.record_max as usize <= event_bytes_max as usize + TIME_BYTES_MAX
+        let max = event_bytes_max as usize;
+        let is_copy = || self.decode(0).is_ok_and(|event| crate::is_copy_of_largest(&event, max));
+        self.sizes.record_max as usize <= max + TIME_BYTES_MAX
+            || (max >= EVENT_BYTES_MAX && self.count() == 1 && is_copy())
     }
 
     /// The envelopes, in order.
@@ -206,7 +210,7 @@ fn check_table(header: &Header, bytes: &[u8]) -> Result<Sizes, BatchError> {
         sum += u64::from(len);
         largest = largest.max(len);
     }
-    if largest as usize > EVENT_BYTES_MAX + TIME_BYTES_MAX {
+    if largest as usize > EVENT_BYTES_MAX + TIME_BYTES_MAX + crate::parked::OVERHEAD_BYTES_MAX {
         return Err(BatchError::EventTooLarge { bytes: largest as usize, max: EVENT_BYTES_MAX });
     }
     if header.compression == Compression::None && sum != records.len() as u64 {

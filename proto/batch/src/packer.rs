@@ -78,7 +78,7 @@ impl Packer {
     /// what is packed so far.
     pub fn push(&mut self, event: &Event, now_ms: i64) -> Result<(), BatchError> {
         let mut bytes = check_event(event)?;
-        if bytes > self.limits.event_bytes {
+        if bytes > self.limits.event_bytes && !crate::is_copy_of_largest(event, self.limits.event_bytes) {
             return Err(BatchError::EventTooLarge { bytes, max: self.limits.event_bytes });
         }
         let fill_time = event.time_ms == 0 && now_ms != 0;

@@ -232,7 +232,7 @@ impl Groups {
         Ok(response.positions)
     }
 
-    async fn settle(
+    pub(crate) async fn settle(
         &self,
         topic: &str,
         group: &str,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_batch::parked;
-use weft_proto::v1::{Event, GroupCursor};
+use weft_proto::v1::{Event, GroupCursor, Settlement};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
@@ -16,6 +16,9 @@ use crate::subscriber::StartAt;
 
 /// Ranges in one request.
 const RANGES_MAX: usize = 4_096;
+/// The number of events, and the bytes of their data, that one request retries. The node reads each of them.
+const RETRIES_MAX: usize = 128;
+const RETRY_BYTES_MAX: usize = 8 << 20;
 /// How long a partition's owner is asked for its cursor, and how often.
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const CURSOR_PAUSE: Duration = Duration::from_millis(100);
@@ -28,8 +31,8 @@ const CURSOR_PAUSE: Duration = Duration::from_millis(100);
 /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
 /// let mut parked = client.groups().parked("orders", "billing", "").await?;
 /// parked.events.retain(|event| event.reason.contains("timeout"));
-/// let deleted = parked.retry().await?;
-/// println!("{} events are no longer in the topic and were not retried", deleted.len());
+/// let left = parked.retry().await?;
+/// println!("{} events could not be retried and are still listed", left.len());
 /// # Ok(())
 /// # }
 /// ```
@@ -94,25 +97,33 @@ impl Parked {
 
     /// Redelivers the events to this group only, and removes them from the list.
     ///
-    /// Returns the events that stay on the list because the original topic no longer holds them.
+    /// If the topic no longer holds an original, the group receives the copy from the dead-letter topic, under an offset of
+    /// 2^52 or more. Returns the events that stay on the list because that is impossible: the copy is larger than 3 MiB or
+    /// was deleted, or the cluster runs below feature level 3.
     ///
     /// # Errors
     ///
-    /// See [`Groups::redeliver`](crate::Groups::redeliver). After an error, some events may have been redelivered but
-    /// still be listed.
+    /// `OVERLOADED` if too many events await redelivery; retry the rest once consumers have caught up. After an error, some
+    /// events may have been redelivered but still be listed.
     pub async fn retry(mut self) -> Result<Vec<ParkedEvent>, Error> {
-        let places = self.client.topics().describe(&self.topic).await?.partitions;
-        let starts: BTreeMap<u32, u64> =
-            places.iter().filter_map(|place| Some((place.partition, place.start_offset?))).collect();
-        let is_gone = |event: &mut ParkedEvent| starts.get(&event.partition).is_some_and(|start| event.offset < *start);
-        let gone = self.events.extract_if(.., is_gone).collect();
-        // First given out, then off the list: whoever stops this in between finds them listed still.
-        for events in self.events.chunks(RANGES_MAX) {
-            let origins: Vec<_> = events.iter().map(|event| (event.partition, event.offset, event.offset)).collect();
-            self.client.groups().redeliver(&self.topic, &self.group, &origins).await?;
+        let largest = self.events.iter().map(|parked| parked.event.data.len()).max().unwrap_or(0);
+        let mut retried = 0;
+        for events in self.events.chunks((RETRY_BYTES_MAX / largest.max(1)).clamp(1, RETRIES_MAX)) {
+            let places: Vec<_> = events.iter().map(|event| (event.place.0, event.place.1, event.place.1)).collect();
+            retried += self.client.groups().settle(&self.topic, &self.group, &places, Settlement::RetryParked).await?;
         }
-        self.discard().await?;
-        Ok(gone)
+        if retried >= self.events.len() as u64 {
+            return Ok(Vec::new());
+        }
+
+        let mut cursors = self.cursors().await?;
+        let mut left = Vec::new();
+        for event in std::mem::take(&mut self.events) {
+            if !is_acked(self.cursor(&mut cursors, event.place.0).await?, event.place.1) {
+                left.push(event);
+            }
+        }
+        Ok(left)
     }
 
     /// Removes the events from the list. They stay in the dead-letter topic.

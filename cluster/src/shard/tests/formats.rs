@@ -104,6 +104,7 @@ fn snapshot_manifests_do_not_change() {
         reason: "no".into(),
         parked_ms: 4_500,
         place: Some(place),
+        event: None,
     };
     let target = OutboxTarget { topic: 9, partition: 3, epoch: 1, next_sequence: 7 };
     let state = ShardState {

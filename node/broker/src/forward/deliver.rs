@@ -121,7 +121,8 @@ impl Forwarder {
             let grants = Arc::<Mutex<Grants>>::default();
             by_partition.extend(partitions.keys().map(|index| (*index, legs.len())));
             let room = i64::try_from(spec.room).unwrap_or(i64::MAX);
-            let progress = Progress { next: partitions, credit: spec.credit, room, acks: BTreeSet::new() };
+            let progress =
+                Progress { next: partitions, credit: spec.credit, room, acks: BTreeSet::new(), is_lost: false };
             let progress = Arc::new(Mutex::new(progress));
             legs.push(LegHandle { requests: Some(requests), grants: grants.clone(), progress: progress.clone() });
             let leg = Leg {
@@ -200,6 +201,12 @@ impl DeliveryStreams {
         self.legs.iter_mut().for_each(|leg| drop(leg.requests.take()));
     }
 
+    /// Like `leave`, but the deliveries in flight count as failed. Requires feature level 3.
+    pub(crate) fn abandon(&mut self) {
+        self.legs.iter().for_each(|leg| leg.progress.lock().is_lost = true);
+        self.leave();
+    }
+
     /// Returns the next frame and its shard, or `None` after leaving or at shutdown. Cancel-safe.
     pub async fn next(&mut self) -> Option<(usize, deliver_response::Frame)> {
         self.frames.recv().await
@@ -232,6 +239,8 @@ struct Progress {
     room: i64,
     /// Acks that wait for their answer.
     acks: BTreeSet<u64>,
+    /// The subscriber has crashed, which the leader is told after the last request.
+    is_lost: bool,
 }
 
 /// The stream to the owner of one shard.
@@ -419,7 +428,7 @@ impl Leg {
                 }
                 (vec![frame], false)
             }
-            None => (vec![deliver_request::Frame::Leave(true)], true),
+            None => (vec![deliver_request::Frame::Leave(!self.lock().is_lost)], true),
         }
     }
 
@@ -443,6 +452,7 @@ impl Leg {
             credit: progress.credit,
             offsets: if self.spec.group.is_none() { progress.next.values().copied().collect() } else { Vec::new() },
             caller: None,
+            isolates_suspects: self.spec.group.is_some(),
             room: self.spec.group.map(|_| progress.room),
             address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
             filter: self.spec.filter.clone(),

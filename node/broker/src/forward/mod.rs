@@ -11,6 +11,7 @@ mod metrics;
 mod observers;
 mod peer_requests;
 mod publish;
+mod read;
 mod ring;
 
 use std::sync::Arc;
@@ -51,6 +52,11 @@ struct Inner {
 }
 
 impl Forwarder {
+    /// Describes the background work that keeps failing on any node.
+    pub fn stalls(&self) -> Vec<String> {
+        self.inner.shards.stalls().problems()
+    }
+
     /// Creates a forwarder that looks up shard leaders in `view`.
     pub fn new(
         shards: ShardManager,

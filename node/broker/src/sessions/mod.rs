@@ -9,6 +9,7 @@ mod decompress;
 mod feed;
 mod formats;
 mod handled;
+mod isolation;
 mod metrics;
 mod observer_names;
 mod packing;

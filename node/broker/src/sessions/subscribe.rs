@@ -12,6 +12,7 @@ use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::delivery::Config;
 use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
+use weft_cluster::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster::registry::State;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::{
@@ -44,6 +45,8 @@ const SHARE_BYTES_MAX: u64 = 1 << 20;
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the acks that a consumer sent before it left are waited for.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the acks and nacks that a consumer sent before it crashed are waited for.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 /// The feature level at which all nodes know of filters, and of observers with names.
 const FILTER_LEVEL: u32 = 2;
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,6 +55,8 @@ const STATS_PAUSE: Duration = Duration::from_millis(50);
 type Responses<E> = Sender<Result<SubscribeResponse, E>>;
 
 /// Serves one subscription until either side ends it.
+///
+/// A consumer leaves cleanly by ending `requests`. An error in `requests`, or a closed `responses`, is a crash.
 pub(super) async fn serve<E: ProtocolError>(
     events: &SessionManager,
     caller: Caller,
@@ -64,6 +69,23 @@ pub(super) async fn serve<E: ProtocolError>(
         return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
     };
     let (mut subscription, opened) = open_subscription(events, caller.clone(), open).await.map_err(E::of)?;
+    let outcome = relay(events, caller, &mut subscription, opened, requests, responses).await;
+    // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
+    if events.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
+        let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
+    }
+    outcome
+}
+
+/// Relays frames between the client and the shards.
+async fn relay<E: ProtocolError>(
+    events: &SessionManager,
+    caller: Caller,
+    subscription: &mut Subscription,
+    opened: SubscribeOpened,
+    mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
+    responses: &Responses<E>,
+) -> Result<(), E> {
     let topic = opened.topic.clone().unwrap_or_default();
     let mut opened = Some(opened);
     let opened_by = Instant::now() + GROUP_TIMEOUT;
@@ -114,7 +136,10 @@ pub(super) async fn serve<E: ProtocolError>(
                 }
             },
             frame = subscription.deliveries.next(), if subscription.takes() => match frame {
-                Some((shard, frame)) => subscription.delivered(shard, frame),
+                Some((shard, frame)) => {
+                    configure_isolation(events, subscription);
+                    subscription.delivered(shard, frame);
+                }
                 None => subscription.end(),
             },
             reads = taken(responses), if subscription.may_resume() => {
@@ -138,6 +163,15 @@ pub(super) async fn serve<E: ProtocolError>(
             // The end of the topic, of the group, or of what the caller may do is the subscription's.
             error = gone(events, &caller, &topic, subscription.group) => return Err(E::of(error)),
         }
+    }
+}
+
+/// Applies the group's current settings, which can change while a consumer is connected.
+fn configure_isolation(events: &SessionManager, subscription: &mut Subscription) {
+    let Some(group) = subscription.group else { return };
+    let view = events.inner.forward.view();
+    if let Some(settings) = view.registry.group_by_id(group).and_then(|group| group.settings.as_ref()) {
+        subscription.isolation.configure(settings.max_deliveries(), Config::of(settings).ack_deadline);
     }
 }
 
@@ -289,6 +323,15 @@ async fn observe(
         let message =
             format!("offset {} was deleted by retention; the earliest offset is {start_offset}", offsets[partition]);
         return Err(weft_api::error(ErrorCode::OffsetTrimmed, message));
+    }
+    if let Some(stat) = stats.iter().find(|stat| offsets[&stat.partition] > stat.end_offset) {
+        let PartitionStat { partition, end_offset, .. } = stat;
+        let message = format!(
+            "offset {} is past the end of partition {partition}, whose next offset is {end_offset}; the topic may have been \
+             recreated, so start from earliest or latest",
+            offsets[partition]
+        );
+        return Err(weft_api::error(ErrorCode::InvalidArgument, message));
     }
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();

@@ -19,6 +19,7 @@ use super::SessionMetrics;
 use super::continued_acks::ContinuedAcks;
 use super::credit::Split;
 use super::feed::Feed;
+use super::isolation::Isolation;
 use super::observer_names::Named;
 use crate::forward::{DeliverySpec, DeliveryStreams, room_of};
 
@@ -50,6 +51,9 @@ pub(super) struct Subscription {
     held: VecDeque<(Instant, Delivery)>,
     /// Of a group: from when an event is delivered until it must be acked.
     ack_deadline: Duration,
+    pub(super) isolation: Isolation,
+    /// When the isolation of a suspect stops blocking the held events, at the latest.
+    blocked_until: Option<Instant>,
     /// Events that each shard was given back: it may send as many again once the client takes more.
     released: Vec<u64>,
     epochs: BTreeMap<u32, u64>,
@@ -117,6 +121,8 @@ impl Subscription {
             freed: vec![0; deliveries.shards()],
             released: vec![0; deliveries.shards()],
             ack_deadline,
+            isolation: Isolation::default(),
+            blocked_until: None,
             deliveries,
             outbox: VecDeque::new(),
             answers_bytes: 0,
@@ -203,29 +209,51 @@ impl Subscription {
     pub(super) fn leave(&mut self) -> bool {
         if self.group.is_some() {
             self.left = true;
-            self.held.clear();
+            self.release_held(self.held.len());
             self.deliveries.leave();
         }
         self.group.is_some()
     }
 
-    /// When `release` has something to do. What a group's client has credit for is on its way.
+    /// Leaves the group as a crashed consumer, unless it has left: the deliveries that the client has not settled count as failed.
+    /// Resolves when the shards have received the client's earlier acks and nacks.
+    pub(super) async fn abandon(&mut self) {
+        if self.group.is_none() || self.left {
+            return;
+        }
+        self.release_held(self.held.len());
+        self.deliveries.abandon();
+        while self.deliveries.next().await.is_some() {}
+    }
+
+    /// Returns the next time at which `release` or `fill` has something to do.
     pub(super) fn release_at(&self) -> Option<Instant> {
         if let Some(feed) = &self.feed {
             return feed.pause_at();
         }
-        let oldest = self.held.front().filter(|_| self.credit <= 0);
-        oldest.map(|(came, _)| *came + self.ack_deadline / 2)
+        let (came, _) = self.held.front()?;
+        let release_at = *came + self.ack_deadline / 2;
+        if self.credit <= 0 {
+            return Some(release_at);
+        }
+        self.blocked_until.map(|until| until.min(release_at))
     }
 
-    /// Gives back what the client has had no credit for: its ack deadline runs, and others may have time. An observer's feed
-    /// pauses: what it has here is in the log.
+    /// Returns the deliveries that have waited for half their ack deadline, so that other consumers can have them. An observer's feed
+    /// pauses instead, and rereads its events from the log.
     pub(super) fn release(&mut self) {
         if let Some(feed) = &mut self.feed {
             return feed.pause();
         }
-        let (now, wait) = (Instant::now(), self.ack_deadline / 2);
-        let count = self.held.iter().take_while(|(came, _)| *came + wait <= now).count();
+        let now = Instant::now();
+        self.release_held(self.held.iter().take_while(|(came, _)| *came + self.ack_deadline / 2 <= now).count());
+        // Deliveries that waited behind a suspect used none of the client's credit, so it may never send more.
+        if self.credit > 0 {
+            self.regrant_released();
+        }
+    }
+
+    fn release_held(&mut self, count: usize) {
         let released: Vec<Delivery> = self.held.drain(..count).map(|(_, delivery)| delivery).collect();
         self.metrics.released_deliveries.inc_by(count as u64);
         for (shard, ranges) in self.by_shard(released.iter().map(range_of).collect()).0 {
@@ -235,6 +263,15 @@ impl Subscription {
             self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
         }
         self.free(&released);
+    }
+
+    fn regrant_released(&mut self) {
+        for shard in 0..self.released.len() {
+            let released = std::mem::take(&mut self.released[shard]);
+            if released > 0 {
+                self.grant(shard, released);
+            }
+        }
     }
 
     /// Whether an observer's feed has paused, and may go on once the client has taken all that is on its way.
@@ -254,10 +291,22 @@ impl Subscription {
         let mut frame = DeliveryFrame::default();
         let mut bytes = 0;
         let mut waited = Vec::new();
-        while self.credit > 0 && !self.held.is_empty() {
+        while self.credit > 0
+            && let Some((_, next)) = self.held.front()
+        {
+            let now = Instant::now();
+            self.blocked_until = self.isolation.blocked_until(next, now);
+            if self.blocked_until.is_some() {
+                break;
+            }
             let (came, delivery) = self.held.pop_front().expect("it is not empty");
-            if came.elapsed() > self.ack_deadline / 10 {
+            if now - came > self.ack_deadline / 10 {
                 waited.push(range_of(&delivery));
+            }
+            for sole in self.isolation.sent(&delivery, range_of(&delivery), now).into_iter().flatten() {
+                if let Some(shard) = sole.event.and_then(|event| self.deliveries.shard_of(event.partition)) {
+                    self.deliveries.request(shard, deliver_request::Frame::Sole(sole), 1);
+                }
             }
             if bytes + delivery.event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
                 self.respond(subscribe_response::Frame::Deliveries(std::mem::take(&mut frame)));
@@ -329,9 +378,11 @@ impl Subscription {
             Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
             Some(subscribe_request::Frame::Ack(frame)) => {
                 checks::ack_result(&frame.result)?;
+                self.isolation.settled(&frame.ranges);
                 self.ack(frame, whole);
             }
             Some(subscribe_request::Frame::Nack(mut frame)) => {
+                self.isolation.settled(&frame.ranges);
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
                     let count = ranges.len();
                     let nack = NackFrame { ranges, ..frame.clone() };
@@ -339,7 +390,10 @@ impl Subscription {
                     self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
                 }
             }
-            Some(subscribe_request::Frame::Extend(frame)) => self.extend(frame.ranges),
+            Some(subscribe_request::Frame::Extend(frame)) => {
+                self.isolation.extended(&frame.ranges, Instant::now());
+                self.extend(frame.ranges);
+            }
         }
         Ok(())
     }
@@ -358,12 +412,7 @@ impl Subscription {
             for (shard, credit) in self.split.give(credit) {
                 self.grant(shard, credit);
             }
-            for shard in 0..self.released.len() {
-                let released = std::mem::take(&mut self.released[shard]);
-                if released > 0 {
-                    self.grant(shard, released);
-                }
-            }
+            self.regrant_released();
         }
     }
 
@@ -469,6 +518,8 @@ impl Subscription {
         let epochs = &self.epochs;
         let current = |delivery: &Delivery| epochs.get(&delivery.partition).is_none_or(|now| *now <= delivery.epoch);
         let (current, stale): (Vec<_>, Vec<_>) = frame.deliveries.into_iter().partition(current);
+        // A redelivery replaces the delivery that the client has.
+        current.iter().for_each(|delivery| self.isolation.settled(&[range_of(delivery)]));
         let now = Instant::now();
         self.held.extend(current.into_iter().map(|delivery| (now, delivery)));
         self.drop_stale(shard, &stale);
@@ -491,6 +542,7 @@ impl Subscription {
             return;
         }
         *epoch = frame.epoch;
+        self.isolation.settled(&[OffsetRange { partition: frame.partition, last: u64::MAX, ..OffsetRange::default() }]);
         let is_stale = |delivery: &Delivery| delivery.partition == frame.partition && delivery.epoch < frame.epoch;
         let (stale, held): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.held).into_iter().partition(|(_, delivery)| is_stale(delivery));

@@ -143,18 +143,26 @@ pub(super) async fn settle(
     let chosen = chosen.ok_or_else(none)?;
     let retry = form.get("do") == "retry";
     let dead_letters = dead_letters(console, query, topic, group).await?;
-    let request = |topic: &str, settlement: Settlement, at: usize| SettleEventsRequest {
+    let request = |topic: &str, settlement: Settlement| SettleEventsRequest {
         topic: topic.to_owned(),
         namespace: query.namespace().to_owned(),
         group: group.to_owned(),
-        ranges: chosen.iter().map(|numbers| range(numbers[at], numbers[at + 1])).collect(),
+        ranges: chosen.iter().map(|numbers| range(numbers[2], numbers[3])).collect(),
         settlement: settlement.into(),
     };
-    // First given out, then off the list: if one of the two fails they are listed still.
     if retry {
-        console.backend().settle(request(topic, Settlement::Redeliver, 0)).await?;
+        let left = (chosen.len() as u64)
+            .saturating_sub(console.backend().settle(request(topic, Settlement::RetryParked)).await?);
+        if left > 0 {
+            let message = format!(
+                "Cannot retry {} that the topic no longer holds; the copies remain listed",
+                show::counted(left, "event")
+            );
+            return Err(Refusal::new(StatusCode::CONFLICT, message));
+        }
+    } else {
+        console.backend().settle(request(&dead_letters, Settlement::Skip)).await?;
     }
-    console.backend().settle(request(&dead_letters, Settlement::Skip, 2)).await?;
     let (count, what) = (chosen.len().to_string(), if retry { "retry" } else { "drop" });
     Ok(query.link_with(&["groups", topic, group], &[("settled", &count), ("as", what)]))
 }

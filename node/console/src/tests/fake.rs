@@ -410,7 +410,7 @@ impl Backend for Fake {
     fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
         let ranges: Vec<String> = settle.ranges.iter().map(|it| format!("{}/{}", it.partition, it.first)).collect();
         let what = settle.settlement().as_str_name().trim_start_matches("SETTLEMENT_").to_lowercase();
-        self.changed(format!("{what} {} {} {}", settle.topic, settle.group, ranges.join(" ")), 1)
+        self.changed(format!("{what} {} {} {}", settle.topic, settle.group, ranges.join(" ")), ranges.len() as u64)
     }
 
     fn services<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Service>> {

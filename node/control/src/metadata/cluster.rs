@@ -103,7 +103,10 @@ impl ClusterAdmin {
     /// As for `view`.
     pub fn status(&self) -> Result<v1::ClusterStatus, v1::Error> {
         let view = self.view()?;
-        Ok(operate::summary(&view, &self.backend.missing_links(), &|shard| self.backend.leader_of(shard)))
+        let mut status = operate::summary(&view, &self.backend.missing_links(), &|shard| self.backend.leader_of(shard));
+        status.problems.extend(self.topics.stalls());
+        status.healthy = status.problems.is_empty();
+        Ok(status)
     }
 
     /// Returns the live nodes' decisions about a subject. For an event, also returns its state in each consumer group.

@@ -1,6 +1,7 @@
 //! The admin API for topics and their consumer groups.
 
 mod groups;
+mod retry;
 mod seek;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::{checks, error};
+use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{PartitionId, TopicId};
@@ -52,6 +54,15 @@ pub trait PartitionOwners: Send + Sync + 'static {
         settle: Settle,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>>;
+    /// Returns the batch that holds an offset below the partition's end. If the event was removed, returns a later batch or `None`.
+    fn read<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partition: PartitionId,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<Option<Batch>, v1::Error>>;
+    /// Describes the leaders' background work that keeps failing.
+    fn stalls(&self) -> Vec<String>;
 }
 
 impl PartitionOwners for Forwarder {
@@ -79,6 +90,19 @@ impl PartitionOwners for Forwarder {
     ) -> BoxFuture<'a, Result<u64, v1::Error>> {
         Box::pin(Forwarder::settle(self, caller, partition, settle, timeout))
     }
+
+    fn read<'a>(
+        &'a self,
+        caller: &'a Caller,
+        partition: PartitionId,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<Option<Batch>, v1::Error>> {
+        Box::pin(Forwarder::read(self, caller, partition, offset, CHANGE_TIMEOUT))
+    }
+
+    fn stalls(&self) -> Vec<String> {
+        Forwarder::stalls(self)
+    }
 }
 
 /// Manages topics and consumer groups. Cheap to clone.
@@ -94,6 +118,11 @@ impl TopicAdmin {
     /// Creates the API on top of `store`.
     pub fn new(store: MetadataStore, owners: Arc<dyn PartitionOwners>) -> TopicAdmin {
         TopicAdmin { store, owners }
+    }
+
+    /// Describes the background work of shard leaders that keeps failing.
+    pub(super) fn stalls(&self) -> Vec<String> {
+        self.owners.stalls()
     }
 
     /// Creates a topic.

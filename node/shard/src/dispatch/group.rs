@@ -11,8 +11,8 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use weft_cluster::delivery::{
-    self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, RefusedBecause,
-    RefusedRange,
+    self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, REDRIVE_OFFSETS_FROM,
+    RefusedBecause, RefusedRange,
 };
 use weft_cluster::errors::error;
 use weft_cluster::filter::Filter;
@@ -24,17 +24,19 @@ use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 use weft_telemetry::GaugeGuard;
 
 use super::super::replica::{Reader, ShardReplica};
-use super::events::Events;
+use super::events::{Events, Known};
 use super::flow::{Flow, Given};
 use super::round::{Ended, Round};
-use super::{Message, room_of};
+use super::{Message, redrive, room_of};
 
 /// Bytes of events in one delivery frame; one event may exceed it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 /// Inputs handled before what they caused is sent out.
 const INPUTS_PER_TURN: usize = 256;
+/// How long a task without consumers remembers its suspects, for a crashed consumer to restart.
+const SUSPECTS_LINGER: Duration = Duration::from_secs(600);
 
-/// Runs until the epoch is over, or the last consumer has left and its acks are committed.
+/// Runs until the epoch is over, or the last consumer has left, its acks are committed and no suspects are left to remember.
 pub(super) async fn run(
     replica: Arc<ShardReplica>,
     topic: TopicId,
@@ -52,9 +54,13 @@ pub(super) async fn run(
     let mut acks_run = false;
     let mut messages = Vec::new();
     let mut stalled = Vec::new();
+    let mut linger_until = None;
     loop {
         if let Err(error) = task.work().await {
             tracing::error!(shard = %replica.shard, %topic, %group, %error, "cannot read events for a consumer group");
+            // Consumers reconnect and start the task again.
+            let subject = format!("deliveries of shard {}", replica.shard);
+            replica.shared.stalls.failed(&subject, &format!("cannot read events: {error}"));
             return;
         }
         task.park();
@@ -66,14 +72,17 @@ pub(super) async fn run(
             acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, Ended>).into();
             acks_run = true;
         }
-        if joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() {
+        let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty();
+        linger_until = (is_idle && task.core.has_suspects())
+            .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
+        if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
             // Whoever comes now finds the channel closed and starts a new task.
             inputs.close();
             if inputs.is_empty() {
                 return;
             }
         }
-        let deadline = task.core.next_deadline().map(Instant::from_std);
+        let deadline = task.core.next_deadline().map(Instant::from_std).into_iter().chain(linger_until).min();
         tokio::select! {
             biased;
             changed = leadership.changed() => {
@@ -93,6 +102,7 @@ pub(super) async fn run(
                     return;
                 }
                 task.trim();
+                task.load_new_redrives();
             }
             count = inputs.recv_many(&mut messages, INPUTS_PER_TURN) => {
                 if count == 0 {
@@ -139,7 +149,9 @@ struct Task {
     parked: VecDeque<(u32, ParkedEvent)>,
     /// Handled events that the core is to give out once more: it does not know yet how large they are.
     redelivered: VecDeque<(u32, u64, Failures)>,
-    /// Of those, how many the round that is under way asks for.
+    /// The offset of the first redrive that is not loaded.
+    next_redrive: u64,
+    /// Of the redelivered events, how many the round that is under way asks for.
     redelivering: BTreeMap<u32, u64>,
     /// By token, whose ack it is, what was said with it, and who waits for the answer.
     replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
@@ -172,6 +184,7 @@ impl Task {
             filter,
             parked: VecDeque::new(),
             redelivered: VecDeque::new(),
+            next_redrive: 0,
             redelivering: BTreeMap::new(),
             replies: BTreeMap::new(),
             tokens: 0,
@@ -194,6 +207,39 @@ impl Task {
             self.readers.push(self.replica.listen(id, &self.notify));
             self.open_at_cursor(id);
         }
+        self.load_new_redrives();
+    }
+
+    /// Queues the dead-letter copies that were added since the last call.
+    fn load_new_redrives(&mut self) {
+        let next = self.replica.state().shard.redrives().next_offset();
+        if next > self.next_redrive.max(REDRIVE_OFFSETS_FROM) {
+            let partitions: Vec<u32> = self.core.in_flight_by_partition().map(|(partition, _)| partition).collect();
+            for partition in partitions {
+                self.load_redrives(partition, self.next_redrive..next);
+            }
+            self.next_redrive = next;
+        }
+    }
+
+    fn load_redrives(&mut self, partition: u32, offsets: std::ops::Range<u64>) {
+        let log_time = self.replica.state().shard.log_time();
+        let log_time = self.replica.log_time(log_time);
+        let state = self.replica.state();
+        let id = PartitionId { topic: self.topic, index: partition };
+        let pending = state.shard.redrives().pending(id, self.group, offsets.start);
+        for (delivery, _) in pending.take_while(|(delivery, _)| delivery.offset < offsets.end) {
+            let failed = Failed { failures: delivery.failures, due: Millis(delivery.due_ms) };
+            self.redelivered.push_back((partition, delivery.offset, failures(failed, log_time)));
+        }
+    }
+
+    /// Returns the event that is delivered under an offset, unless it no longer exists.
+    async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
+        if offset < REDRIVE_OFFSETS_FROM {
+            return self.events.event(partition, offset).await;
+        }
+        Ok(redrive::event(&self.replica, PartitionId { topic: self.topic, index: partition }, self.group, offset))
     }
 
     /// Opens a partition, or opens it anew, at the group's committed cursor.
@@ -225,6 +271,7 @@ impl Task {
         self.redelivered.retain(|(of, ..)| *of != partition);
         self.wants.remove(&partition);
         self.open_at_cursor(PartitionId { topic: self.topic, index: partition });
+        self.load_redrives(partition, 0..self.next_redrive);
     }
 
     /// Takes over the group's settings, if they have changed. A filter is for what is not looked at yet. False if all is to be
@@ -254,7 +301,7 @@ impl Task {
 
     /// Proposes with the next round what is given up, while the shard's outbox has room.
     fn park(&mut self) {
-        if !self.parked.is_empty() && self.replica.state().shard.outbox().has_room() {
+        if !self.parked.is_empty() && self.replica.state().shard.outbox().has_capacity(self.group) {
             for (partition, parked) in self.parked.drain(..) {
                 self.round.park(partition, parked);
             }
@@ -267,10 +314,16 @@ impl Task {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, room, frames } => {
+            Message::Join { consumer, credit, room, isolates_suspects, frames } => {
                 self.consumers.insert(consumer, frames);
-                Input::Join { consumer, credit, room }
+                // The credit comes last, because it starts the deliveries.
+                self.input(Input::Join { consumer, credit: 0, room });
+                if isolates_suspects {
+                    self.input(Input::Isolate { consumer });
+                }
+                Input::Credit { consumer, events: credit }
             }
+            Message::Sole { consumer, range, is_sole } => Input::Sole { consumer, range, is_sole },
             Message::Leave { consumer, lost } => {
                 if self.consumers.remove(&consumer).is_none() {
                     return;
@@ -349,7 +402,7 @@ impl Task {
     async fn work(&mut self) -> io::Result<()> {
         loop {
             while let Some((partition, offset, failures)) = self.redelivered.pop_front() {
-                let Some(event) = self.events.event(partition, offset).await? else {
+                let Some(event) = self.event(partition, offset).await? else {
                     self.pass(vec![ProposedRange { partition, first: offset, last: offset }]);
                     continue;
                 };
@@ -460,7 +513,7 @@ impl Task {
         let log_time = self.replica.log_time(log_time);
         let mut given = Vec::with_capacity(deliveries.len());
         for delivery in deliveries {
-            let Some(event) = self.events.event(delivery.partition, delivery.offset).await? else {
+            let Some(event) = self.event(delivery.partition, delivery.offset).await? else {
                 self.input(Input::Missing { partition: delivery.partition, offset: delivery.offset });
                 continue;
             };
@@ -480,6 +533,7 @@ impl Task {
                 attempt: delivery.attempt,
                 event,
                 dispatch: self.number,
+                suspect: self.core.is_suspect(delivery.partition, delivery.offset),
             });
         }
         self.flow.given(&given);

@@ -3,6 +3,7 @@
 mod events;
 mod flow;
 mod group;
+mod redrive;
 mod round;
 mod seek;
 
@@ -18,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::{mpsc, oneshot};
+use weft_batch::parked::REASON_BYTES_MAX;
 use weft_cluster::caller::Caller;
 use weft_cluster::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
 use weft_cluster::errors::{error, over};
@@ -50,6 +52,8 @@ pub(super) struct Dispatchers {
     /// How often a group was dispatched anew so far: a term has one leader in one life of its process, so that tells apart what an
     /// epoch gives out.
     begun: AtomicU32,
+    /// Held while dead-letter copies are proposed.
+    redriving: tokio::sync::Mutex<()>,
 }
 
 impl Dispatchers {
@@ -89,7 +93,13 @@ enum Message {
         consumer: ConsumerId,
         credit: u64,
         room: i64,
+        isolates_suspects: bool,
         frames: mpsc::UnboundedSender<DeliveryFrame>,
+    },
+    Sole {
+        consumer: ConsumerId,
+        range: OffsetRange,
+        is_sole: bool,
     },
     Leave {
         consumer: ConsumerId,
@@ -191,7 +201,7 @@ pub(super) async fn serve(
     // The consumer's room bounds what waits here.
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let (credit, room) = (open.credit, open.room.unwrap_or(i64::MAX));
-    let join = Message::Join { consumer, credit, room, frames: frames_in };
+    let join = Message::Join { consumer, credit, room, isolates_suspects: open.isolates_suspects, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let listed = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), listed, inputs, left: false };
@@ -315,6 +325,9 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     if settle.seek.is_some() || settle.seek_ms.is_some() {
         return seek::seek(replica, id, epoch, &settle).await;
     }
+    if settle.settlement() == Settlement::RetryParked {
+        return redrive::add(replica, epoch, settle).await;
+    }
     let (mut ranges, mut count, mut asked) = (Vec::new(), 0, 0u64);
     let skips = settle.settlement() == Settlement::Skip;
     {
@@ -342,6 +355,9 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
         let message = format!("cannot redeliver {asked} events; at most {REDELIVERED_MAX} may wait for redelivery");
         return Err(over(ErrorCode::Overloaded, "redelivered_max", REDELIVERED_MAX as u64, message));
     }
+    if !skips {
+        redrive::check_retained(replica, id, &ranges).await?;
+    }
     if count == 0 {
         return Ok(0);
     }
@@ -359,9 +375,6 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
 fn cut_off(replica: &ShardReplica) -> Error {
     replica.acting().err().unwrap_or_else(|| rejections::elsewhere(None))
 }
-
-/// The longest reason for a parked event, in bytes.
-const REASON_BYTES_MAX: usize = 1_024;
 
 fn cut(mut reason: String) -> String {
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -397,7 +410,10 @@ fn message(
             Message::Nack { consumer, ranges: ranges(frame.ranges), verdict }
         }
         deliver_request::Frame::Extend(frame) => Message::Extend { consumer, ranges: ranges(frame.ranges) },
-        deliver_request::Frame::Leave(_) => Message::Leave { consumer, lost: false },
+        deliver_request::Frame::Sole(sole) => {
+            Message::Sole { consumer, range: range(sole.event?), is_sole: sole.is_sole }
+        }
+        deliver_request::Frame::Leave(is_clean) => Message::Leave { consumer, lost: !is_clean },
         deliver_request::Frame::Open(_) => return None,
     })
 }
@@ -410,12 +426,10 @@ fn lost() -> AckRefusal {
 }
 
 fn ranges(ranges: Vec<v1::OffsetRange>) -> Vec<OffsetRange> {
-    let range = |range: v1::OffsetRange| OffsetRange {
-        partition: range.partition,
-        epoch: Epoch(range.epoch),
-        dispatch: range.dispatch,
-        first: range.first,
-        last: range.last,
-    };
     ranges.into_iter().map(range).collect()
+}
+
+fn range(range: v1::OffsetRange) -> OffsetRange {
+    let v1::OffsetRange { partition, epoch, dispatch, first, last } = range;
+    OffsetRange { partition, epoch: Epoch(epoch), dispatch, first, last }
 }

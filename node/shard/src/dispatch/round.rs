@@ -155,6 +155,7 @@ impl Round {
                     ranges: proto(&part.ranges),
                     failed: std::mem::take(&mut part.failed).into_values().collect(),
                     redeliver: proto(&part.redeliver),
+                    redrive: Vec::new(),
                     parked,
                     expired: proto(&part.expired),
                     results: std::mem::take(&mut part.results),
@@ -194,7 +195,8 @@ fn add(ranges: &mut Vec<(u64, u64)>, first: u64, last: u64) {
     }
 }
 
-async fn propose(replica: &ShardReplica, command: AckCommand, epoch: Epoch) -> Result<(), Error> {
+/// Proposes a command until it is committed or rejected, or the epoch ends.
+pub(super) async fn propose(replica: &ShardReplica, command: AckCommand, epoch: Epoch) -> Result<(), Error> {
     loop {
         let (reply, outcome) = oneshot::channel();
         // Held while it waits for room: dropped, it would give its place up.

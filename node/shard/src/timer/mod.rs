@@ -92,12 +92,13 @@ async fn turn(
         let next = [next_event, next_tick].into_iter().flatten().min()?;
         return Some(Duration::from_millis(u64::try_from(next.0 - now.0).unwrap_or(0).max(1)));
     }
+    let subject = || format!("delayed events and schedules of shard {}", replica.shard);
     let fires = match ahead.fires(replica, &due).await {
         Ok(fires) => fires,
         // Cancelled meanwhile, and the bucket dropped with it.
         Err(_) if due.iter().any(|due| !waits(replica, due)) => return Some(Duration::ZERO),
         Err(error) => {
-            tracing::error!(shard = %replica.shard, %error, "cannot read delayed events that are due");
+            replica.shared.stalls.failed(&subject(), &format!("cannot read them: {error}"));
             // Schedules go on.
             if ticks.is_empty() {
                 return Some(UNREADABLE_AFTER);
@@ -115,12 +116,15 @@ async fn turn(
     };
     match committed {
         Ok(()) => {
+            if events > 0 || due.is_empty() {
+                replica.shared.stalls.recovered(&subject());
+            }
             metrics.delayed_delivered.inc_by(events as u64);
             metrics.schedule_ticks.inc_by(count);
             Some(Duration::ZERO)
         }
         Err(error) => {
-            tracing::debug!(shard = %replica.shard, reason = error.message, "what is due waits");
+            replica.shared.stalls.failed(&subject(), &error.message);
             Some(RETRY_AFTER)
         }
     }

@@ -158,7 +158,7 @@ pub struct Delivery {
 
 impl Delivery {
     fn new(shared: &Arc<Shared>, session: u64, delivery: v1::Delivery) -> Result<Delivery, Error> {
-        let v1::Delivery { partition, offset, epoch, attempt, event, dispatch } = delivery;
+        let v1::Delivery { partition, offset, epoch, attempt, event, dispatch, .. } = delivery;
         let place = Place { partition, epoch, dispatch, offset };
         let settled = AtomicBool::new(false);
         let handle = Handle { ticket: Arc::new(Ticket { shared: shared.clone(), session, place, settled }) };
@@ -194,7 +194,17 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if self.claim() {
-            self.shared.lock().settle(self.session, self.place);
+            let mut state = self.shared.lock();
+            // A panic also drops the consumer, which leaves its group cleanly and so would count no failure.
+            if std::thread::panicking() {
+                state.nack(
+                    self.session,
+                    self.place,
+                    Verdict::Again { delay_ms: 0, reason: "its consumer panicked".into() },
+                );
+            }
+            state.settle(self.session, self.place);
+            drop(state);
             self.shared.work.notify_one();
         }
     }

@@ -167,7 +167,7 @@ impl TopicAdmin {
         }
     }
 
-    /// Skips or redelivers events for a group. Returns the number of events affected.
+    /// Skips or redelivers events for a group, or retries its dead letters. Returns the number of events affected.
     ///
     /// # Errors
     /// As for `describe_group`, and errors from the partition leaders.
@@ -178,6 +178,9 @@ impl TopicAdmin {
         let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
         let (topic, group) = find(&registry, namespace, topic, group)?;
         self.store.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+        if request.settlement() == v1::Settlement::RetryParked {
+            return self.retry_parked(caller, topic, group, &request).await;
+        }
         let settlement = checks::settle_events(&request, topic.partitions)?;
         if settlement == v1::Settlement::Redeliver {
             registry.require_release_2("redelivering events")?;

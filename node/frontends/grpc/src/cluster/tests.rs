@@ -59,6 +59,19 @@ impl backend::ClusterBackend for Fake {
 
 /// Each partition holds 12 events, and its groups have handled none.
 impl PartitionOwners for Fake {
+    fn read<'a>(
+        &'a self,
+        _: &'a Caller,
+        _: PartitionId,
+        _: u64,
+    ) -> BoxFuture<'a, Result<Option<weft_batch::Batch>, v1::Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn stalls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn stats<'a>(
         &'a self,
         _: &'a Caller,

@@ -29,6 +29,19 @@ struct FakeOwners {
 }
 
 impl PartitionOwners for FakeOwners {
+    fn read<'a>(
+        &'a self,
+        _: &'a Caller,
+        _: PartitionId,
+        _: u64,
+    ) -> BoxFuture<'a, Result<Option<weft_batch::Batch>, v1::Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn stalls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn stats<'a>(
         &'a self,
         _: &'a Caller,

@@ -1,0 +1,51 @@
+//! Reads a single stored batch from a partition's leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_batch::Batch;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::PartitionId;
+use weft_cluster::rejections;
+use weft_proto::internal::v1::deliver_response::Frame;
+use weft_proto::v1::Error;
+
+use super::{DeliverySpec, Forwarder};
+
+impl Forwarder {
+    /// Returns the batch that holds `offset`, which must be below the partition's end. If retention or compaction has removed the event,
+    /// returns a later batch or `None`.
+    ///
+    /// # Errors
+    ///
+    /// `NO_OWNER` if no leader responds within `timeout`.
+    pub async fn read(
+        &self,
+        caller: &Caller,
+        partition: PartitionId,
+        offset: u64,
+        timeout: Duration,
+    ) -> Result<Option<Batch>, Error> {
+        let mut streams = self.deliver(&DeliverySpec {
+            caller: caller.clone(),
+            topic: partition.topic,
+            partitions: BTreeMap::from([(partition.index, offset)]),
+            group: None,
+            consumer: self.inner.host.random_id(),
+            // A leader sends at least one batch, whatever its size.
+            credit: 1,
+            room: 0,
+            filter: String::new(),
+            live_from: None,
+            shared: false,
+            name: String::new(),
+        });
+        match tokio::time::timeout(timeout, streams.next()).await {
+            Ok(Some((_, Frame::Packed(frame)))) if !frame.packed.is_empty() => {
+                Batch::parse(frame.packed).map(Some).map_err(|error| rejections::corrupt(error.to_string()))
+            }
+            Ok(Some(_)) => Ok(None),
+            Ok(None) | Err(_) => Err(rejections::no_owner(partition)),
+        }
+    }
+}
