@@ -18,6 +18,7 @@ use crate::ids::Offset;
 
 mod producers;
 mod restore;
+mod redrive;
 mod retries;
 mod timed;
 mod trim;
