@@ -17,7 +17,7 @@ use weft_e2e::machine::{in_ci, in_target, run};
 /// How long a client that goes on may take to say what is waited for.
 const SAID_MAX: Duration = Duration::from_secs(120);
 /// What the programs import.
-const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, kubernetes_validate, schemathesis, thrift, thriftpy2, websockets";
+const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, gunicorn, kubernetes_validate, openapi_spec_validator, schemathesis, thrift, thriftpy2, websockets";
 
 /// A Python that has what the programs need.
 pub(crate) struct Python(PathBuf);

@@ -12,8 +12,8 @@ use crate::grpc::calls::{Noted, check_instance_killed, under_load};
 use crate::python::{Call, Python, Server};
 use crate::report::{Case, Report};
 
-/// Cases of `web_client.py` and `web_client.js`.
-const CASES: usize = 10 + 1;
+/// Cases of `web_client.py`, `web_client.js` and `proxy_client.py`.
+const CASES: usize = 10 + 1 + 6;
 
 /// Ways to spoil what an instance does; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -49,11 +49,19 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
     weft(&[&["--server", &nodes[0], "service", "configure", "http:cart"], &keyed[..]].concat())?;
     // Nobody listens there.
     weft(&["--server", &nodes[1], "service", "register", "http:gone", "--address", "127.0.0.1:1"])?;
+    let unusual = python.start("proxy_server.py", "unusual", folder, spoil, &[])?;
+    let gunicorn = python.start("proxy_gunicorn.py", "gunicorn", folder, spoil, &[])?;
+    for (service, server) in [("http:unusual", &unusual), ("http:gunicorn", &gunicorn)] {
+        register(&nodes[1], service, server, &[])?;
+        callable(&nodes, service, 1).await?;
+    }
     for service in ["http:shop", "http:cart"] {
         callable(&nodes, service, 2).await?;
     }
     let mut cases: Vec<Case> = python.program("web_client.py", &["conform", "--address", &nodes[0]])?.lines()?;
     cases.extend(python.node("web_client.js", &[&nodes[0]])?.lines::<Case>()?);
+    // Through the home node, and through another one.
+    cases.extend(python.program("proxy_client.py", &[&nodes[1], &nodes[0]])?.lines::<Case>()?);
     report.cases(cases, CASES);
 
     let client = python.program("web_client.py", &["load", "--address", &nodes[0]])?;

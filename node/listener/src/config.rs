@@ -31,7 +31,7 @@ pub struct ApiConfig {
     pub send_buffer_max: ByteSize,
     /// Maximum size of an HTTP/2 frame from a client.
     pub frame_bytes_max: ByteSize,
-    /// Maximum total size of a request's headers, counted as in HTTP/2: names, values and 32 bytes per header.
+    /// Maximum total size of a request's headers, counted as names, values and 32 bytes per header (4 bytes in HTTP/1.1).
     pub header_bytes_max: ByteSize,
     /// Maximum size of a request message, such as a batch of events with its envelope.
     pub message_bytes_max: ByteSize,

@@ -1,33 +1,39 @@
 //! Serves one HTTP/1.1 connection, with keep-alive and upgrades.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use futures::task::AtomicWaker;
 use http::header::{CONNECTION, HeaderValue, TRANSFER_ENCODING};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Version};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
 use weft_host::hang_up;
+use weft_net::http1::InterimResponses;
 use weft_net::http2::MeteredIo;
 
 use super::budget::Share;
 use super::handshake::{Client, Peer};
 use super::http_requests;
 use super::http1_errors::Explained;
+use super::http1_io::ClientIo;
+use super::http1_normalize::{HeadChanges, RequestNormalizer};
 use super::metrics::Ending;
 use super::request::Open;
 use super::{ApiConfig, Inner};
@@ -45,18 +51,25 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let dropped = CancellationToken::new();
     let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
-    let talk = Arc::new(Talk::default());
-    let (served, talked) = (listener.clone(), talk.clone());
-    let service = service_fn(move |request| {
-        let (listener, talk, peer) = (served.clone(), talked.clone(), peer.clone());
-        async move { Ok::<_, Infallible>(talk.answer(&listener, request, peer).await) }
-    });
     let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    let buffer_bytes_max = header_bytes_max.max(BUFFER_BYTES_MIN);
+    let talk = Arc::new(Talk::new(buffer_bytes_max));
+    let (served, talked) = (listener.clone(), talk.clone());
+    let service = service_fn(move |request: Request<Incoming>| {
+        // Must happen before hyper reads again, so it cannot wait for the future's first poll.
+        let changes = talked.normalizer.lock().head_parsed(http_body::Body::size_hint(request.body()).exact());
+        let (listener, talk, peer) = (served.clone(), talked.clone(), peer.clone());
+        async move { Ok::<_, Infallible>(talk.answer(&listener, request, changes, peer).await) }
+    });
+    let io = ClientIo::new(wire, talk.clone(), listener.config.idle_timeout);
     let serving = http1::Builder::new()
         // Its time would run between requests, too: `Watch` tells the two apart.
         .header_read_timeout(None)
-        .max_buf_size(header_bytes_max.max(BUFFER_BYTES_MIN))
-        .serve_connection(TokioIo::new(Explained::new(wire, talk.clone())), service)
+        .max_buf_size(buffer_bytes_max)
+        .max_headers(http_requests::headers_max(&listener.config))
+        // `ClientIo` detects clients that have left.
+        .half_close(true)
+        .serve_connection(TokioIo::new(Explained::new(io, talk.clone())), service)
         .with_upgrades();
     let mut serving = Box::pin(serving);
     let mut watch = Watch::new(&listener.config, Instant::now());
@@ -104,9 +117,26 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     hang_up(&mut outbox).await;
 }
 
-/// What goes on on a connection.
-#[derive(Default)]
+/// The progress of a connection's current request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestPhase {
+    /// No request is open.
+    Idle,
+    /// hyper has not received the response yet.
+    Waiting,
+    /// hyper is sending the response.
+    Responding,
+}
+
+/// The state that a connection's requests share with its socket.
 pub(super) struct Talk {
+    pub(super) normalizer: Mutex<RequestNormalizer>,
+    /// The interim responses to the current request, until its final response is ready.
+    interim: Mutex<Option<InterimResponses>>,
+    /// Woken when the socket has taken all interim responses.
+    interim_sent: AtomicWaker,
+    /// The current request's body has been read to its end.
+    body_ended: AtomicBool,
     /// Requests whose answers are not out.
     open: AtomicU32,
     /// Requests so far.
@@ -117,11 +147,42 @@ pub(super) struct Talk {
 }
 
 impl Talk {
-    async fn answer(self: Arc<Self>, listener: &Arc<Inner>, request: Request<Incoming>, peer: Peer) -> Response<Held> {
+    fn new(head_bytes_max: usize) -> Talk {
+        Talk {
+            normalizer: Mutex::new(RequestNormalizer::new(head_bytes_max)),
+            interim: Mutex::default(),
+            interim_sent: AtomicWaker::new(),
+            body_ended: AtomicBool::default(),
+            open: AtomicU32::default(),
+            requests: AtomicU64::default(),
+            upgraded: AtomicBool::default(),
+            unread: AtomicBool::default(),
+        }
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        listener: &Arc<Inner>,
+        mut request: Request<Incoming>,
+        changes: HeadChanges,
+        peer: Peer,
+    ) -> Response<Held> {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.unread.store(false, Ordering::Relaxed);
+        self.body_ended.store(false, Ordering::Relaxed);
         let busy = Busy(self.clone());
+
+        let interim = InterimResponses::default();
+        *self.interim.lock() = Some(interim.clone());
+        // RFC 9110 §15.2: an HTTP/1.0 client would take an interim response for the final one.
+        if request.version() == Version::HTTP_11 {
+            request.extensions_mut().insert(interim.clone());
+        }
+        if let Some(target) = changes.raw_target {
+            request.extensions_mut().insert(target);
+        }
+
         let request = request.map(|body| RequestBody { body, talk: self.clone() });
         // A request may say its length and be in chunks: what a proxy takes for its end is another place then than what is
         // taken for it here, and what comes behind is not read as a request (RFC 9112 §6.1).
@@ -135,14 +196,54 @@ impl Talk {
                 (refusal.into_response(), None)
             }
         };
-        // What may still come of a body would be in the way of the next request: hyper closes then, and the client is to know.
-        if encoding.is_some() || self.unread.load(Ordering::Relaxed) {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        }
+        self.finish_interim(&interim).await;
+
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.upgraded.store(true, Ordering::Relaxed);
+            self.normalizer.lock().pass_through();
+        } else if encoding.is_some() || changes.dropped_header || self.unread.load(Ordering::Relaxed) {
+            // The following bytes may belong to this request's body, so they must not be read as a request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response.map(|body| Held { body, _open: open, _busy: busy })
+    }
+
+    /// Waits until the socket has taken all interim responses, which must precede the final one.
+    async fn finish_interim(&self, interim: &InterimResponses) {
+        poll_fn(|cx| {
+            if interim.is_empty() {
+                return Poll::Ready(());
+            }
+            self.interim_sent.register(cx.waker());
+            Poll::Pending
+        })
+        .await;
+        *self.interim.lock() = None;
+    }
+
+    /// Removes the oldest interim response to the current request.
+    pub(super) fn next_interim(&self) -> Option<Response<()>> {
+        let next = self.interim.lock().as_ref().and_then(InterimResponses::pop);
+        if next.is_some() {
+            self.interim_sent.wake();
+        }
+        next
+    }
+
+    pub(super) fn phase(&self) -> RequestPhase {
+        if self.open.load(Ordering::Relaxed) == 0 {
+            RequestPhase::Idle
+        } else if self.interim.lock().is_some() {
+            RequestPhase::Waiting
+        } else {
+            RequestPhase::Responding
+        }
+    }
+
+    /// Returns whether hyper has read the whole current request, and nothing has arrived after it.
+    pub(super) fn is_input_consumed(&self) -> bool {
+        let normalizer = self.normalizer.lock();
+        normalizer.is_empty() && (normalizer.is_between_requests() || self.body_ended.load(Ordering::Relaxed))
     }
 
     /// Requests so far.
@@ -196,7 +297,11 @@ impl http_body::Body for RequestBody {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.as_ref().is_none_or(|frame| frame.as_ref().is_ok_and(Frame::is_trailers)) {
+            self.talk.body_ended.store(true, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -9,9 +9,9 @@ use bytes::{Buf, Bytes};
 use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use weft_api::Problem;
-use weft_net::http2::MeteredIo;
 
 use super::http1::Talk;
+use super::http1_io::ClientIo;
 
 /// What hyper says behind the status, and no answer to a request that was read.
 const BARE: &[u8] = b"connection: close\r\ncontent-length: 0\r\ndate: ";
@@ -20,7 +20,7 @@ const START: &[u8] = b"HTTP/1.1 ";
 
 /// A connection whose bare refusals become problem documents.
 pub(super) struct Explained {
-    wire: MeteredIo,
+    wire: ClientIo,
     talk: Arc<Talk>,
     /// The requests so far when the last answer had gone out. Until there is another one, all that is written is hyper's own: what
     /// services say may look the same.
@@ -30,7 +30,7 @@ pub(super) struct Explained {
 }
 
 impl Explained {
-    pub(super) fn new(wire: MeteredIo, talk: Arc<Talk>) -> Explained {
+    pub(super) fn new(wire: ClientIo, talk: Arc<Talk>) -> Explained {
         Explained { wire, talk, answered: 0, left: Bytes::new() }
     }
 }
@@ -41,11 +41,11 @@ fn explained(written: &[u8]) -> Option<Bytes> {
     let status = written.get(START.len()..START.len() + 3).filter(|_| written.starts_with(START))?;
     let message = match (written.get(line + 1..)?.starts_with(BARE), status) {
         (true, b"400") => {
-            "the request is not valid HTTP/1.1: URLs need percent-encoding (%20) for spaces and characters \
-             such as < > { }, and each header needs a name, a colon and a value"
+            "the request is not valid HTTP/1.1: URLs need percent-encoding (%20) for spaces and control \
+             characters, header names cannot contain spaces, and the body must have exactly one length"
         }
         (true, b"414") => "the request's URL is too long",
-        (true, b"431") => "the request's headers exceed api.header_bytes_max, or there are more than 100 headers",
+        (true, b"431") => "the request's headers exceed api.header_bytes_max",
         _ => return None,
     };
     let status = StatusCode::from_bytes(status).ok()?;

@@ -12,11 +12,12 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Version};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tower::ServiceExt;
 use weft_api::{Problem, over};
+use weft_net::http1::InterimResponses;
 use weft_net::http2::BodySendError;
 use weft_net::http2::headers::request_bytes;
 use weft_proto::v1::ErrorCode;
@@ -24,12 +25,24 @@ use weft_proto::v1::ErrorCode;
 use super::body::{self, Received};
 use super::handshake::Peer;
 use super::request::{self, Open};
-use super::{Inner, budget};
+use super::{ApiConfig, Inner, budget};
+
+/// HTTP/2 counts 32 bytes per header in addition to its name and value. HTTP/1.1 sends 4.
+const HTTP1_HEADER_DISCOUNT_BYTES: usize = 32 - 4;
+
+/// Returns the maximum number of headers in an HTTP/1.1 request: 1,024 by default, and as many as HTTP/2 can fit.
+pub(super) fn headers_max(config: &ApiConfig) -> usize {
+    (config.header_bytes_max.as_u64() / 32) as usize
+}
 
 /// Takes what a request costs, or says why there is no room for it.
 pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
-    let (bytes, bytes_max) =
-        (request_bytes(request.uri(), request.headers()), listener.config.header_bytes_max.as_u64());
+    let memory_bytes = request_bytes(request.uri(), request.headers());
+    let bytes = match request.version() {
+        Version::HTTP_2 => memory_bytes,
+        _ => memory_bytes - HTTP1_HEADER_DISCOUNT_BYTES * request.headers().len(),
+    };
+    let bytes_max = listener.config.header_bytes_max.as_u64();
     if bytes as u64 > bytes_max {
         const LIMIT: &str = "api.header_bytes_max";
         listener.metrics.headers_refused.inc();
@@ -37,7 +50,7 @@ pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Op
         let refusal = Problem::from(over(ErrorCode::TooLarge, LIMIT, bytes_max, message));
         return Err(refusal.with_status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
-    let grant = budget::request(&listener.budget, bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
+    let grant = budget::request(&listener.budget, memory_bytes, &listener.config).ok_or_else(|| no_memory(listener))?;
     listener.metrics.http_requests.inc();
     Ok(Open::new(listener.clone(), grant))
 }
@@ -71,7 +84,7 @@ where
 /// Runs a request that came over HTTP/2 as a task of its own.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
-    request: Request<RecvStream>,
+    mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: Peer,
 ) {
@@ -81,8 +94,10 @@ pub(super) fn dispatch(
     let serving = async move {
         let (response, _open) = match admitted {
             Ok(open) => {
+                let interim = InterimResponses::default();
+                request.extensions_mut().insert(interim.clone());
                 let answer = answer(&listener, request.map(Received::of_http), &peer);
-                let Some(response) = unless_gone(answer, &mut respond).await else { return };
+                let Some(response) = unless_gone(answer, &interim, &mut respond).await else { return };
                 (response, Some(open))
             }
             Err(refusal) => (refusal.into_response(), None),
@@ -95,12 +110,23 @@ pub(super) fn dispatch(
     tasks.spawn("http request", serving);
 }
 
-/// What comes of `work` for a client that has no answer yet; `None` if the client has gone, which ends the work for it.
-pub(super) async fn unless_gone<T>(work: impl Future<Output = T>, respond: &mut SendResponse<Bytes>) -> Option<T> {
+/// Runs `work` and sends the interim responses that it queues. Returns `None`, cancelling it, if the client resets the stream.
+pub(super) async fn unless_gone<T>(
+    work: impl Future<Output = T>,
+    interim: &InterimResponses,
+    respond: &mut SendResponse<Bytes>,
+) -> Option<T> {
     let mut work = pin!(work);
-    let done = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
-        Poll::Ready(done) => Poll::Ready(Some(done)),
-        Poll::Pending => respond.poll_reset(cx).map(|_| None),
+    let done = std::future::poll_fn(|cx| {
+        let progress = work.as_mut().poll(cx);
+        while let Some(response) = interim.pop() {
+            // Fails only if the stream is reset, which is detected below or by the final response.
+            let _ = respond.send_informational(response);
+        }
+        match progress {
+            Poll::Ready(done) => Poll::Ready(Some(done)),
+            Poll::Pending => respond.poll_reset(cx).map(|_| None),
+        }
     });
     done.await
 }

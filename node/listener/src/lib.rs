@@ -13,6 +13,8 @@ mod grpc_checks;
 mod handshake;
 mod http1;
 mod http1_errors;
+mod http1_io;
+mod http1_normalize;
 mod http_requests;
 mod message_limits;
 mod metrics;

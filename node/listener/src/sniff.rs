@@ -68,6 +68,13 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
         _ => {}
     }
     // A request line: a method, a space, a target: a path, an address or an asterisk.
+    // RFC 9112 §2.2 allows empty lines before it.
+    if matches!(bytes, [b'\n', ..] | [b'\r', b'\n', ..]) {
+        return Some(Protocol::Http1);
+    }
+    if bytes == b"\r" {
+        return None;
+    }
     let method = bytes.iter().take_while(|byte| is_of_method(**byte)).count();
     match bytes.get(method) {
         Some(b' ') if method > 0 => match bytes.get(method + 1) {

@@ -82,6 +82,13 @@ impl House {
         let http = axum::Router::new()
             .route("/", axum::routing::get(async || "This is Weft\n"))
             .route("/echo", axum::routing::post(async |body: axum::body::Body| body))
+            .route(
+                "/slow",
+                axum::routing::get(|| async {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    "late"
+                }),
+            )
             .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
             .route(
                 "/ws",
@@ -309,7 +316,7 @@ async fn other_protocols_get_a_page_or_nothing() {
     assert!(say(post).await.starts_with("HTTP/1.1 405"));
     let unread = say(b"POST / HTTP/1.1\r\nhost: n\r\ncontent-length: 5\r\n\r\n").await;
     assert!(unread.starts_with("HTTP/1.1 405") && unread.contains("connection: close"), "{unread}");
-    let unreadable = say(b"GET /a>b HTTP/1.1\r\nhost: n\r\n\r\n").await;
+    let unreadable = say(b"GET /a b HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(unreadable.starts_with("HTTP/1.1 400") && unreadable.contains("percent-encoding"), "{unreadable}");
     // More than the listener has to read to know: the connection ends in order all the same.
     let encrypted = say(&[b"\x16\x03\x01\x02\x00".as_slice(), &[1; 512]].concat()).await;

@@ -23,6 +23,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio_util::io::ReaderStream;
 use weft_api::{Problem, over};
+use weft_net::http1::{InterimResponses, RESPONSE_HEADERS_MAX};
 use weft_net::http2::BodySendError;
 use weft_net::http2::headers::OF_CONNECTION;
 use weft_proto::v1::ErrorCode;
@@ -98,8 +99,13 @@ async fn serve(
         let (listener, peer) = (served.clone(), peer.clone());
         async move { Ok::<_, Infallible>(http_requests::answer(&listener, request, &peer).await) }
     });
-    let server = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service);
-    let client = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
+    let server = hyper::server::conn::http1::Builder::new()
+        .max_headers(http_requests::headers_max(&listener.config))
+        .serve_connection(TokioIo::new(far), service);
+    let client = hyper::client::conn::http1::Builder::new()
+        .max_headers(RESPONSE_HEADERS_MAX)
+        .handshake(TokioIo::new(near))
+        .await;
     let Ok((mut requests, client)) = client else { return Err(BodySendError::Gone) };
     // Both ends go on while the talk does, and are through with it once it is a WebSocket.
     let plumbing = async {
@@ -109,7 +115,10 @@ async fn serve(
     let talking = async {
         let (request, said) = to_http1(request);
         let asked = requests.send_request(request);
-        match http_requests::unless_gone(asked, respond).await.ok_or(BodySendError::Gone)? {
+        match http_requests::unless_gone(asked, &InterimResponses::default(), respond)
+            .await
+            .ok_or(BodySendError::Gone)?
+        {
             Ok(answer) => talk(answer, said, respond, timeout).await,
             Err(error) => {
                 let message = format!("the request is invalid: {error}");

@@ -72,7 +72,12 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
     /// Sends the response headers. `end` means that there is no body.
     fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// Returns whether any part of the response has been sent.
+    /// Sends an interim (1xx) response, which precedes the response headers and does not prevent a retry. By default it is dropped.
+    fn interim(&mut self, _head: P::Response) -> impl Future<Output = Result<(), CallError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Returns whether any part of the final response has been sent.
     fn is_answered(&self) -> bool;
 }
 

@@ -72,7 +72,7 @@ impl<P: Protocol> CallProxy<P> {
     /// Serves a call from another node on its own stream, whose first frame was `head`.
     pub async fn serve_stream(&self, head: CallHead, stream: LinkStream) {
         let (source, target) = link_stream::ends(stream, true);
-        let mut client = LinkClient::new(target);
+        let mut client = LinkClient::new(target, self.router.has_http_extensions());
         let ended = match self.accept(head).await {
             Ok((request, deadline, instance, _span)) => {
                 self.serve(&instance, ReplayableRequest::new(&request, deadline, source), &mut client).await
@@ -200,22 +200,22 @@ impl<P: Protocol> WholeClient<P> {
         }
     }
 
-    /// Opens a stream for what is here and what follows.
+    /// Opens a stream for the rest of the response, and sends the part that has been gathered.
     async fn stream(&mut self) -> Result<(), CallError> {
-        let State::Gathering { head, data, .. } = std::mem::replace(&mut self.state, State::Waiting) else {
-            unreachable!("only a gathered answer is streamed")
-        };
+        let gathered = std::mem::replace(&mut self.state, State::Waiting);
         let opened = self.router.links.open(self.from, Lane::Call).await;
         let (back, mut target) = link_stream::ends(opened.map_err(|_| CallError::Gone)?, true);
         target.say(frames::continued(self.id)).await?;
         if let Some(tell) = self.tell.take() {
             let _ = tell.send(());
         }
-        let mut client = LinkClient::new(target);
-        client.head(head, false).await?;
-        // Within the first credit: nothing has to come back for it.
-        for data in data {
-            client.put(BodyPart::Data(data, false)).await?;
+        let mut client = LinkClient::new(target, self.router.has_http_extensions());
+        if let State::Gathering { head, data, .. } = gathered {
+            client.head(head, false).await?;
+            // The data fits into the initial credit, so this does not wait for the peer.
+            for data in data {
+                client.put(BodyPart::Data(data, false)).await?;
+            }
         }
         self.state = State::Streaming { client, back: Box::new(back) };
         Ok(())
@@ -281,13 +281,30 @@ impl<P: Protocol> BodySink<P> for WholeClient<P> {
 }
 
 impl<P: Protocol> CallClient<P> for WholeClient<P> {
-    async fn head(&mut self, head: P::Response, _end: bool) -> Result<(), CallError> {
+    async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
+        if let State::Streaming { client, .. } = &mut self.state {
+            return client.head(head, end).await;
+        }
         let since = Instant::now();
         self.state = State::Gathering { head, since, data: Vec::new(), bytes: 0, trailers: None };
         Ok(())
     }
 
+    async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
+        if matches!(self.state, State::Waiting) && self.router.has_http_extensions() {
+            self.stream().await?;
+        }
+        match &mut self.state {
+            State::Streaming { client, .. } => client.interim(head).await,
+            State::Waiting | State::Gathering { .. } => Ok(()),
+        }
+    }
+
     fn is_answered(&self) -> bool {
-        !matches!(self.state, State::Waiting)
+        match &self.state {
+            State::Waiting => false,
+            State::Gathering { .. } => true,
+            State::Streaming { client, .. } => client.is_answered(),
+        }
     }
 }

@@ -71,7 +71,7 @@ pub use failure::CallError;
 pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, answer};
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
-pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT};
+pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;

@@ -4,8 +4,9 @@
 //! blocks only its own call, never the link.
 
 use std::collections::VecDeque;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::marker::PhantomData;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -18,7 +19,8 @@ use weft_proto::internal::v1::{CallFrame, call_frame};
 use super::body::{BodyPart, BodySink, BodySource, CallClient};
 use super::failure::CallError;
 use super::frames;
-use super::protocol::Protocol;
+use super::protocol::{Head, Protocol};
+use super::relay::{relay, while_sending};
 
 /// Bytes of data that may be sent before the receiver has passed them on: the first credit of each side.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -90,10 +92,24 @@ impl<P: Protocol> LinkSource<P> {
         }
     }
 
-    /// The answer: its head, its body, and whether that is empty.
-    pub(super) async fn begin(mut self) -> Result<(P::Response, LinkSource<P>, bool), CallError> {
-        let (head, end) = self.head().await?;
-        Ok((head, self, end))
+    /// Passes any interim responses and then the final one to `client`, while `upload` sends the request.
+    ///
+    /// # Errors
+    /// Returns the reason why there is no complete response.
+    pub(super) async fn relay_to(
+        mut self,
+        mut upload: Pin<&mut impl Future<Output = CallError>>,
+        client: &mut impl CallClient<P>,
+        on_head: &mut impl FnMut(),
+    ) -> Result<(), CallError> {
+        let (head, end) = loop {
+            let (head, end) = while_sending(upload.as_mut(), pin!(self.head()), client).await?;
+            if !head.is_interim() {
+                break (head, end);
+            }
+            client.interim(head).await?;
+        };
+        relay(upload, pin!(ready(Ok((head, self, end)))), client, on_head).await
     }
 
     async fn item(&mut self) -> Result<Item<P>, CallError> {
@@ -272,11 +288,13 @@ impl<P: Protocol> BodySink<P> for LinkTarget<P> {
 pub(super) struct LinkClient<P> {
     target: LinkTarget<P>,
     answered: bool,
+    /// Whether the client's node understands interim responses.
+    accepts_interim: bool,
 }
 
 impl<P: Protocol> LinkClient<P> {
-    pub(super) fn new(target: LinkTarget<P>) -> Self {
-        LinkClient { target, answered: false }
+    pub(super) fn new(target: LinkTarget<P>, accepts_interim: bool) -> Self {
+        LinkClient { target, answered: false, accepts_interim }
     }
 
     /// Ends the stream as the call has ended. A client's node that is gone is told nothing.
@@ -313,6 +331,10 @@ impl<P: Protocol> CallClient<P> for LinkClient<P> {
     async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         self.answered = true;
         self.target.say(frames::response(&head, end)).await
+    }
+
+    async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
+        if self.accepts_interim { self.target.say(frames::response(&head, false)).await } else { Ok(()) }
     }
 
     fn is_answered(&self) -> bool {

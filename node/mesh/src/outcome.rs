@@ -104,6 +104,10 @@ impl<P: Protocol, C: CallClient<P>> CallClient<P> for Told<'_, C> {
         self.client.head(head, end)
     }
 
+    fn interim(&mut self, head: P::Response) -> impl Future<Output = Result<(), CallError>> + Send {
+        self.client.interim(head)
+    }
+
     fn is_answered(&self) -> bool {
         self.client.is_answered()
     }

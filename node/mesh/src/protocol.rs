@@ -61,6 +61,11 @@ pub trait Head: Sized + Send + Sync {
         None
     }
 
+    /// Returns whether these are the headers of an interim (1xx) response, which another response follows.
+    fn is_interim(&self) -> bool {
+        false
+    }
+
     /// Decodes fields received from a peer.
     ///
     /// # Errors

@@ -16,19 +16,11 @@ use super::protocol::Protocol;
 /// Why there is no answer, or no whole one.
 pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
     mut up: Pin<&mut impl Future<Output = CallError>>,
-    mut begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), CallError>>>,
+    begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), CallError>>>,
     client: &mut impl CallClient<P>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
-    let (head, mut answer, end) = loop {
-        tokio::select! {
-            biased;
-            begun = &mut begin => break begun?,
-            failure = &mut up => return Err(failure),
-            due = client.due() => due?,
-        }
-        client.attend().await?;
-    };
+    let (head, mut answer, end) = while_sending(up.as_mut(), begin, client).await?;
     on_head();
     client.head(head, end).await?;
     if end {
@@ -43,6 +35,26 @@ pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
             Err(Cut::Target) => Err(CallError::Gone),
         },
         failure = &mut up => Err(failure),
+    }
+}
+
+/// Waits for `response` while `upload` sends the request and the client stays connected.
+///
+/// # Errors
+/// Fails if the request, the response or the client fails.
+pub(super) async fn while_sending<P: Protocol, T>(
+    mut upload: Pin<&mut impl Future<Output = CallError>>,
+    mut response: Pin<&mut impl Future<Output = Result<T, CallError>>>,
+    client: &mut impl CallClient<P>,
+) -> Result<T, CallError> {
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut response => return result,
+            failure = &mut upload => return Err(failure),
+            due = client.due() => due?,
+        }
+        client.attend().await?;
     }
 }
 

@@ -17,7 +17,7 @@ use weft_proto::v1::ErrorCode;
 use super::balancer::Member;
 use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use super::failure::CallError;
-use super::relay::{beside, relay};
+use super::relay::beside;
 use super::{CallProxy, CallRouter, Protocol, frames, link_stream};
 
 /// Whole calls whose answer may go on in a stream of its own.
@@ -132,7 +132,7 @@ impl<P: Protocol> CallProxy<P> {
                 let (answer, mut target) = link_stream::ends(stream, false);
                 let mut no_more = NoMore;
                 let up = pass_and_stay(&mut no_more, &mut target, true);
-                relay(pin!(up), pin!(answer.begin()), client, on_head).await
+                answer.relay_to(pin!(up), client, on_head).await
             }
             None => Err(unreadable("it is empty")),
         }
@@ -154,7 +154,7 @@ impl<P: Protocol> CallProxy<P> {
         let lost =
             |_| CallError::unknown("the link to the instance's home node was lost while the call was being sent");
         target.say(head).await.map_err(lost)?;
-        relay(pin!(pass_and_stay(request, &mut target, false)), pin!(answer.begin()), client, on_head).await
+        answer.relay_to(pin!(pass_and_stay(request, &mut target, false)), client, on_head).await
     }
 }
 

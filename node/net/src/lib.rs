@@ -2,4 +2,5 @@
 
 pub mod budget;
 pub mod endpoint;
+pub mod http1;
 pub mod http2;

@@ -24,7 +24,38 @@ async fn an_answer_may_look_like_a_refusal() {
 #[tokio::test]
 async fn what_is_wrong_with_a_later_request_is_said_as_well() {
     let house = House::open(ApiConfig::default());
-    let answers = say_to(&house, b"GET / HTTP/1.1\r\nhost: n\r\n\r\nGET /a>b HTTP/1.1\r\nhost: n\r\n\r\n").await;
+    let answers = say_to(&house, b"GET / HTTP/1.1\r\nhost: n\r\n\r\nGET /a b HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(answers.starts_with("HTTP/1.1 200") && answers.contains("percent-encoding"), "{answers}");
     house.becomes_clean().await;
+}
+
+#[tokio::test]
+async fn half_closed_client_receives_all_pipelined_responses() {
+    let house = House::open(ApiConfig::default());
+    let mut stream = house.connect().await;
+    let echo = "POST /echo?q=\"<>\" HTTP/1.1\r\nhost: n\r\ncontent-length: 9\r\n\r\nGET  /<\r\n";
+    stream.write_all(format!("{echo}{echo}GET /slow HTTP/1.1\r\nhost: n\r\n\r\n").as_bytes()).await.expect("a write");
+    stream.shutdown().await.expect("a shutdown");
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.expect("an orderly close");
+    assert_eq!(responses.matches("HTTP/1.1 200 OK\r\n").count(), 3, "{responses}");
+    assert_eq!(responses.matches("GET  /<\r\n").count(), 2, "bodies are unchanged: {responses}");
+    assert!(responses.ends_with("late"), "{responses}");
+    house.becomes_clean().await;
+}
+
+#[tokio::test]
+async fn closing_the_socket_cancels_a_waiting_request() {
+    for half_closes_first in [false, true] {
+        let house = House::open(ApiConfig::default());
+        let mut stream = house.connect().await;
+        stream.write_all(b"GET /silent HTTP/1.1\r\nhost: n\r\n\r\n").await.expect("a write");
+        house.becomes(|house| house.metrics().open.get() == 1).await;
+        if half_closes_first {
+            stream.shutdown().await.expect("a shutdown");
+            assert_eq!(stream.read_u8().await.expect("the start of the status line"), b'H');
+        }
+        drop(stream);
+        house.becomes_clean().await;
+    }
 }

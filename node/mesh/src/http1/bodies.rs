@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use weft_host::BoxFuture;
+use weft_net::http1::InterimResponses;
 
+use super::hop_by_hop::strip_hop_by_hop;
 use crate::{BodyPart, BodySink, BodySource, CallClient, CallError, Protocol};
 
 /// An HTTP body as the source of a call's body.
@@ -70,7 +73,7 @@ where
     W: Future<Output = Result<(), CallError>> + Send + 'static,
 {
     let place = PieceSlot::default();
-    let work = Box::pin(work(HttpResponseSink { place: place.clone(), answered: false }));
+    let work = Box::pin(work(HttpResponseSink { place: place.clone(), answered: false, interim: None }));
     let mut answering = PendingResponse { work: Some(work), place, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx)).await {
         Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
@@ -82,9 +85,15 @@ where
 pub struct HttpResponseSink {
     place: PieceSlot,
     answered: bool,
+    interim: Option<InterimResponses>,
 }
 
 impl HttpResponseSink {
+    /// Queues interim (1xx) responses in `queue` instead of dropping them.
+    pub fn forward_interim(&mut self, queue: InterimResponses) {
+        self.interim = Some(queue);
+    }
+
     /// Waits until what was given before has been read.
     async fn give(&self, piece: Piece) -> Result<(), CallError> {
         let mut piece = Some(piece);
@@ -120,6 +129,16 @@ impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> f
     async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), CallError> {
         self.answered = true;
         self.give(Piece::Head(head)).await
+    }
+
+    async fn interim(&mut self, mut head: Response<()>) -> Result<(), CallError> {
+        if let Some(queue) = &self.interim {
+            // An interim response has no body, and a client must not be led to expect one.
+            head.headers_mut().remove(CONTENT_LENGTH);
+            strip_hop_by_hop(head.headers_mut(), false);
+            queue.push(head);
+        }
+        Ok(())
     }
 
     fn is_answered(&self) -> bool {

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, TRANSFER_ENCODING};
@@ -18,8 +19,11 @@ use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
 use weft_host::BoxFuture;
 use weft_net::endpoint::OpenConnection;
+use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
 use weft_telemetry::GaugeGuard;
 
+use super::instance_io::{InstanceIo, RequestLineRewriter};
+use super::keep_alive;
 use super::pool::Http1Pool;
 use super::request_body::Sent;
 use crate::idle::Age;
@@ -29,7 +33,10 @@ pub(super) struct Connection {
     requests: SendRequest<Sent>,
     /// hyper's side of it, until it ends.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
-    pub(super) age: Age,
+    rewriter: RequestLineRewriter,
+    age: Age,
+    /// Set by the last response.
+    idle_timeout: Duration,
 }
 
 impl Connection {
@@ -42,15 +49,29 @@ impl Connection {
         head_bytes_max: usize,
         age: Age,
     ) -> hyper::Result<Connection> {
-        let shaken = http1::Builder::new().max_buf_size(head_bytes_max).handshake(TokioIo::new(wire)).await;
-        let (requests, connection) = shaken?;
-        Ok(Connection { requests, driver: Some(Box::pin(connection.with_upgrades())), age })
+        let rewriter = RequestLineRewriter::default();
+        // The client receives re-encoded headers and framing, so these deviations end here.
+        let (requests, connection) = http1::Builder::new()
+            .max_buf_size(head_bytes_max)
+            .max_headers(RESPONSE_HEADERS_MAX)
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .handshake(TokioIo::new(InstanceIo { wire, rewriter: rewriter.clone() }))
+            .await?;
+        let driver: BoxFuture<'static, hyper::Result<()>> = Box::pin(connection.with_upgrades());
+        Ok(Connection { requests, driver: Some(driver), rewriter, age, idle_timeout: DEFAULT_IDLE_TIMEOUT })
+    }
+
+    /// Returns whether the connection is too old for another request, or the instance may be about to close it.
+    pub(super) fn is_expired(&self, now: Instant) -> bool {
+        self.age.is_over(now, self.idle_timeout)
     }
 
     /// Whether it can take another request: the instance has neither closed it nor said anything that nobody asked for.
     pub(super) fn is_quiet(&mut self) -> bool {
         self.poll(&mut Context::from_waker(Waker::noop()));
-        self.requests.is_ready()
+        self.requests.is_ready() && self.rewriter.is_between_requests()
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
@@ -87,9 +108,13 @@ impl Lease {
     pub(super) async fn ask(&mut self, request: Request<Sent>) -> hyper::Result<Response<Incoming>> {
         let connection = self.connection.as_mut().expect("it is taken when this drops");
         self.is_last = request.headers().get(CONNECTION).is_some_and(|word| word == "close");
+        connection.rewriter.prepare(&request);
         let asked = connection.requests.send_request(request);
         let answer = self.drive(asked).await?;
         self.is_last |= answer.body().is_end_stream() && announces_body(answer.headers());
+        if let Some(connection) = &mut self.connection {
+            connection.idle_timeout = keep_alive::idle_timeout(answer.headers());
+        }
         Ok(answer)
     }
 

@@ -1,7 +1,7 @@
 //! One HTTP/1.1 request to an instance, and its result.
 
 use std::error::Error;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::Body;
 use tokio::time::{Instant, timeout};
+use weft_net::http1::RawTarget;
 use weft_proto::v1::ErrorCode;
 
 use super::bodies::HttpBodySource;
 use super::connection::Answer;
 use super::pool::Http1Pool;
-use super::{HttpRequest, TIMEOUT, request_body, upgrade};
+use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use crate::failure::CallError;
 use crate::relay::{beside, relay};
@@ -54,6 +55,7 @@ async fn ask(
     let _place = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
     let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
     frame(&mut head, request.is_empty());
+    let interim = interim::subscribe(&mut head);
     let whole = request.take_whole();
     let ended = whole.is_some();
     let (mut parts, body) = request_body::body(whole);
@@ -77,7 +79,9 @@ async fn ask(
         }
         Ok((answer, body, end))
     };
-    relay(pin!(pass_and_stay(request, &mut parts, ended)), pin!(begin), client, on_head).await
+    let mut upload = pin!(pass_and_stay(request, &mut parts, ended));
+    let response = interim::forward_until(upload.as_mut(), pin!(begin), &interim, client).await?;
+    relay(upload, pin!(ready(Ok(response))), client, on_head).await
 }
 
 /// An answer on its way to the client.
@@ -110,6 +114,9 @@ pub(super) fn to_instance(head: &HttpRequest, left: Option<Duration>, pool: &Htt
     // The connection has been made: only the path is sent.
     *request.uri_mut() = head.0.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
     *request.headers_mut() = head.0.headers().clone();
+    if let Some(target) = head.0.extensions().get::<RawTarget>() {
+        request.extensions_mut().insert(target.clone());
+    }
     // HTTP/1.1 has to have one, and an older client may have named none.
     if !request.headers().contains_key(HOST)
         && let Ok(host) = HeaderValue::from_str(&pool.endpoint.address)

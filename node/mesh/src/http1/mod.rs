@@ -4,6 +4,10 @@ pub(super) mod bodies;
 mod connection;
 mod exchange;
 mod head;
+mod hop_by_hop;
+mod instance_io;
+mod interim;
+mod keep_alive;
 mod pool;
 mod request_body;
 #[cfg(any(test, feature = "testing"))]
@@ -13,16 +17,22 @@ mod tests;
 mod upgrade;
 
 use http::header::HOST;
-use http::{HeaderMap, HeaderName, Uri};
+use http::{Extensions, HeaderMap, HeaderName, Uri};
 use weft_cluster::errors::error;
 use weft_cluster::registry::HttpKey;
 use weft_cluster::route;
+use weft_net::http1::RawTarget;
 use weft_proto::v1::{Error, ErrorCode};
 
 pub use head::HttpRequest;
+pub use hop_by_hop::strip_hop_by_hop;
 pub use pool::Http1Pool;
 
-use super::CallProxy;
+use super::{CallProxy, CallRouter};
+
+/// The feature level from which links carry raw request targets and interim responses. Older nodes reject the former, and take
+/// the latter for the final response.
+const HTTP_EXTENSIONS_LEVEL: u32 = 3;
 
 /// The header with the client's timeout, such as `1500ms` or `5s`. The instance receives the remaining time.
 pub const TIMEOUT: HeaderName = HeaderName::from_static("weft-timeout");
@@ -42,6 +52,13 @@ pub struct HttpRoute {
 }
 
 impl CallProxy<Http1Pool> {
+    /// Removes a request's [`RawTarget`] unless every node can receive it. The instance then gets the escaped target.
+    pub fn restrict_to_feature_level(&self, extensions: &mut Extensions) {
+        if extensions.get::<RawTarget>().is_some() && !self.router.has_http_extensions() {
+            extensions.remove::<RawTarget>();
+        }
+    }
+
     /// Returns the service whose route matches a request. See `route::http_service`.
     pub fn find(&self, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
@@ -74,6 +91,13 @@ impl CallProxy<Http1Pool> {
             }
             found => Ok(found),
         }
+    }
+}
+
+impl CallRouter {
+    /// Returns whether every node understands raw request targets and interim responses on links.
+    pub(super) fn has_http_extensions(&self) -> bool {
+        self.view.borrow().registry.level() >= HTTP_EXTENSIONS_LEVEL
     }
 }
 

@@ -2,7 +2,6 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
@@ -19,9 +18,6 @@ use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
 use crate::idle::{Age, Probe};
 use crate::{PoolContext, Protocol};
-
-/// HTTP servers close idle connections after 5 s or less, which would fail the next request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The HTTP/1.1 connections to one instance.
 pub struct Http1Pool {
@@ -59,7 +55,7 @@ impl Protocol for Http1Pool {
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
         let now = Instant::now();
-        self.idle.lock().retain_mut(|it| healthy && !it.age.is_over(now, IDLE_TIMEOUT) && it.is_quiet());
+        self.idle.lock().retain_mut(|it| healthy && !it.is_expired(now) && it.is_quiet());
     }
 }
 
@@ -90,7 +86,7 @@ impl Http1Pool {
     fn take_idle(&self) -> Option<Connection> {
         let (mut idle, now) = (self.idle.lock(), Instant::now());
         while let Some(mut connection) = idle.pop() {
-            if !connection.age.is_over(now, IDLE_TIMEOUT) && connection.is_quiet() {
+            if !connection.is_expired(now) && connection.is_quiet() {
                 return Some(connection);
             }
         }

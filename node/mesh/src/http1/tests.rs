@@ -23,6 +23,8 @@ use crate::frames::{request_of, whole_call};
 use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, pair, record, view};
 use crate::{BufferedResponse, CallError, CallSpec, CallsConfig};
 
+mod compatibility;
+
 const GOLDEN: &str = "08ac0212092f636172743f783d311a00220e0a073a6d6574686f64120350555422140a04686f7374120c73686f702e6578616d706c65310100000000000000d00502";
 
 fn request(method: Method, path: &'static str) -> HttpRequest {
@@ -221,13 +223,14 @@ async fn connections_that_have_gone_silent_cost_one_request() {
 async fn requests_follow_the_name_of_their_instance() {
     let (net, node) = home().await;
     let [old, new] = [80, 81].map(|port| serve(&net, port));
-    let seconds = CallsConfig::default().resolve_interval.as_secs() as usize;
-    for _ in 0..seconds + 2 {
+    // Two requests per second keep the connection in use.
+    let requests = 2 * CallsConfig::default().resolve_interval.as_secs() as usize;
+    for _ in 0..requests + 2 {
         ask(&node, Method::GET, "/", "").await.expect("an answer");
         net.name("shop.example:1", &[81]);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    assert_eq!((old.requests.lock().len(), new.requests.lock().len()), (seconds, 2));
+    assert_eq!((old.requests.lock().len(), new.requests.lock().len()), (requests, 2));
 }
 
 /// Other nodes may be older or newer: they read these bytes.

@@ -6,7 +6,7 @@ use tonic::Code;
 use weft_cluster::caller::Trace;
 use weft_cluster::route;
 use weft_proto::internal::v1::CallHeader;
-use weft_telemetry::TRACEPARENT;
+use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use crate::outcome::OK;
 use crate::protocol::{Fields, Head};
@@ -22,6 +22,9 @@ impl Head for Request<()> {
         let parent = HeaderValue::from_str(trace.parent()?).ok()?;
         let mut request = self.clone();
         request.headers_mut().insert(HeaderName::from_static(TRACEPARENT), parent);
+        if let Some(state) = HeaderValue::from_str(trace.state()).ok().filter(|state| !state.is_empty()) {
+            request.headers_mut().entry(TRACESTATE).or_insert(state);
+        }
         Some(request)
     }
 
@@ -41,6 +44,10 @@ impl Head for Request<()> {
 impl Head for Response<()> {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         Fields { path: "", authority: "", status: self.status().as_u16().into(), headers: pairs(self.headers()) }
+    }
+
+    fn is_interim(&self) -> bool {
+        self.status().is_informational() && self.status() != StatusCode::SWITCHING_PROTOCOLS
     }
 
     fn code(&self) -> Option<&'static str> {

@@ -4,27 +4,18 @@
 
 use std::net::SocketAddr;
 
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TRAILER,
-    TRANSFER_ENCODING, UPGRADE, VIA,
-};
+use http::header::{COOKIE, FORWARDED, HOST, VIA};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, request};
 use weft_api::error;
-use weft_mesh::HttpRequest;
-use weft_net::http2::headers::OF_CONNECTION;
+use weft_mesh::{HttpRequest, strip_hop_by_hop};
+use weft_net::http1::RawTarget;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-
-/// What is for one proxy, beside what is for one connection.
-const OF_PROXY: [HeaderName; 3] =
-    [HeaderName::from_static("proxy-connection"), PROXY_AUTHENTICATE, PROXY_AUTHORIZATION];
-/// What goes on nonetheless, also if `connection` names it.
-const KEPT: [HeaderName; 2] = [HOST, TRAILER];
 
 /// Refuses a request that its service could take for one to another host than this node has.
 ///
@@ -42,35 +33,11 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
     }
 }
 
-/// Takes out what is for one connection: certain headers, and those that `connection` names. Of one that `switches` to another
-/// protocol it leaves which.
-pub(super) fn strip(headers: &mut HeaderMap, switches: bool) {
-    if headers.contains_key(TRANSFER_ENCODING) {
-        // RFC 9112 §6.3: a length beside chunks is none.
-        headers.remove(CONTENT_LENGTH);
-    }
-    let protocol = headers.get(UPGRADE).cloned().filter(|_| switches);
-    let named: Vec<HeaderName> = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|names| names.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
-    for name in OF_CONNECTION.iter().chain(&OF_PROXY).chain(&named).filter(|name| !KEPT.contains(name)) {
-        headers.remove(name);
-    }
-    if let Some(protocol) = protocol {
-        headers.insert(UPGRADE, protocol);
-        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    }
-}
-
 /// The head of a client's request as its service gets it. `hops`: how often it will have gone through Weft;
 /// `switches`: it asks for another protocol.
 pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops: u32, switches: bool) -> HttpRequest {
     let request::Parts { method, uri, version, mut headers, extensions, .. } = head;
-    strip(&mut headers, switches);
+    strip_hop_by_hop(&mut headers, switches);
     // Over HTTP/2, or in a whole URI, the authority is what counts.
     if let Some(authority) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(HOST, authority);
@@ -111,6 +78,9 @@ pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops:
     let mut request = http::Request::new(());
     (*request.method_mut(), *request.headers_mut()) = (method, headers);
     *request.uri_mut() = path.unwrap_or_default();
+    if let Some(target) = extensions.get::<RawTarget>().filter(|target| target.matches(request.uri())) {
+        request.extensions_mut().insert(target.clone());
+    }
     HttpRequest(request)
 }
 

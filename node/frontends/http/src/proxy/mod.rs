@@ -23,6 +23,7 @@ use weft_cluster::caller::Caller;
 use weft_cluster::registry::names;
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
+use weft_net::http1::InterimResponses;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -67,6 +68,8 @@ impl Proxy {
             body = said;
             client
         });
+        let interim = head.extensions.remove::<InterimResponses>();
+        self.calls.restrict_to_feature_level(&mut head.extensions);
         let head = head::to_service(head, caller.remote, asked.hops + 1, wanted.is_some());
         let broken = Arc::<Mutex<Option<Problem>>>::default();
         let noted = broken.clone();
@@ -76,6 +79,9 @@ impl Proxy {
         let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &found.service))?;
         let deadline = asked.deadline.or_else(default);
         let work = |mut client: HttpResponseSink| async move {
+            if let Some(queue) = interim {
+                client.forward_interim(queue);
+            }
             let call = CallSpec {
                 caller,
                 client: &asked.client,
@@ -99,7 +105,7 @@ impl Proxy {
         let answer = weft_mesh::answer(work).await;
         let mut answer = answer.map_err(|failure| broken.lock().take().unwrap_or_else(|| refusal(failure)))?;
         let switches = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        head::strip(answer.headers_mut(), switches);
+        weft_mesh::strip_hop_by_hop(answer.headers_mut(), switches);
         Ok(match wanted {
             Some(client) => client.answer(answer, &self.tasks),
             None => answer.map(Body::new),

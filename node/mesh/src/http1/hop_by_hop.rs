@@ -1,0 +1,37 @@
+//! Removes the headers that apply to one connection only. Source: RFC 9110 §7.6.1.
+
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TRAILER, TRANSFER_ENCODING, UPGRADE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use weft_net::http2::headers::OF_CONNECTION;
+
+/// Headers that address a proxy.
+const OF_PROXY: [HeaderName; 3] =
+    [HeaderName::from_static("proxy-connection"), PROXY_AUTHENTICATE, PROXY_AUTHORIZATION];
+/// Headers that are forwarded even if `connection` names them.
+const KEPT: [HeaderName; 2] = [HOST, TRAILER];
+
+/// Removes the standard hop-by-hop headers and those that `connection` names. Keeps `upgrade` if the connection `switches`
+/// protocols.
+pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        // RFC 9112 §6.3: chunked encoding overrides the length.
+        headers.remove(CONTENT_LENGTH);
+    }
+    let protocol = headers.get(UPGRADE).cloned().filter(|_| switches);
+    let named: Vec<HeaderName> = headers
+        .get_all(CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|names| names.split(','))
+        .filter_map(|name| name.trim().parse().ok())
+        .collect();
+    for name in OF_CONNECTION.iter().chain(&OF_PROXY).chain(&named).filter(|name| !KEPT.contains(name)) {
+        headers.remove(name);
+    }
+    if let Some(protocol) = protocol {
+        headers.insert(UPGRADE, protocol);
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    }
+}
