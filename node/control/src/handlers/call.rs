@@ -18,6 +18,7 @@ use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
 
+use super::pauses::WebhookPauses;
 use super::token::Token;
 use super::{ReplySender, Spec, WebhookClient, thrift};
 
@@ -34,12 +35,14 @@ pub struct Invocation {
     pub request: PushRequest,
     /// The deadline of the call.
     pub deadline: Instant,
+    /// Receives the pause that a webhook requests.
+    pub pauses: Arc<WebhookPauses>,
 }
 
 /// The reason why a handler call has no response.
 #[derive(Debug)]
 pub struct InvokeError {
-    /// Whether the handler may have received the events. False if the instance lacks the method.
+    /// Whether the handler may have received the events. False if the instance lacks the method, or a webhook requests a pause.
     pub sent: bool,
     /// A description of the failure.
     pub reason: String,
@@ -71,7 +74,7 @@ pub fn through(
                 let response = thrift::handle(&of_thrift, caller, invocation, &plain).await?;
                 return Ok(response.encode_to_vec().into());
             }
-            let Invocation { namespace, handler, request, deadline } = invocation;
+            let Invocation { namespace, handler, request, deadline, .. } = invocation;
             let (namespace, service, method) = (&namespace, &handler.service, &handler.method);
             // Whether an event is tried again is for its group to say.
             let call = CallSpec {
@@ -161,10 +164,11 @@ pub(super) async fn handle(
     deadline: Instant,
     invoke: &HandlerInvoker,
     reply: &ReplySender,
+    pauses: Arc<WebhookPauses>,
 ) -> Result<Vec<HandleResponse>, InvokeError> {
     let request = request(spec, events);
     let (namespace, handler) = (spec.namespace.clone(), spec.handler.clone());
-    let answer = invoke(Invocation { namespace, handler, request, deadline }).await?;
+    let answer = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
     let mut responses = read(spec, answer, events.len())?;
     for (delivery, response) in events.iter().zip(&mut responses) {
         if let Some(result) = response.result.clone().filter(|_| response.verdict() == Verdict::Handled)
@@ -268,7 +272,9 @@ mod tests {
         let refuse: ReplySender =
             Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "no room")))));
         let events = [Delivery { event, ..Delivery::default() }];
-        let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse).await.expect("it has answered");
+        let said = handle(&spec(HANDLE), &events, Instant::now(), &invoke, &refuse, Arc::default())
+            .await
+            .expect("it has answered");
         assert_eq!((said[0].verdict(), &*said[0].reason), (Verdict::Retry, "cannot deliver the reply: no room"));
     }
 

@@ -14,7 +14,7 @@ pub struct HandlersConfig {
     pub calls_max: u32,
     /// Maximum bytes of events in concurrent handler calls, shared like `calls_max`. A single call can exceed it.
     pub bytes_max: ByteSize,
-    /// Origin name that the node sends in the webhook validation handshake.
+    /// Origin name that the node sends to webhooks, in the validation handshake and with every event.
     pub webhook_origin: String,
     /// PEM file of the CAs trusted for HTTPS webhooks. If empty, the system's trust store is used.
     pub webhook_tls_ca: PathBuf,

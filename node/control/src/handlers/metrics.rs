@@ -14,6 +14,8 @@ pub struct HandlerMetrics {
     pub(super) failures: Counter,
     /// Times that a group's events began to wait for room at their handler.
     pub(super) full: Counter,
+    /// Pauses that webhooks have requested.
+    pub(super) pauses: Counter,
     /// Events handled.
     pub(super) handled: Counter,
     /// Events to be tried again, or given up.
@@ -46,6 +48,11 @@ impl HandlerMetrics {
             "weft_handlers_full",
             "Number of times a consumer group had to wait because of handlers.calls_max or handlers.bytes_max",
             self.full.clone(),
+        );
+        registry.register(
+            "weft_handlers_pauses",
+            "Number of times this node paused a webhook because it responded with 429 and Retry-After",
+            self.pauses.clone(),
         );
         registry.register(
             "weft_handlers_handled",

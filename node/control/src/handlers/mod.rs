@@ -6,6 +6,7 @@ mod concurrency;
 mod config;
 mod health;
 mod metrics;
+mod pauses;
 mod pending;
 mod push;
 mod thrift;
@@ -48,6 +49,7 @@ pub use webhook::{WebhookClient, roots};
 
 use concurrency::Rooms;
 use health::{Health, worse};
+use pauses::WebhookPauses;
 use push::{Finish, Push};
 use token::Token;
 use validation::Consents;
@@ -92,6 +94,7 @@ struct Shared {
     view: watch::Receiver<Arc<ClusterView>>,
     invoke: HandlerInvoker,
     consents: Consents,
+    pauses: Arc<WebhookPauses>,
     rooms: Rooms,
     reply: ReplySender,
     /// This node, as the consumer.
@@ -163,6 +166,7 @@ impl HandlerDispatcher {
             view: self.view.clone(),
             invoke,
             consents: Consents::new(ask),
+            pauses: Arc::new(WebhookPauses::new(metrics.pauses.clone())),
             rooms: Rooms::new(&config),
             reply,
             caller,

@@ -159,7 +159,12 @@ impl Push {
     }
 
     async fn until_agreed(&mut self, shared: &Shared) -> Option<()> {
-        let (spec, mut told) = (self.spec.clone(), false);
+        let spec = self.spec.clone();
+        while let Some(pause) = shared.pauses.get(&spec.handler.service) {
+            self.health.set(shared, HandlerState::Waiting, pause.reason);
+            self.meanwhile(tokio::time::sleep_until(pause.until)).await?;
+        }
+        let mut told = false;
         while let Err(reason) = self.meanwhile(shared.consents.ask(&spec.handler.service, shared.roll())).await? {
             if !std::mem::replace(&mut told, true) {
                 let Spec { namespace, topic_name: topic, group_name: group, .. } = &*spec;
@@ -376,7 +381,7 @@ impl<'a> Session<'a> {
     /// Calls the handler with what waits, as far as it may.
     fn call(&mut self, stopping: bool) {
         let now = Instant::now();
-        if stopping || self.rest_until.is_some_and(|until| now < until) {
+        if stopping || self.wait_out_pause() || self.rest_until.is_some_and(|until| now < until) {
             return;
         }
         self.rest_until = None;
@@ -407,10 +412,22 @@ impl<'a> Session<'a> {
             self.calls.push(Box::pin(async move {
                 let (_taken, _open) = (taken, GaugeGuard::new(shared.metrics.calls_open.clone()));
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
-                let said = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply).await;
+                let pauses = shared.pauses.clone();
+                let said = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply, pauses).await;
                 (events, said)
             }));
         }
+    }
+
+    /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.
+    fn wait_out_pause(&mut self) -> bool {
+        let Push { shared, spec, health, .. } = &*self.push;
+        let Some(pause) = shared.pauses.get(&spec.handler.service) else { return false };
+        if !self.waiting.is_empty() {
+            health.set(shared, HandlerState::Waiting, pause.reason);
+        }
+        self.rest_until = Some(pause.until);
+        true
     }
 
     /// The instance that is called next, if there is something for one that is worth a call.
@@ -419,10 +436,14 @@ impl<'a> Session<'a> {
         self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.callees.contains(instance))
     }
 
-    /// The events of the next call, which goes to this instance; the deadline of those that have waited begins anew.
+    /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
+    ///
+    /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
+    /// alone, so that a poison event does not use up the deliveries of the others.
     fn take(&mut self, now: Instant, instance: InstanceId) -> Vec<Held> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let (mut events, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let isolates_retries = self.group_config().max_deliveries.is_some();
         while events.len() < self.form.events_max
             && let Some(held) = self.waiting.pop_front()
         {
@@ -431,13 +452,17 @@ impl<'a> Session<'a> {
                 continue;
             }
             bytes += held.delivery.event.len();
-            if bytes > CALL_BYTES_MAX && !events.is_empty() {
+            let is_alone = isolates_retries && held.delivery.attempt > 1;
+            if (bytes > CALL_BYTES_MAX || is_alone) && !events.is_empty() {
                 self.waiting.push_front(held);
                 break;
             }
             let range = range_of(&held.delivery);
             self.in_calls.entry((range.partition, range.first)).or_insert((range, None));
             events.push(held);
+            if is_alone {
+                break;
+            }
         }
         others.into_iter().rev().for_each(|held| self.waiting.push_front(held));
         self.due.extend(
@@ -571,10 +596,14 @@ impl<'a> Session<'a> {
     }
 
     fn ack_deadline(&self) -> Duration {
+        self.group_config().ack_deadline
+    }
+
+    fn group_config(&self) -> Config {
         let view = self.push.shared.view.borrow();
         let group = view.registry.group_by_id(self.push.spec.group);
         let settings = group.and_then(|group| group.settings.as_ref());
-        settings.map_or_else(Config::default, Config::of).ack_deadline
+        settings.map_or_else(Config::default, Config::of)
     }
 }
 

@@ -12,7 +12,7 @@ use weft_cluster::route;
 use weft_host::testing::MemoryDisk;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{BindHandler, ConfigureService, CreateGroup, InstanceRecord, PushEvent, PutInstance};
-use weft_proto::v1::{Ack, Balance, Event, HandleBatchResponse, HandlerState};
+use weft_proto::v1::{Ack, Balance, Event, GroupSettings, HandleBatchResponse, HandlerState};
 
 use super::call::{Invocation, InvokeError};
 use super::*;
@@ -348,4 +348,31 @@ async fn what_is_said_before_the_answer_is_read_counts() {
         world.until("it counts", async || (&world.attempts()[&0], world.acked().await) == (&attempts, acked)).await;
         world.node.stop().await;
     }
+}
+
+#[tokio::test]
+async fn poison_event_does_not_use_up_the_deliveries_of_its_batch() {
+    const POISON: u64 = 2;
+    let world = World::start(|_, events| match events.iter().any(|event| event.offset == POISON) {
+        true => Err(InvokeError { sent: true, reason: "Internal".into() }),
+        false => all(Verdict::Handled, events),
+    })
+    .await;
+    let settings = Some(GroupSettings { max_deliveries: Some(3), ..GroupSettings::default() });
+    let create = CreateGroup { topic: world.topic.0, name: "limited".into(), settings, ..CreateGroup::default() };
+    let unbind = BindHandler { topic: world.topic.0, group: "g".into(), handler: None, instead_of: None };
+    world.node.propose(Command::BindHandler(unbind)).await;
+    world.node.propose(Command::CreateGroup(create)).await;
+    world.store(5).await;
+    world.bind("limited", SERVICE, "HandleBatch").await;
+    world.register().await;
+    world
+        .until("the poison event has used its deliveries", async || {
+            world.attempts().get(&POISON).is_some_and(|it| it.len() == 3)
+        })
+        .await;
+    let retried_together = |call: &Vec<PushEvent>| call.len() > 1 && call.iter().any(|event| event.attempt > 1);
+    assert!(!world.pushed.lock().iter().any(retried_together), "{:?}", world.attempts());
+    world.until("the other events are handled", async || world.metrics.handled.get() == 4).await;
+    world.node.stop().await;
 }

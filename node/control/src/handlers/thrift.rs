@@ -24,7 +24,7 @@ pub(super) async fn handle(
     invocation: Invocation,
     plain: &str,
 ) -> Result<HandleResponse, InvokeError> {
-    let Invocation { namespace, handler, mut request, deadline } = invocation;
+    let Invocation { namespace, handler, mut request, deadline, .. } = invocation;
     let wrong = |what: String| InvokeError {
         sent: true,
         reason: format!("{} responded to {HANDLE} with {what}", handler.service),
@@ -88,6 +88,7 @@ mod tests {
             handler: HandlerRecord { service: service.into(), method: "Handle".into(), structured: false },
             request: PushRequest { topic: "orders".into(), events: vec![event], ..PushRequest::default() },
             deadline: Instant::now() + Duration::from_secs(30),
+            pauses: std::sync::Arc::default(),
         }
     }
 

@@ -10,7 +10,7 @@ mod tests;
 
 use std::error::Error as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -23,6 +23,7 @@ use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::{self, Webhook};
 use weft_host::{Host, Tasks};
 use weft_net::endpoint::TaskSpawner;
+use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
 use weft_proto::internal::v1::BindHandler;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::HandleResponse;
@@ -40,13 +41,12 @@ const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
 const UNBIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an answer that are read: a longer one is no result.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// A connection without requests is closed after this.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The HTTP client for webhooks. Cheap to clone.
 #[derive(Clone)]
 pub struct WebhookClient {
     client: Client<Connector, Full<Bytes>>,
+    host: Arc<dyn Host>,
     origin: Arc<str>,
     registry: RegistryHandle,
     /// This node, which ends bindings to webhooks that are gone.
@@ -65,10 +65,11 @@ impl WebhookClient {
         let client = Client::builder(TaskSpawner(tasks.clone(), "connection to a webhook"))
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_idle_timeout(DEFAULT_IDLE_TIMEOUT)
+            .http1_max_headers(RESPONSE_HEADERS_MAX)
             .pool_max_idle_per_host(config.calls_max as usize)
-            .build(Connector::new(host, config));
-        WebhookClient { client, origin: config.webhook_origin.as_str().into(), registry, caller }
+            .build(Connector::new(host.clone(), config));
+        WebhookClient { client, host, origin: config.webhook_origin.as_str().into(), registry, caller }
     }
 
     /// Asks a webhook whether it takes events from here: nobody is to be flooded who does not want it.
@@ -107,16 +108,24 @@ impl WebhookClient {
     /// # Errors
     /// It has not answered, or with a status that says that it has failed.
     pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, InvokeError> {
-        let Invocation { handler, request, deadline, .. } = invocation;
+        let Invocation { handler, request, deadline, pauses, .. } = invocation;
         let wrong = |reason: String| InvokeError { sent: true, reason };
         let Webhook { address, .. } = Webhook::read(&handler.service).map_err(wrong)?;
-        let post = request::post(&handler, &request, trace).map_err(wrong)?;
+        let post = request::post(&handler, &request, trace, &self.origin).map_err(wrong)?;
         let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
+        let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default());
+        let retry_after = response::retry_after(&head.headers, now);
+        // Source: the specification's §2.2. The rate limit is not a failure of this event.
+        if let Some(delay) = retry_after.filter(|_| head.status == StatusCode::TOO_MANY_REQUESTS) {
+            let reason = format!("{address} returned {}: paused for {} s (Retry-After)", head.status, delay.as_secs());
+            pauses.start(&handler.service, delay, &reason);
+            return Err(InvokeError { sent: false, reason });
+        }
         // What is longer is no result, and what does not end is none either: the status has said it all.
         let body = timeout_at(deadline, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
         if head.status != StatusCode::GONE {
-            return response::read(&address, &head, body);
+            return response::read(&address, &head, body, retry_after);
         }
         let topic = request.events.first().and_then(|pushed| Token::read(&pushed.token).ok());
         let topic = topic.map_or(0, |token| token.partition.topic.0);

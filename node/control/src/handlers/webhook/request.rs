@@ -1,25 +1,27 @@
 //! Builds requests to webhooks.
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
+use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 use prost::Message;
+use serde::de::IgnoredAny;
 use weft_cluster::caller::Trace;
 use weft_formats::cloudevents::{self, Delivered, JSON};
 use weft_proto::internal::v1::{HandlerRecord, PushRequest};
 use weft_proto::v1::Event;
-use weft_telemetry::TRACEPARENT;
+use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use crate::handlers::token::Token;
 
 const AGENT: &str = "weft";
+const ORIGIN: HeaderName = HeaderName::from_static("webhook-request-origin");
 /// By which a webhook that has only accepted the event says later what has become of it.
 const TOKEN: HeaderName = HeaderName::from_static("weft-token");
 
 /// Asks whether events may come from `origin`.
 pub(super) fn consent(url: &str, origin: &str) -> http::Result<Request<Full<Bytes>>> {
-    Request::options(url).header(USER_AGENT, AGENT).header("webhook-request-origin", origin).body(Full::default())
+    Request::options(url).header(USER_AGENT, AGENT).header(ORIGIN, origin).body(Full::default())
 }
 
 /// The one event of `pushed` as a CloudEvent, in the form that the handler wants, and as part of `trace`.
@@ -30,6 +32,7 @@ pub(super) fn post(
     handler: &HandlerRecord,
     pushed: &PushRequest,
     trace: &Trace,
+    origin: &str,
 ) -> Result<Request<Full<Bytes>>, String> {
     let one = pushed.events.first().ok_or("there is no event")?;
     let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
@@ -43,6 +46,9 @@ pub(super) fn post(
         event: &event,
     };
     let mut headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static(AGENT))]);
+    headers.insert(ORIGIN, HeaderValue::from_str(origin).map_err(|error| format!("invalid origin: {error}"))?);
+    // The URL may contain an access token. Source: the specification's §3.2.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     let body: Bytes = if handler.structured {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         let mut document = Vec::new();
@@ -50,6 +56,7 @@ pub(super) fn post(
         document.into()
     } else {
         cloudevents::write_headers(&delivered, &mut headers);
+        headers.entry(CONTENT_TYPE).or_insert_with(|| implied_content_type(&event.data));
         event.data.clone()
     };
     if let Ok(token) = HeaderValue::from_str(&one.token) {
@@ -57,6 +64,9 @@ pub(super) fn post(
     }
     if let Some(parent) = trace.parent().and_then(|parent| HeaderValue::from_str(parent).ok()) {
         headers.insert(TRACEPARENT, parent);
+        if let Some(state) = HeaderValue::from_str(trace.state()).ok().filter(|state| !state.is_empty()) {
+            headers.insert(TRACESTATE, state);
+        }
     }
     // Of an event without data hyper would say no length, and many servers answer that with 411 or fail.
     headers.insert(CONTENT_LENGTH, body.len().into());
@@ -64,4 +74,11 @@ pub(super) fn post(
     let mut request = request.map_err(|error| format!("invalid webhook URL: {error}"))?;
     *request.headers_mut() = headers;
     Ok(request)
+}
+
+/// Returns the content type for an event without one, because every delivery must have one. CloudEvents SDKs decode data without
+/// a content type as JSON, so JSON data is labelled as such.
+fn implied_content_type(data: &[u8]) -> HeaderValue {
+    let is_json = std::str::from_utf8(data).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok());
+    HeaderValue::from_static(if is_json { "application/json" } else { "application/octet-stream" })
 }

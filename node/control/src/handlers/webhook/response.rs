@@ -1,6 +1,6 @@
 //! Interprets responses from webhooks.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
@@ -27,7 +27,12 @@ pub(super) fn agrees<B>(answer: &Response<B>, origin: &str) -> bool {
 ///
 /// # Errors
 /// A status that is neither good nor names a time: the event is tried again, and counts a failure.
-pub(super) fn read(address: &str, head: &Parts, body: Bytes) -> Result<HandleResponse, InvokeError> {
+pub(super) fn read(
+    address: &str,
+    head: &Parts,
+    body: Bytes,
+    retry_after: Option<Duration>,
+) -> Result<HandleResponse, InvokeError> {
     if head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted") {
         return Ok(HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() });
     }
@@ -36,10 +41,9 @@ pub(super) fn read(address: &str, head: &Parts, body: Bytes) -> Result<HandleRes
         return Ok(HandleResponse { verdict: Verdict::Handled.into(), result, ..HandleResponse::default() });
     }
     let reason = reason(address, head, &body);
-    let busy = matches!(head.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    match retry_after(&head.headers).filter(|_| busy) {
+    match retry_after.filter(|_| head.status == StatusCode::SERVICE_UNAVAILABLE) {
         Some(delay) => {
-            let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).min(BACKOFF_MS_MAX);
+            let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
             Ok(HandleResponse { verdict: Verdict::Retry.into(), delay_ms, reason, result: None })
         }
         None => Err(InvokeError { sent: true, reason }),
@@ -72,14 +76,17 @@ fn reason(address: &str, head: &Parts, body: &[u8]) -> String {
     }
 }
 
-/// Seconds, or a date by the clock that `Date` shows.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let after = text(headers, RETRY_AFTER);
-    if let Ok(seconds) = after.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let date = |text| httpdate::parse_http_date(text).ok();
-    date(after)?.duration_since(date(text(headers, DATE))?).ok()
+/// Returns the delay in `Retry-After`, at most a day. A date is compared with the response's `Date` if there is one, because
+/// the webhook's clock may differ from this node's, and otherwise with `now`.
+pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let value = text(headers, RETRY_AFTER);
+    let delay = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
+        Duration::from_secs(value.parse().unwrap_or(u64::MAX))
+    } else {
+        let now = httpdate::parse_http_date(text(headers, DATE)).unwrap_or(now);
+        httpdate::parse_http_date(value).ok()?.duration_since(now).unwrap_or_default()
+    };
+    Some(delay.min(Duration::from_millis(BACKOFF_MS_MAX.into())))
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {
@@ -96,7 +103,8 @@ mod tests {
             answer = answer.header(*name, *value);
         }
         let (head, ()) = answer.body(()).expect("an answer").into_parts();
-        read("h:1", &head, body.into()).map_err(|unheard| {
+        let now = httpdate::parse_http_date("Sun, 20 Dec 2026 06:00:30 GMT").expect("a date");
+        read("h:1", &head, body.into(), retry_after(&head.headers, now)).map_err(|unheard| {
             assert!(unheard.sent, "it counts as a failure");
             unheard.reason
         })
@@ -123,7 +131,11 @@ mod tests {
             assert_eq!((&*result.id, &*result.r#type, &*result.data), ("7", "paid", &b"\"tea\""[..]));
         }
         for (status, headers, delay_ms) in [
-            (429, vec![("retry-after", "7")], 7_000),
+            (503, vec![("retry-after", "7")], 7_000),
+            (503, vec![("retry-after", "99999999999999999999999")], BACKOFF_MS_MAX),
+            (503, vec![("retry-after", "Sun, 20 Dec 2026 06:01:00 GMT")], 30_000),
+            (503, vec![("retry-after", "Sun Dec 20 06:01:00 2026")], 30_000),
+            (503, vec![("retry-after", "Sun, 20 Dec 2026 06:00:00 GMT")], 0),
             (503, vec![("retry-after", "999999999")], BACKOFF_MS_MAX),
             (
                 503,

@@ -22,6 +22,7 @@ use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Event, Verdict};
 
 use super::*;
+use crate::handlers::pauses::WebhookPauses;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -34,6 +35,7 @@ struct World {
     topic: TopicId,
     address: SocketAddr,
     heard: Heard,
+    pauses: Arc<WebhookPauses>,
 }
 
 impl World {
@@ -60,7 +62,7 @@ impl World {
         });
         let (host, registry) = (node.host.clone(), node.registry.clone());
         let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
-        World { node, webhooks, topic, address, heard }
+        World { node, webhooks, topic, address, heard, pauses: Arc::default() }
     }
 
     fn handler(&self, structured: bool) -> HandlerRecord {
@@ -75,6 +77,10 @@ impl World {
     async fn push_data(&self, handler: HandlerRecord, data: &'static str) -> Result<HandleResponse, InvokeError> {
         let event =
             Event { id: "7".into(), data: data.into(), datacontenttype: "text/plain".into(), ..Event::default() };
+        self.push_event(handler, event).await
+    }
+
+    async fn push_event(&self, handler: HandlerRecord, event: Event) -> Result<HandleResponse, InvokeError> {
         let partition = PartitionId { topic: self.topic, index: 0 };
         let token = Token { partition, group: GroupId(1), offset: 17, epoch: Epoch(3), dispatch: 1 }.write();
         let event =
@@ -83,7 +89,10 @@ impl World {
             PushRequest { topic: "orders".into(), namespace: "default".into(), group: "g".into(), events: vec![event] };
         let deadline = Instant::now() + Duration::from_secs(30);
         self.webhooks
-            .handle(Invocation { namespace: "default".into(), handler, request, deadline }, &Trace::default())
+            .handle(
+                Invocation { namespace: "default".into(), handler, request, deadline, pauses: self.pauses.clone() },
+                &Trace::default(),
+            )
             .await
     }
 
@@ -172,5 +181,34 @@ async fn webhooks_on_this_machine_are_a_matter_of_configuration() {
     let refused = webhooks.consent(&world.handler(false).service).await.expect_err("it is local");
     assert!(refused.contains("handlers.webhook_local"), "{refused}");
     assert!(world.heard.lock().is_empty(), "it is told nothing");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn every_delivery_has_an_origin_and_a_content_type() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    for (structured, data, content_type) in [
+        (false, "{}", "application/json"),
+        (false, "tea", "application/octet-stream"),
+        (false, "", "application/octet-stream"),
+        (true, "tea", "application/cloudevents+json"),
+    ] {
+        let event = Event { data: data.into(), ..Event::default() };
+        world.push_event(world.handler(structured), event).await.expect("a response");
+        let (_, _, headers, _) = world.heard.lock().pop().expect("a request");
+        assert_eq!(headers["content-type"], content_type);
+        assert_eq!(headers["webhook-request-origin"], "weft");
+    }
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn rate_limit_pauses_the_url_and_is_not_a_failure() {
+    let world = World::start(|_| (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "3600")]).into_response()).await;
+    let error = world.push(world.handler(false)).await.expect_err("a rate limit");
+    assert!(!error.sent, "{}", error.reason);
+    let pause = world.pauses.get(&world.handler(false).service).expect("a pause");
+    assert!(pause.until > Instant::now() + Duration::from_secs(3_000));
+    assert!(world.pauses.get(&format!("http://{}/other", world.address)).is_none());
     world.node.stop().await;
 }
