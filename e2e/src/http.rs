@@ -9,10 +9,10 @@ use crate::beside;
 use crate::python::Python;
 use crate::report::{Case, Report};
 
-/// Cases of `http_client.py`, `http_client.js`, `webhooks.py` and `uploads.py`.
-const CASES: usize = 7 + 2 + 9 + 1;
-/// What `http_client.js` imports.
-pub(crate) const PACKAGES: [&str; 1] = ["cloudevents@10.0.0"];
+/// Cases of `http_client.py`, `http_client.js`, `webhooks.py`, `webhook_pauses.py`, `tus_client.js` and `uploads.py`.
+const CASES: usize = 7 + 2 + 9 + 2 + 4 + 1;
+/// The packages that `http_client.js` and `tus_client.js` import.
+pub(crate) const PACKAGES: [&str; 2] = ["cloudevents@10.0.0", "tus-js-client@4.3.1"];
 /// How long a node that was killed may be there.
 const ENDED_MAX: Duration = Duration::from_secs(10);
 /// How long the nodes may take to agree again.
@@ -56,7 +56,7 @@ async fn check(
     report: &mut Report,
 ) -> Result<()> {
     let nodes = cluster.addresses();
-    for (topic, partitions) in [("web", "1"), ("fetched", "4"), ("sent", "1"), ("files", "4")] {
+    for (topic, partitions) in [("web", "1"), ("fetched", "4"), ("sent", "1"), ("files", "4"), ("tus", "1")] {
         weft(&["--server", &nodes[0], "topic", "create", topic, "--partitions", partitions])?;
     }
     let spoiled = format!("--spoil={spoil}");
@@ -64,6 +64,8 @@ async fn check(
     cases.extend(python.node_with(&PACKAGES, "http_client.js", &[&nodes[1], &nodes[2], spoil])?.lines::<Case>()?);
     let to_hook: Vec<&str> = std::iter::once(&spoiled).chain(&nodes).map(String::as_str).collect();
     cases.extend(python.program("webhooks.py", &to_hook)?.lines::<Case>()?);
+    cases.extend(python.program("webhook_pauses.py", &[&nodes[0]])?.lines::<Case>()?);
+    cases.extend(python.node_with(&PACKAGES, "tus_client.js", &[&nodes[1]])?.lines::<Case>()?);
     // It kills its first node.
     let pid = cluster.pids().first().context("the first node runs")?.to_string();
     let size = format!("--mib={upload_mib}");

@@ -8,6 +8,7 @@ use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, Receipt};
+use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use super::assembly::Assembly;
 use super::id::producers;
@@ -58,7 +59,7 @@ impl StoredFile {
 
     /// Returns the description of the file that subscribers receive.
     pub fn json(&self) -> Value {
-        let FileMetadata { name, media_type, fields } = self.about();
+        let FileMetadata { name, media_type, fields, .. } = self.about();
         let first = self.progress.mark_before(0).map_or(0, |mark| mark.offset);
         let mut shown = json!({
             "id": self.id.to_string(),
@@ -83,7 +84,8 @@ impl StoredFile {
         caller: &Caller,
         handling: &HandledWait,
     ) -> Result<Receipt, Error> {
-        let trace = caller.trace.parent().map(|parent| ("traceparent".to_owned(), parent.to_owned()));
+        let trace = [(TRACEPARENT, caller.trace.parent().unwrap_or_default()), (TRACESTATE, caller.trace.state())];
+        let trace = trace.into_iter().filter(|(_, value)| !value.is_empty());
         let event = Event {
             key: self.key.clone().into(),
             // A topic that knows ids for a while takes it once.
@@ -91,7 +93,7 @@ impl StoredFile {
             r#type: FILE.to_owned(),
             subject: self.about().name.clone(),
             datacontenttype: "application/json".to_owned(),
-            headers: trace.into_iter().collect(),
+            headers: trace.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             data: self.json().to_string().into(),
             ..Event::default()
         };

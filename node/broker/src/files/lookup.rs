@@ -31,7 +31,10 @@ impl Found {
         let nothing = || error(ErrorCode::NotFound, format!("there is no file {id}"));
         let topic = topic(opener, id).await?.filter(|topic| id.partition < topic.partitions).ok_or_else(nothing)?;
         let from = |offset| LogReader { topic: &topic, partition: id.partition, offset };
-        let first = Log::open(opener, caller, from(id.offset), None).await?.next().await?;
+        let first = async { Log::open(opener, caller, from(id.offset), None).await?.next().await }.await;
+        // The offset of an invented ID can be past the end of the partition.
+        let first =
+            first.map_err(|error| if error.code() == ErrorCode::InvalidArgument { nothing() } else { error })?;
         let (offset, event) = first.filter(|(offset, _)| *offset == id.offset).ok_or_else(nothing)?;
         let mut history = History::begin(offset, &event).ok_or_else(nothing)?;
         if !history.is_whole() {

@@ -32,7 +32,7 @@ use weft_cluster::caller::Caller;
 use weft_cluster::hashing::partition_of;
 use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{Error, ErrorCode, Receipt};
+use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
 
 pub use file::{FileReader, StoredFile};
 pub use id::FileId;
@@ -51,6 +51,8 @@ use writer::Writer;
 
 /// Chunk size in bytes, if the topic allows events that large.
 pub const CHUNK_BYTES: usize = 512 << 10;
+/// The feature level from which tus metadata is stored. An older node would drop it when it resumes the upload.
+const TUS_METADATA_LEVEL: u32 = 3;
 
 /// Stores and reads files. Cheap to clone.
 #[derive(Clone)]
@@ -71,7 +73,7 @@ pub enum ResumedUpload {
 /// The progress of an upload.
 pub enum UploadStatus {
     /// The upload is incomplete. `length` is the file's declared size in bytes, if any.
-    Upload { bytes: u64, length: Option<u64> },
+    Upload { bytes: u64, length: Option<u64>, metadata: FileMetadata },
     /// The upload is complete.
     File(Box<StoredFile>),
 }
@@ -91,7 +93,7 @@ impl FileStore {
         &self,
         caller: &Caller,
         topic: &QualifiedName,
-        (about, length): (FileMetadata, Option<u64>),
+        (mut about, length): (FileMetadata, Option<u64>),
         handling: &HandledWait,
     ) -> Result<FileUpload, Error> {
         let sessions = &self.opener.sessions;
@@ -101,6 +103,9 @@ impl FileStore {
         let chunk_bytes = self.chunk_bytes(&topic)?;
         // Said before the file comes, not behind it.
         sessions.waits(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
+        if sessions.inner.forward.view().registry.level() < TUS_METADATA_LEVEL {
+            about.tus_metadata.clear();
+        }
         let host = &sessions.inner.host;
         let key = format!("{:016x}{:016x}", host.random_id(), host.random_id());
         let mut writer = Writer::new(sessions, caller, &topic, &key, 0);
@@ -124,7 +129,36 @@ impl FileStore {
             return Ok(UploadStatus::File(found.file().into()));
         }
         let stored = found.stored(&self.opener, caller).await?;
-        Ok(UploadStatus::Upload { bytes: stored.mark.bytes, length: found.history.progress.length })
+        let Progress { length, about, .. } = found.history.progress;
+        Ok(UploadStatus::Upload { bytes: stored.mark.bytes, length, metadata: about })
+    }
+
+    /// Returns an upload's progress. If it has all its bytes, first completes and announces the file where that has not happened,
+    /// for clients that take a full offset for success. A caller who may not publish changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`FileStore::look`], [`FileStore::resume`] and [`FileStore::finish`].
+    pub async fn look_and_complete(&self, caller: &Caller, id: FileId) -> Result<UploadStatus, Error> {
+        let status = self.look(caller, id).await?;
+        let bytes = match &status {
+            UploadStatus::Upload { bytes, length, .. } if *length == Some(*bytes) => *bytes,
+            UploadStatus::Upload { .. } => return Ok(status),
+            UploadStatus::File(file) => file.bytes(),
+        };
+        let handling = HandledWait { ack: Ack::Committed, groups: Vec::new(), timeout_ms: 0 };
+        match self.resume(caller, id, bytes, &handling).await {
+            Ok(ResumedUpload::Upload(upload)) => Ok(UploadStatus::File(self.finish(*upload, handling).await?.0.into())),
+            Ok(ResumedUpload::File(file, _)) => Ok(UploadStatus::File(file)),
+            Ok(ResumedUpload::Elsewhere(_)) => Ok(status),
+            Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(status),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the maximum size of a file in bytes: `events.file_bytes_max`.
+    pub fn file_bytes_max(&self) -> u64 {
+        self.opener.sessions.inner.config.file_bytes_max.as_u64()
     }
 
     /// Resumes an upload from any node at byte `offset`, fencing any other request that writes to it.

@@ -25,6 +25,9 @@ pub struct FileMetadata {
     /// The other fields of the upload form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
+    /// The `Upload-Metadata` header of a tus client, which `HEAD` must return. Stored from feature level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub tus_metadata: String,
 }
 
 /// A place in a file, and in the log.
@@ -150,6 +153,14 @@ mod tests {
         let mark = progress.mark_before(54_321).expect("there is one");
         assert!(mark.bytes <= 54_321 && mark.bytes > 53_000, "they are spread evenly: {mark:?}");
         assert_eq!(Progress::read(&progress.write()), Ok(progress));
+    }
+
+    #[test]
+    fn stored_form_of_tus_metadata_is_stable() {
+        const GOLDEN: &str = r#"{"name":"a","media_type":"a/b","tus_metadata":"k dg==","chunks":0,"marks":[],"turn":{"epoch":0,"request":""}}"#;
+        let progress = Progress::read(GOLDEN.as_bytes()).expect("a valid event");
+        assert_eq!(progress.about.tus_metadata, "k dg==");
+        assert_eq!(progress.write(), GOLDEN);
     }
 
     #[test]

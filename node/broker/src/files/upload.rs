@@ -64,23 +64,24 @@ impl FileUpload {
         self.progress.length
     }
 
-    /// Declares the file's size, unless it is already declared.
+    /// Declares the file's size, unless it is already declared. Later requests see it after `flush`.
     ///
     /// # Errors
     ///
-    /// `INVALID_ARGUMENT` if a different size was declared, or `TOO_LARGE`.
-    pub fn announce(&mut self, length: u64) -> Result<(), Error> {
+    /// `INVALID_ARGUMENT` if a different size was declared or more bytes are stored, `TOO_LARGE`, or a publish error.
+    pub async fn announce(&mut self, length: u64) -> Result<(), Error> {
         check_size(&self.writer.sessions, length)?;
-        match self.progress.length.replace(length) {
-            Some(before) if before != length => {
-                self.progress.length = Some(before);
-                Err(error(
-                    ErrorCode::InvalidArgument,
-                    format!("the file's length is {length}, but was declared earlier as {before}"),
-                ))
+        let conflict = match self.progress.length {
+            Some(declared) if declared == length => return Ok(()),
+            Some(declared) => format!("was declared earlier as {declared}"),
+            None if self.bytes() > length => format!("{} bytes have already been uploaded", self.bytes()),
+            None => {
+                self.progress.length = Some(length);
+                self.progress.reach(self.writer.stored());
+                return self.writer.note(&self.progress).await;
             }
-            _ => Ok(()),
-        }
+        };
+        Err(error(ErrorCode::InvalidArgument, format!("the file's length is {length}, but {conflict}")))
     }
 
     /// Adds metadata from the client, such as other form fields.

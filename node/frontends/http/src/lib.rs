@@ -87,15 +87,15 @@ pub fn calling<S: Clone + Send + Sync + 'static>(state: HttpState) -> Router<S> 
 /// details. `origins` is `api.cors_origins`.
 pub fn router(state: HttpState, origins: &[String]) -> Router {
     let proxy = proxy::Proxy { calls: state.calls.clone(), tasks: state.tasks.clone() };
+    let files = files::routes(state.transfers(), origins);
     let routes = Router::new()
         .route("/", get(page::show))
         .route("/v1/openapi.json", get(api::openapi))
         .merge(events::routes(state.events()))
-        .merge(files::routes(state.transfers()))
         .merge(calling(state.clone()))
         .fallback(api::other)
         .method_not_allowed_fallback(page::other_method)
         .with_state(state);
     // Which pages may use a service is its own to say.
-    proxy.in_front_of(cors::guard(routes, origins))
+    proxy.in_front_of(cors::guard(routes, origins).merge(files))
 }

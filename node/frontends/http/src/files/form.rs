@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use weft_api::checks::{FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX};
 use weft_api::{Problem, over};
 use weft_broker::files::{FileUpload, HandledWait};
+use weft_cluster::registry::names::shown;
 use weft_proto::v1::ErrorCode;
 
 use super::upload::{about, json_of, stored};
@@ -100,7 +101,12 @@ async fn add_text(
             );
         }
     }
-    fields.insert(name, String::from_utf8_lossy(&value).into_owned());
+    let value =
+        String::from_utf8(value).map_err(|_| invalid(format!("the form field {} is not UTF-8", shown(&name))))?;
+    if fields.contains_key(&name) {
+        return Err(invalid(format!("the form field {} appears more than once: use distinct names", shown(&name))));
+    }
+    fields.insert(name, value);
     Ok(())
 }
 

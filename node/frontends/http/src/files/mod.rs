@@ -4,27 +4,40 @@ mod disposition;
 mod download;
 mod form;
 mod range;
+mod resumable;
 #[cfg(test)]
 mod tests;
 mod tus;
 mod upload;
 
 use axum::Router;
-use axum::routing::{get, post};
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::routing::{MethodRouter, any_service, get, post};
 use http::header::{CONTENT_DISPOSITION, HeaderName, LOCATION};
+use tower::Layer;
 use weft_api::Problem;
 use weft_broker::files::{CHUNK_BYTES, FileId, FileStore};
 use weft_cluster::registry::names::shown;
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 
 use super::body::reserve;
-use super::page;
 use super::request::RequestContext;
-use tus::{TUS_RESUMABLE, UPLOAD_COMPLETE, UPLOAD_LENGTH, UPLOAD_OFFSET};
+use super::{cors, page};
 
 /// The headers of answers that pages of other origins may see.
-pub(super) const SHOWN: [HeaderName; 6] =
-    [CONTENT_DISPOSITION, LOCATION, TUS_RESUMABLE, UPLOAD_COMPLETE, UPLOAD_LENGTH, UPLOAD_OFFSET];
+pub(super) const SHOWN: [HeaderName; 11] = [
+    CONTENT_DISPOSITION,
+    LOCATION,
+    tus::TUS_EXTENSION,
+    tus::TUS_MAX_SIZE,
+    tus::TUS_RESUMABLE,
+    tus::TUS_VERSION,
+    resumable::UPLOAD_COMPLETE,
+    resumable::UPLOAD_DEFER_LENGTH,
+    resumable::UPLOAD_LENGTH,
+    resumable::UPLOAD_METADATA,
+    resumable::UPLOAD_OFFSET,
+];
 
 /// What the routes need. Cheap to clone.
 #[derive(Clone)]
@@ -43,14 +56,22 @@ impl Transfers {
     }
 }
 
-/// The routes of files.
-pub(super) fn routes<S: Clone + Send + Sync + 'static>(transfers: Transfers) -> Router<S> {
-    Router::new()
-        .route("/v1/topics/{topic}/files", post(upload::begin))
-        .route("/v1/uploads/{id}", get(upload::show).patch(upload::resume))
+/// Returns the routes for files, with their own CORS protection. `origins` is `api.cors_origins`.
+pub(super) fn routes(transfers: Transfers, origins: &[String]) -> Router {
+    let negotiated = |methods: MethodRouter<Transfers>| {
+        let methods: MethodRouter = methods.fallback(page::other_method).with_state(transfers.clone());
+        any_service(from_fn(tus::negotiate).layer(methods))
+    };
+    let uploads = Router::new()
+        .route("/v1/topics/{topic}/files", negotiated(post(upload::begin)))
+        .route("/v1/uploads/{id}", negotiated(get(upload::show).patch(upload::resume)));
+    let uploads =
+        cors::guard(uploads, origins).layer(from_fn_with_state(transfers.files.file_bytes_max(), tus::advertise));
+    let downloads = Router::new()
         .route("/v1/files/{id}", get(download::get))
         .method_not_allowed_fallback(page::other_method)
-        .with_state(transfers)
+        .with_state(transfers);
+    uploads.merge(cors::guard(downloads, origins))
 }
 
 /// The id in the path.

@@ -24,6 +24,8 @@ use weft_host::testing::MemoryDisk;
 use super::*;
 use crate::events::{self, Events};
 
+mod tus;
+
 /// More than anything here takes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const FILES: &str = "/v1/topics/t/files";
@@ -36,6 +38,10 @@ struct World {
 
 /// The frontends of a node over the same log.
 fn router(node: &TestNode) -> Router {
+    router_for(node, &[])
+}
+
+fn router_for(node: &TestNode, origins: &[String]) -> Router {
     let stop = CancellationToken::new();
     let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
     let config = EventsConfig { file_bytes_max: bytesize::ByteSize(FILE_BYTES_MAX), ..EventsConfig::default() };
@@ -53,7 +59,7 @@ fn router(node: &TestNode) -> Router {
     let transfers = Transfers { files: FileStore::new(opener()), memory: memory.clone() };
     let consumers = SharedConsumers::new(opener(), stop.clone());
     let events = Events { sessions: sessions.clone(), consumers, memory, body_bytes_max: 64 << 10, stop };
-    Router::new().merge(routes(transfers)).merge(events::routes(events)).with_state(())
+    routes(transfers, origins).merge(events::routes(events))
 }
 
 impl World {
@@ -373,5 +379,23 @@ async fn what_is_wrong_with_a_file_is_said() {
     let (status, _, problem) = world.json(&format!("POST {FILES}"), &[], Body::from_stream(unannounced)).await;
     assert_eq!((status.as_u16(), &problem["limit_max"]), (413, &json!(FILE_BYTES_MAX)), "{problem}");
     assert_eq!(world.told().await.len(), 0);
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn form_field_is_never_changed_silently() {
+    let world = World::start().await;
+    let part = |disposition: &str, value: &[u8]| {
+        [format!("--b\r\ncontent-disposition: form-data; {disposition}\r\n\r\n").as_bytes(), value, b"\r\n"].concat()
+    };
+    let file = part("name=\"file\"; filename=\"a\"", b"data");
+    let repeated = [part("name=\"tag\"", b"1"), part("name=\"tag\"", b"2")].concat();
+    for (fields, expected) in [(repeated, "more than once"), (part("name=\"tag\"", b"\xff"), "not UTF-8")] {
+        let form = [&fields[..], &file, b"--b--\r\n"].concat();
+        let headers = [("content-type", "multipart/form-data; boundary=b")];
+        let (status, _, problem) = world.json(&format!("POST {FILES}"), &headers, form).await;
+        assert_eq!(status, StatusCode::BAD_REQUEST, "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected)), "{problem}");
+    }
     world.node.stop().await;
 }

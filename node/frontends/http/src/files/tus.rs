@@ -1,96 +1,79 @@
-//! Parses the headers of resumable uploads, in tus 1.0 and in the similar IETF draft.
+//! The parts of tus 1.0 that apply to every request: version negotiation, feature discovery and method override.
 //!
-//! Sources: <https://tus.io/protocols/resumable-upload>; draft-ietf-httpbis-resumable-upload.
+//! Source: <https://tus.io/protocols/resumable-upload>.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::{Method, StatusCode};
 use weft_api::Problem;
 use weft_cluster::registry::names::shown;
 
-use crate::request::{RequestContext, invalid};
+use crate::request::invalid;
 
-/// Bytes of the file before those of the request.
-pub(super) const UPLOAD_OFFSET: HeaderName = HeaderName::from_static("upload-offset");
-/// The file's size.
-pub(super) const UPLOAD_LENGTH: HeaderName = HeaderName::from_static("upload-length");
-/// Whether the file ends with the request: `?1` or `?0`.
-pub(super) const UPLOAD_COMPLETE: HeaderName = HeaderName::from_static("upload-complete");
-/// The version of tus.
+/// The version that a request or response uses.
 pub(super) const TUS_RESUMABLE: HeaderName = HeaderName::from_static("tus-resumable");
-/// The file's name and type: names, each with a value in base64, between commas.
-const UPLOAD_METADATA: HeaderName = HeaderName::from_static("upload-metadata");
+/// The supported versions.
+pub(super) const TUS_VERSION: HeaderName = HeaderName::from_static("tus-version");
+/// The supported extensions.
+pub(super) const TUS_EXTENSION: HeaderName = HeaderName::from_static("tus-extension");
+/// The maximum size of a file in bytes.
+pub(super) const TUS_MAX_SIZE: HeaderName = HeaderName::from_static("tus-max-size");
+const METHOD_OVERRIDE: HeaderName = HeaderName::from_static("x-http-method-override");
 
-/// What the headers say.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Announced {
-    pub(super) offset: Option<u64>,
-    pub(super) length: Option<u64>,
-    /// `None`: it is at its end when it is as long as announced.
-    pub(super) complete: Option<bool>,
-    pub(super) name: Option<String>,
-    pub(super) media_type: Option<String>,
-    /// The client knows that uploads may come in pieces.
-    pub(super) is_resumable: bool,
+pub(super) const VERSION: HeaderValue = HeaderValue::from_static("1.0.0");
+const EXTENSIONS: HeaderValue = HeaderValue::from_static("creation,creation-with-upload,creation-defer-length");
+/// The headers of unsupported extensions, each with its extension and the remedy. Ignoring one would store something other than
+/// what the client intends.
+const UNSUPPORTED: [(&str, &str, &str); 2] = [
+    ("upload-concat", "concatenation", "disable parallel uploads in the client"),
+    ("upload-checksum", "checksum", "disable checksums in the client, and compare the file's SHA-256 instead"),
+];
+
+/// Adds the headers that describe this server. Must wrap the CORS layer, which responds to `OPTIONS` itself.
+pub(super) async fn advertise(State(file_bytes_max): State<u64>, request: Request, next: Next) -> Response {
+    let is_discovery = request.method() == Method::OPTIONS;
+    let is_tus = request.headers().contains_key(TUS_RESUMABLE);
+    let mut response = next.run(request).await;
+    let is_wrong_version = is_tus && response.status() == StatusCode::PRECONDITION_FAILED;
+    let headers = response.headers_mut();
+    if is_discovery || is_tus {
+        headers.insert(TUS_RESUMABLE, VERSION);
+    }
+    if is_discovery || is_wrong_version {
+        headers.insert(TUS_VERSION, VERSION);
+        headers.insert(TUS_EXTENSION, EXTENSIONS);
+        headers.insert(TUS_MAX_SIZE, file_bytes_max.into());
+    }
+    response
 }
 
-impl Announced {
-    pub(super) fn of(asked: &RequestContext) -> Result<Announced, Problem> {
-        let number = |name: HeaderName| match asked.headers.contains_key(&name) {
-            false => Ok(None),
-            true => {
-                let text = asked.header(name.clone());
-                let wrong = || invalid(format!("the header {name} is {}: use a number of bytes", shown(text)));
-                text.parse().map(Some).map_err(|_| wrong())
-            }
-        };
-        let complete = match asked.header(UPLOAD_COMPLETE) {
-            "" => None,
-            "?1" => Some(true),
-            "?0" => Some(false),
-            other => return Err(invalid(format!("the header {UPLOAD_COMPLETE} is {}: use ?0 or ?1", shown(other)))),
-        };
-        let metadata = |names: [&str; 2]| metadata(asked.header(UPLOAD_METADATA), names);
-        let (offset, length) = (number(UPLOAD_OFFSET)?, number(UPLOAD_LENGTH)?);
-        Ok(Announced {
-            offset,
-            length,
-            complete,
-            name: metadata(["filename", "name"]),
-            media_type: metadata(["filetype", "type"]),
-            is_resumable: length.is_some() || complete.is_some() || asked.headers.contains_key(TUS_RESUMABLE),
-        })
+/// Applies `X-HTTP-Method-Override`, and rejects unsupported versions and extensions. Must run before the method is routed.
+pub(super) async fn negotiate(mut request: Request, next: Next) -> Response {
+    if let Some(method) = request.headers().get(METHOD_OVERRIDE).filter(|_| request.method() != Method::OPTIONS) {
+        match Method::from_bytes(method.as_bytes()) {
+            Ok(method) => *request.method_mut() = method,
+            Err(_) => return invalid(format!("the header {METHOD_OVERRIDE} is not an HTTP method")).into_response(),
+        }
+    }
+    match check(request.method(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
     }
 }
 
-/// The value of the first of these names that is there.
-fn metadata(text: &str, names: [&str; 2]) -> Option<String> {
-    let pair = |pair: &str| {
-        let (name, value) = pair.trim().split_once(' ')?;
-        names.contains(&name).then(|| STANDARD.decode(value.trim()).ok())?
-    };
-    text.split(',').find_map(pair).map(|value| String::from_utf8_lossy(&value).into_owned())
-}
-
-/// Says how far an upload is.
-pub(super) fn write(headers: &mut HeaderMap, bytes: u64, length: Option<u64>, is_complete: bool) {
-    headers.insert(TUS_RESUMABLE, HeaderValue::from_static("1.0.0"));
-    headers.insert(UPLOAD_OFFSET, bytes.into());
-    headers.insert(UPLOAD_COMPLETE, HeaderValue::from_static(if is_complete { "?1" } else { "?0" }));
-    if let Some(length) = length {
-        headers.insert(UPLOAD_LENGTH, length.into());
+fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    if method == Method::OPTIONS {
+        return Ok(());
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metadata_of_tus_has_name_and_type() {
-        let text = "filename w5xiZXIucGRm, is_confidential,filetype YXBwbGljYXRpb24vcGRm";
-        assert_eq!(metadata(text, ["filename", "name"]).as_deref(), Some("Über.pdf"));
-        assert_eq!(metadata(text, ["filetype", "type"]).as_deref(), Some("application/pdf"));
-        assert_eq!(metadata("filename !", ["filename", "name"]), None);
+    if let Some(version) = headers.get(TUS_RESUMABLE).filter(|version| **version != VERSION) {
+        let version = shown(&String::from_utf8_lossy(version.as_bytes()));
+        let message = format!("tus version {version} is not supported: use 1.0.0");
+        return Err(Problem::of_http(StatusCode::PRECONDITION_FAILED, message));
     }
+    if let Some((_, extension, remedy)) = UNSUPPORTED.iter().find(|(header, ..)| headers.contains_key(*header)) {
+        return Err(invalid(format!("the tus extension {extension} is not supported: {remedy}")));
+    }
+    Ok(())
 }

@@ -12,7 +12,8 @@ use weft_api::Problem;
 use weft_broker::files::{FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, cleaned};
 use weft_proto::v1::Receipt;
 
-use super::tus::{self, Announced};
+use super::resumable::{UPLOAD_DEFER_LENGTH, UPLOAD_METADATA, UploadHeaders, write_progress};
+use super::tus::TUS_RESUMABLE;
 use super::{Transfers, disposition, form, id};
 use crate::body::broken;
 use crate::events::publish::{TIMEOUT_MAX, ack, receipt};
@@ -21,98 +22,125 @@ use crate::request::{RequestContext, invalid};
 /// The type of a file whose client names none.
 pub(super) const OCTETS: &str = "application/octet-stream";
 
-/// Takes a file, the files of a form, or the beginning of one that comes in pieces.
+/// Receives a file or the files of a form, or creates a resumable upload.
 pub(super) async fn begin(
     With(frontend): With<Transfers>,
-    asked: RequestContext,
+    request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
-    asked.takes(&["ack", "groups", "name", "namespace", "timeout"])?;
-    asked.check_encoding()?;
-    let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
-    let _room = frontend.room()?;
-    let kind = asked.header(CONTENT_TYPE).trim();
-    if !announced.is_resumable && kind.to_ascii_lowercase().starts_with("multipart/form-data") {
-        return form::take(&frontend, &asked, &handling, body).await;
+    request.takes(&["ack", "groups", "name", "namespace", "timeout"])?;
+    request.check_encoding()?;
+    let handling = handling(&request)?;
+    let mut headers = UploadHeaders::of_creation(&request)?;
+    let _memory = frontend.room()?;
+    let content_type = request.header(CONTENT_TYPE).trim();
+    if !headers.is_resumable && content_type.to_ascii_lowercase().starts_with("multipart/form-data") {
+        return form::take(&frontend, &request, &handling, body).await;
     }
-    let named = || asked.headers.get(CONTENT_DISPOSITION).and_then(|header| disposition::read(header.as_bytes()));
-    let name = asked.get("name").map(str::to_owned).or(announced.name.clone()).or_else(named);
-    let media_type = announced.media_type.as_deref().unwrap_or(if announced.is_resumable { OCTETS } else { kind });
-    let about = about(&name.unwrap_or_default(), media_type);
-    let length = if announced.is_resumable { announced.length } else { body.size_hint().exact() };
-    let upload = frontend.files.begin(&asked.caller, &asked.topic(), (about, length), &handling).await?;
-    let announced =
-        Announced { complete: announced.complete.or((!announced.is_resumable).then_some(true)), ..announced };
-    take(&frontend, upload, (&announced, handling), body, StatusCode::CREATED).await
+
+    let named = || request.headers.get(CONTENT_DISPOSITION).and_then(|header| disposition::read(header.as_bytes()));
+    let name = request.get("name").map(str::to_owned).or(headers.name.clone()).or_else(named);
+    let media_type = headers.media_type.as_deref().unwrap_or(if headers.is_resumable { OCTETS } else { content_type });
+    let about = FileMetadata { tus_metadata: headers.metadata.clone(), ..about(&name.unwrap_or_default(), media_type) };
+    if !headers.is_resumable {
+        headers.length = body.size_hint().exact();
+        headers.complete = Some(true);
+    }
+    let upload = frontend.files.begin(&request.caller, &request.topic(), (about, headers.length), &handling).await?;
+    let upload_id = upload.id();
+    let mut response = receive(&frontend, upload, &headers, handling, body, StatusCode::CREATED).await?;
+    if headers.is_tus {
+        // A tus client sends HEAD to this URL, also if the upload is already complete.
+        response.headers_mut().insert(LOCATION, location("uploads", upload_id));
+    }
+    Ok(response)
 }
 
-/// Takes the next piece of a file.
+/// Receives the next piece of a file.
 pub(super) async fn resume(
     With(frontend): With<Transfers>,
-    asked: RequestContext,
+    request: RequestContext,
     body: Body,
 ) -> Result<Response, Problem> {
-    asked.takes(&["ack", "groups", "timeout"])?;
-    asked.check_encoding()?;
-    let (handling, announced) = (handling(&asked)?, Announced::of(&asked)?);
-    let offset = announced
+    request.takes(&["ack", "groups", "timeout"])?;
+    request.check_encoding()?;
+    let handling = handling(&request)?;
+    let headers = UploadHeaders::of_patch(&request)?;
+    let offset = headers
         .offset
         .ok_or_else(|| invalid("the header Upload-Offset is missing: get its value with a HEAD request"))?;
-    let _room = frontend.room()?;
-    match frontend.files.resume(&asked.caller, id(&asked)?, offset, &handling).await? {
-        ResumedUpload::File(file, _) if offset != file.bytes() => Ok(elsewhere(offset, file.bytes(), true)),
-        ResumedUpload::File(file, receipt) => Ok(finished(StatusCode::OK, &file, receipt.as_ref())),
-        ResumedUpload::Elsewhere(bytes) => Ok(elsewhere(offset, bytes, false)),
+    let _memory = frontend.room()?;
+    match frontend.files.resume(&request.caller, id(&request)?, offset, &handling).await? {
+        ResumedUpload::File(file, _) if offset != file.bytes() => Ok(wrong_offset(offset, file.bytes(), true)),
+        ResumedUpload::File(..) if body.size_hint().lower() > 0 => {
+            Err(invalid(format!("the upload is already complete with {offset} bytes, and accepts no more data")))
+        }
+        ResumedUpload::File(file, receipt) => Ok(finished(completion_status(&headers), &file, receipt.as_ref())),
+        ResumedUpload::Elsewhere(bytes) => Ok(wrong_offset(offset, bytes, false)),
         ResumedUpload::Upload(mut upload) => {
-            if let Some(length) = announced.length {
-                upload.announce(length)?;
+            if let Some(length) = headers.length {
+                upload.announce(length).await?;
             }
-            take(&frontend, *upload, (&announced, handling), body, StatusCode::NO_CONTENT).await
+            receive(&frontend, *upload, &headers, handling, body, StatusCode::NO_CONTENT).await
         }
     }
 }
 
-/// Says how far an upload is, as the log has it.
+/// Returns an upload's progress.
 pub(super) async fn show(
     With(frontend): With<Transfers>,
     method: Method,
-    asked: RequestContext,
+    request: RequestContext,
 ) -> Result<Response, Problem> {
-    let id = id(&asked)?;
-    let (bytes, length, file) = match frontend.files.look(&asked.caller, id).await? {
-        UploadStatus::Upload { bytes, length } => (bytes, length, None),
-        UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), Some(file.json())),
+    let id = id(&request)?;
+    let status = if request.headers.contains_key(TUS_RESUMABLE) {
+        frontend.files.look_and_complete(&request.caller, id).await?
+    } else {
+        frontend.files.look(&request.caller, id).await?
+    };
+    let (bytes, length, metadata, file) = match &status {
+        UploadStatus::Upload { bytes, length, metadata } => (*bytes, *length, metadata, None),
+        UploadStatus::File(file) => (file.bytes(), Some(file.bytes()), file.about(), Some(file.json())),
     };
     let is_complete = file.is_some();
     let body = if method == Method::HEAD { Body::empty() } else { progress(id, bytes, length, file) };
+
     let mut response = json_of(StatusCode::OK, body);
-    tus::write(response.headers_mut(), bytes, length, is_complete);
+    let headers = response.headers_mut();
+    write_progress(headers, bytes, length, is_complete);
+    if length.is_none() {
+        headers.insert(UPLOAD_DEFER_LENGTH, HeaderValue::from_static("1"));
+    }
+    if let Some(metadata) = HeaderValue::from_str(&metadata.tus_metadata).ok().filter(|value| !value.is_empty()) {
+        headers.insert(UPLOAD_METADATA, metadata);
+    }
     Ok(response)
 }
 
-/// How far an upload is, for those who do not read headers. `file`: what it has become.
+/// Returns an upload's progress as JSON. `file` is the description of the complete file.
 fn progress(id: impl std::fmt::Display, bytes: u64, length: Option<u64>, file: Option<Value>) -> Body {
     let is_complete = file.is_some();
     let shown = json!({"id": id.to_string(), "offset": bytes, "length": length, "complete": is_complete, "file": file});
     Body::from(shown.to_string())
 }
 
-/// Takes what the body has of a file. `status`: of the answer if the file goes on behind it.
-async fn take(
+/// Appends the body to the upload. `status` is the response's status if the file remains incomplete.
+async fn receive(
     frontend: &Transfers,
     mut upload: FileUpload,
-    (announced, handling): (&Announced, HandledWait),
+    headers: &UploadHeaders,
+    handling: HandledWait,
     body: Body,
     status: StatusCode,
 ) -> Result<Response, Problem> {
     let received = upload.receive(body.into_data_stream().map_err(|error| broken(&error))).await;
-    let is_end = announced.complete.unwrap_or_else(|| upload.length() == Some(upload.bytes()));
+    let is_end = headers.complete.unwrap_or_else(|| upload.length() == Some(upload.bytes()));
     if received.is_ok() && is_end {
         let (file, receipt) = frontend.files.finish(upload, handling).await?;
-        let status = if status == StatusCode::CREATED { status } else { StatusCode::OK };
+        let status = if status == StatusCode::CREATED { status } else { completion_status(headers) };
         return Ok(finished(status, &file, Some(&receipt)));
     }
-    // What has come is kept: the client may go on behind it.
+    // Keep the received bytes even after an error, so that the client can resume after them.
     upload.flush().await?;
     let mut response = match received {
         Ok(()) if status == StatusCode::CREATED => {
@@ -123,24 +151,32 @@ async fn take(
     };
     let headers = response.headers_mut();
     headers.insert(LOCATION, location("uploads", upload.id()));
-    tus::write(headers, upload.bytes(), upload.length(), false);
+    write_progress(headers, upload.bytes(), upload.length(), false);
     Ok(response)
 }
 
-/// The answer to a piece that does not begin where the last one ended.
-fn elsewhere(offset: u64, bytes: u64, is_complete: bool) -> Response {
+/// Returns the status of the `PATCH` that completes a file. tus requires 204.
+fn completion_status(headers: &UploadHeaders) -> StatusCode {
+    if headers.is_tus { StatusCode::NO_CONTENT } else { StatusCode::OK }
+}
+
+/// Returns the response to a piece that does not start at the upload's offset.
+fn wrong_offset(offset: u64, bytes: u64, is_complete: bool) -> Response {
     let message = format!("the request starts at byte {offset}, but the upload is at {bytes}: resume from there");
     let mut response = Problem::of_http(StatusCode::CONFLICT, message).into_response();
-    tus::write(response.headers_mut(), bytes, is_complete.then_some(bytes), is_complete);
+    write_progress(response.headers_mut(), bytes, is_complete.then_some(bytes), is_complete);
     response
 }
 
-/// The answer when a file is there.
+/// Returns the response for a complete file.
 fn finished(status: StatusCode, file: &StoredFile, receipt: Option<&Receipt>) -> Response {
-    let mut response = json_of(status, Body::from(stored(file, receipt).to_string()));
+    let mut response = match status {
+        StatusCode::NO_CONTENT => status.into_response(),
+        _ => json_of(status, Body::from(stored(file, receipt).to_string())),
+    };
     let headers = response.headers_mut();
     headers.insert(LOCATION, location("files", file.id()));
-    tus::write(headers, file.bytes(), Some(file.bytes()), true);
+    write_progress(headers, file.bytes(), Some(file.bytes()), true);
     response
 }
 
