@@ -11,8 +11,10 @@ use crate::grpc::{SERVICE, callable};
 use crate::python::Python;
 use crate::report::{Case, Report};
 
-/// Cases of `json_api.py` and `openapi.py`.
-const CASES: usize = 14 + 2;
+/// Cases of `json_api.py`, `openapi.py`, `openapi_spec.py` and `openapi_types.js`.
+const CASES: usize = 14 + 2 + 3 + 1;
+/// The packages that `openapi_types.js` runs.
+pub(crate) const PACKAGES: [&str; 2] = ["typescript@5.9.3", "openapi-typescript@7.13.0"];
 
 /// Ways to spoil what is called; each must make the check fail.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -40,9 +42,10 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
     weft(&["--server", &nodes[1], "service", "register", SERVICE, "--address", &server.address, "--check", "grpc"])?;
     callable(&nodes, SERVICE, 1).await?;
     let mut cases: Vec<Case> = Vec::new();
-    for program in ["json_api.py", "openapi.py"] {
+    for program in ["json_api.py", "openapi.py", "openapi_spec.py"] {
         cases.extend(python.program(program, &["--server", &nodes[0]])?.lines::<Case>()?);
     }
+    cases.extend(python.node_with(&PACKAGES, "openapi_types.js", &[&nodes[0]])?.lines::<Case>()?);
     report.cases(cases, CASES);
     Ok(())
 }

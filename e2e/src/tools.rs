@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::kubernetes::parts;
 use crate::report::Report;
-use crate::{beside, console, frame, http, observe, stories};
+use crate::{beside, console, frame, http, json, observe, stories};
 
 /// Installs each missing tool. One failure does not prevent the other installations.
 pub(crate) fn run() -> Report {
@@ -24,6 +24,7 @@ fn install_packages(report: &mut Report) -> Result<()> {
     let Some(python) = beside::find_python(report)? else { return Ok(()) };
     python.node_tools(&console::PACKAGES)?;
     python.node_tools(&http::PACKAGES)?;
+    python.node_tools(&json::PACKAGES)?;
     stories::install_packages(&python)?;
     parts::helm(&python).map(drop)
 }

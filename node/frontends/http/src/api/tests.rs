@@ -41,3 +41,24 @@ fn a_stream_is_a_list_only_for_those_who_take_nothing_else() {
         assert_eq!(form(events), Form::Events, "{events}");
     }
 }
+
+#[test]
+fn names_in_the_document_are_unique() {
+    let api = JsonApi::new().expect("a valid table");
+    let document: Value = serde_json::from_slice(&api.document).expect("JSON");
+    let mut names = BTreeSet::new();
+    let mut add = |kind: &str, name: String| assert!(names.insert(format!("{kind} {name}")), "duplicate {kind} {name}");
+    for (path, operations) in document["paths"].as_object().expect("paths") {
+        // OpenAPI forbids paths that differ only in the names of their parameters.
+        add("path", path.split(['{', '}']).step_by(2).collect::<Vec<_>>().join("{}"));
+        for operation in operations.as_object().expect("operations").values() {
+            add("operation", operation["operationId"].to_string());
+        }
+    }
+
+    // Two schemas with one name would be merged.
+    let handwritten: Value = serde_json::from_str(REST).expect("JSON");
+    for part in [handwritten, weft_transcode::document(&api.table, Value::Null)] {
+        part["components"]["schemas"].as_object().expect("schemas").keys().for_each(|name| add("schema", name.clone()));
+    }
+}
