@@ -3,6 +3,7 @@
 // Prints {"case", "passed", "why"} for each case.
 const assert = require("assert");
 const crypto = require("crypto");
+const net = require("net");
 const { Readable } = require("stream");
 const tus = require("tus-js-client");
 
@@ -41,6 +42,19 @@ const CASES = {
     const uploadUrl = await upload(file, { chunkSize: 100_000 }, true);
     assert.strictEqual(await upload(file, { uploadUrl, overridePatchMethod: true }), uploadUrl);
     await assertStored(uploadUrl, file);
+  },
+  async "tus keeps the bytes of an interrupted request"() {
+    const headers = { "tus-resumable": "1.0.0", "upload-length": "100" };
+    const created = await fetch(`${origin}/v1/topics/tus/files`, { method: "POST", headers });
+    const url = new URL(created.headers.get("location"), origin);
+    const head = `PATCH ${url.pathname} HTTP/1.1\r\nhost: n\r\nupload-offset: 0\r\ncontent-length: 100\r\n\r\n`;
+    const socket = net.connect(url.port, url.hostname);
+    socket.write(`${head}abc`, () => socket.destroy());
+    const deadline = Date.now() + 120_000;
+    while ((await (await fetch(url)).json()).offset !== 3) {
+      assert(Date.now() < deadline, "the bytes were not stored");
+      await new Promise((resolve) => setTimeout(resolve, 50));
+    }
   },
   async "tus uploads data during creation, and empty files"() {
     await assertStored(await upload(file, { uploadDataDuringCreation: true }), file);

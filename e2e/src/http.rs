@@ -10,7 +10,7 @@ use crate::python::Python;
 use crate::report::{Case, Report};
 
 /// Cases of `http_client.py`, `http_client.js`, `webhooks.py`, `webhook_pauses.py`, `tus_client.js` and `uploads.py`.
-const CASES: usize = 7 + 2 + 9 + 2 + 4 + 1;
+const CASES: usize = 7 + 2 + 9 + 2 + 5 + 1;
 /// The packages that `http_client.js` and `tus_client.js` import.
 pub(crate) const PACKAGES: [&str; 2] = ["cloudevents@10.0.0", "tus-js-client@4.3.1"];
 /// How long a node that was killed may be there.

@@ -32,6 +32,9 @@ pub(super) struct ClientIo {
     wire: MeteredIo,
     talk: Arc<Talk>,
     input_ended: bool,
+    /// The input ended within a request. Its handler gets an error from the body and is not cancelled, so that it can store the
+    /// part that has arrived.
+    is_truncated: bool,
     /// The unsent part of an interim response.
     interim: Bytes,
     /// Bytes of the next status line that the client already has.
@@ -50,6 +53,7 @@ impl ClientIo {
             wire,
             talk,
             input_ended: false,
+            is_truncated: false,
             interim: Bytes::new(),
             prefix_bytes_sent: 0,
             next_probe: None,
@@ -152,6 +156,7 @@ impl AsyncRead for ClientIo {
                 return Poll::Ready(Ok(()));
             }
             if self.input_ended {
+                self.is_truncated = true;
                 // hyper reports an incomplete last line.
                 let mut normalizer = self.talk.normalizer.lock();
                 normalizer.pass_through();
@@ -207,7 +212,7 @@ impl AsyncWrite for ClientIo {
                         ready!(self.poll_write_interim(cx))?;
                     }
                 }
-                if self.input_ended {
+                if self.input_ended && !self.is_truncated {
                     self.is_half_closed = true;
                     ready!(self.poll_probe(cx))?;
                 }
