@@ -16,8 +16,8 @@ pub(super) struct Idl {
 struct Source {
     path: PathBuf,
     document: Document,
-    /// Other sources, by the names that stand before their types.
-    includes: BTreeMap<String, usize>,
+    /// The included sources by prefix, or the path of a missing file. As in Apache Thrift, that is an error only if it is used.
+    includes: BTreeMap<String, Result<usize, PathBuf>>,
 }
 
 /// A type where it is named: in which source.
@@ -91,7 +91,8 @@ impl Idl {
         let folder = path.parent().unwrap_or(Path::new("")).to_owned();
         self.sources.push(Source { path, document, includes: BTreeMap::new() });
         for name in included {
-            let other = self.add(&folder.join(&name))?;
+            let file = folder.join(&name);
+            let other = if file.exists() { Ok(self.add(&file)?) } else { Err(file) };
             let stem = Path::new(&name).file_stem().unwrap_or_default().to_string_lossy().into_owned();
             self.sources[at].includes.insert(stem, other);
         }
@@ -183,7 +184,10 @@ impl Idl {
         let Source { path, includes, .. } = &self.sources[source];
         let last_part = file.rsplit('.').next().unwrap_or(file);
         match includes.get(file).or_else(|| includes.get(last_part)) {
-            Some(included) => Ok((*included, name)),
+            Some(Ok(included)) => Ok((*included, name)),
+            Some(Err(missing)) => {
+                Err(format!("{} refers to {file}.{name}, but {} does not exist", path.display(), missing.display()))
+            }
             None => Err(format!("{} refers to {file}.{name}, but does not include {file}.thrift", path.display())),
         }
     }

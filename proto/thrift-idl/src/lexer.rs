@@ -76,7 +76,8 @@ fn number(text: &str) -> Result<(Token<'_>, usize), String> {
     if text[end..].starts_with(['e', 'E']) {
         end = with_digits(end + 1 + sign_length(end + 1)).unwrap_or(end);
     }
-    if end == whole_end { integer(start..end, 10) } else { Ok((Token::Float, end)) }
+    // The compiler reads a sign without digits as a floating-point zero.
+    if end == whole_end && end > start { integer(start..end, 10) } else { Ok((Token::Float, end)) }
 }
 
 fn literal(text: &str, quote: char) -> Result<(Token<'_>, usize), String> {

@@ -106,16 +106,21 @@ impl Parser<'_> {
 
     fn fields(&mut self, open: char, close: char) -> Parsed<Vec<Field>> {
         let mut fields = Vec::new();
-        let mut lowest_id = 0;
+        let mut lowest_id: i16 = 0;
         self.expect(open)?;
         while !self.eat(close) {
-            let explicit = if let Token::Integer(id) = self.peek(0) { Some(*id) } else { None };
-            let id = i16::try_from(explicit.unwrap_or(i64::from(lowest_id) - 1));
-            let id = id.map_err(|_| self.error("field ID does not fit in 16 bits"))?;
-            if explicit.is_some() {
-                self.next += 1;
+            let explicit = if *self.peek(1) == Token::Symbol(':') || matches!(self.peek(0), Token::Integer(_)) {
+                let id = self.integer()?;
                 self.expect(':')?;
-            }
+                id
+            } else {
+                0
+            };
+            // The compiler numbers a field with ID 0 like one without an ID, and generated code truncates larger IDs.
+            let id = match explicit {
+                0 => lowest_id.checked_sub(1).ok_or_else(|| self.error("field ID does not fit in 16 bits"))?,
+                id => id as i16,
+            };
             lowest_id = id.min(lowest_id);
             fields.push(self.field(id)?);
         }
@@ -199,7 +204,11 @@ impl Parser<'_> {
         } else if matches!(self.peek(0), Token::Integer(_) | Token::Float | Token::Literal(_)) {
             self.next += 1;
         } else {
-            self.path("a value")?;
+            let name = self.path("a value")?;
+            // The compiler reads `e-5` as a number.
+            let (next, range) = &self.tokens[self.next];
+            let is_exponent = matches!(next, Token::Integer(_)) && self.source[..range.start].ends_with(['e', 'E']);
+            self.next += usize::from(name.len() == 1 && is_exponent);
         }
         Ok(())
     }

@@ -82,13 +82,20 @@ fn accepts_extensions_that_earlier_releases_accepted() {
     let document = parse(source).expect("valid IDL");
     let fields = [
         (-3, "list", Requiredness::Default, Type::Uuid),
-        (0, "required", Requiredness::Default, named("a.b.C")),
+        (-4, "required", Requiredness::Default, named("a.b.C")),
         (4, "cpp_type", Requiredness::Default, Type::List(named("map").into())),
-        (-4, "x", Requiredness::Default, Type::I8),
+        (-5, "x", Requiredness::Default, Type::I8),
     ];
     assert_eq!(summary(&document.structs[0].fields), fields);
     assert_eq!(document.includes, ["late.thrift"]);
     assert_eq!(document.services[0].functions[0].result, named("async"));
+}
+
+#[test]
+fn accepts_oddities_that_the_compiler_accepts() {
+    let source = "const list<double> L = [+, -, e-5, E+5] struct S { 0: i8 a, true: i8 b, false: i8 c, 40000: i8 d }";
+    let document = parse(source).expect("valid IDL");
+    assert_eq!(Vec::from_iter(document.structs[0].fields.iter().map(|field| field.id)), [-1, 1, -2, -25_536]);
 }
 
 #[test]
@@ -98,7 +105,6 @@ fn errors_have_line_and_column() {
         ("struct S {\n  1 i32 a\n}", "2:5: expected `:`, found `i32`"),
         ("struct S {\n  1: i32\n}", "3:1: expected a field name, found `}`"),
         ("struct S { 1: i32 a", "1:20: expected a type, found the end of the file"),
-        ("struct S { 32768: i32 a }", "1:12: field ID does not fit in 16 bits"),
         ("struct S { -32768: i32 a, i32 b }", "1:27: field ID does not fit in 16 bits"),
         ("typedef map<i32> M", "1:16: expected `,`, found `>`"),
         ("enum E { A = 'a' }", "1:14: expected an integer, found a string"),
