@@ -39,6 +39,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             idempotent,
             add_idempotent,
             remove_idempotent,
+            oneway,
             call_keys,
             hosts,
             paths,
@@ -70,7 +71,10 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             let descriptors = descriptors.transpose()?;
             let wanted =
                 ServiceSettings { balance, idempotent_methods: methods, call_keys, routes, descriptors, timeout };
-            let service = client.services().configure(&name, wanted).await?;
+            let mut service = client.services().configure(&name, wanted).await?;
+            if !oneway.is_empty() {
+                service = client.services().set_oneway_methods(&name, qualified(&name, oneway)).await?;
+            }
             for warning in warnings {
                 eprintln!("weft: warning: {warning}");
             }
@@ -100,6 +104,12 @@ fn has_routes(name: &str) -> Result<(), Failure> {
             "--host and --path require an HTTP service, whose name starts with {HTTP}; use {HTTP}{name}"
         ))),
     }
+}
+
+/// Prefixes bare method names with their service, and drops empty names.
+fn qualified(service: &str, methods: Vec<String>) -> Vec<String> {
+    let qualify = |method: String| if method.contains('/') { method } else { format!("{service}/{method}") };
+    methods.into_iter().filter(|method| !method.is_empty()).map(qualify).collect()
 }
 
 /// Each path at each host.
@@ -151,6 +161,9 @@ fn settings(service: &Service) -> String {
     let methods = &service.idempotent_methods;
     let methods = if methods.is_empty() { "none".to_owned() } else { methods.join(", ") };
     let mut text = format!("{}; idempotent methods: {methods}", balance_name(service));
+    if !service.oneway_methods.is_empty() {
+        text.push_str(&format!("; oneway methods: {}", service.oneway_methods.join(", ")));
+    }
     if !service.call_keys.is_empty() {
         text.push_str(&format!("; keys: {}", service.call_keys.join(", ")));
     }
@@ -171,7 +184,7 @@ fn service_json(service: &Service) -> Value {
         "name": service.name, "namespace": service.namespace, "grpc_services": service.grpc_services,
         "balance": balance_name(service), "idempotent_methods": service.idempotent_methods,
         "call_keys": service.call_keys, "descriptors_bytes": service.descriptors_bytes,
-        "timeout_ms": service.timeout_ms,
+        "timeout_ms": service.timeout_ms, "oneway_methods": service.oneway_methods,
         "instances": service.instances, "instances_healthy": service.instances_healthy,
     })
 }
@@ -240,8 +253,10 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
         let instances = Value::from_iter(description.instances.iter().map(instance_json));
         return output.line(json!({"service": service_json(&service), "instances": instances}));
     }
-    let speaks: BTreeSet<String> =
-        description.instances.iter().filter_map(|it| it.thrift.as_ref()).map(thrift_text).collect();
+    let formats = description.instances.iter().filter_map(|it| it.thrift.as_ref()).map(thrift_text);
+    let speaks: BTreeSet<String> = formats
+        .map(|text| if text.is_empty() { "(format detected on the first call)".to_owned() } else { text })
+        .collect();
     let speaks = match service.name.starts_with(THRIFT) {
         true => format!("Thrift {}", Vec::from_iter(speaks).join(" and ")),
         false if service.name.starts_with(HTTP) => format!("HTTP, routes: {}", service.grpc_services.join(", ")),
@@ -250,6 +265,9 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
     output.line(format_args!("{}: {}, {speaks}", service.name, balance_name(&service)))?;
     if !service.idempotent_methods.is_empty() {
         output.line(format_args!("idempotent methods: {}", service.idempotent_methods.join(", ")))?;
+    }
+    if !service.oneway_methods.is_empty() {
+        output.line(format_args!("oneway methods: {}", service.oneway_methods.join(", ")))?;
     }
     if !service.call_keys.is_empty() {
         output.line(format_args!("routing keys: {}", service.call_keys.join(", ")))?;

@@ -180,6 +180,7 @@ async fn set_service(client: &Client, service: &v1::Service, descriptors: Option
     let is_http = service.name.starts_with("http:");
     let is_set = !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
         || !service.idempotent_methods.is_empty()
+        || !service.oneway_methods.is_empty()
         || service.timeout_ms > 0
         || !service.call_keys.is_empty()
         || descriptors.is_some();
@@ -196,7 +197,14 @@ async fn set_service(client: &Client, service: &v1::Service, descriptors: Option
         descriptors,
     };
     let services = client.services();
-    match services.configure(&service.name, settings.clone()).await {
+    let configure = || async {
+        // First, because this may be the only setting that keeps a service without instances.
+        if !service.oneway_methods.is_empty() {
+            services.set_oneway_methods(&service.name, service.oneway_methods.clone()).await?;
+        }
+        services.configure(&service.name, settings.clone()).await
+    };
+    match configure().await {
         Err(error) if error.code() == ErrorCode::UnknownService => {}
         configured => return configured.map(drop),
     }
@@ -208,7 +216,7 @@ async fn set_service(client: &Client, service: &v1::Service, descriptors: Option
         instance = instance.thrift(speaks);
     }
     instance.register_once().await?;
-    let configured = services.configure(&service.name, settings).await;
+    let configured = configure().await;
     services.deregister(&service.name, NOWHERE).await?;
     configured.map(drop)
 }

@@ -41,6 +41,7 @@ pub(crate) enum Service {
   weft service configure shop.Cart --balance round-robin --idempotent shop.Cart/Get
   weft service configure shop.Cart --descriptors shop.proto
   weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1
+  weft service configure thrift:Cart --oneway note
   weft service configure http:shop --balance keyed --key http:shop=header:x-user
   weft service configure http:shop --host shop.example --host www.shop.example")]
     Configure {
@@ -60,6 +61,10 @@ pub(crate) enum Service {
         /// Remove a method from the list of idempotent methods. Repeatable.
         #[arg(long, value_name = "METHOD")]
         remove_idempotent: Vec<String>,
+        /// Thrift services: a method that the IDL declares as oneway. Required for Go clients, which do not mark
+        /// oneway calls on the wire. Repeatable; replaces the list. '' clears it.
+        #[arg(long, value_name = "METHOD", value_delimiter = ',')]
+        oneway: Vec<String>,
         /// Location of the routing key for `--balance keyed`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
         /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
         /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it.
@@ -124,8 +129,8 @@ pub(crate) struct RegisterService {
     /// Metadata entry of the instance. Repeatable.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub(crate) metadata: Vec<(String, String)>,
-    /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header or
-    /// http:/PATH) and optionally `multiplexed`. Default: detected by the home node.
+    /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header,
+    /// http:/PATH, or both of the last two) and optionally `multiplexed`. Default: detected on the first call.
     #[arg(long, value_name = "PROTOCOL,TRANSPORT", value_parser = thrift)]
     pub(crate) thrift: Option<ThriftInstance>,
     /// HTTP services: host name to route to the service. Default: any host.

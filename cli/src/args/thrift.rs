@@ -30,7 +30,7 @@ pub(crate) enum Thrift {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  weft thrift call Cart get --idl cart.thrift --json '{\"user\": \"u1\"}'
+  weft thrift call Cart get --idl cart.thrift --data '{\"user\": \"u1\"}'
   weft thrift call Cart get --idl cart.thrift --address node2:7402 --tls-ca ca.pem")]
 pub(crate) struct ThriftCall {
     /// Registered service name, with or without `thrift:`. Must match a service in the IDL, unless the IDL defines only
@@ -42,7 +42,11 @@ pub(crate) struct ThriftCall {
     /// The .thrift file that defines the service. Includes are resolved in its directory.
     #[arg(long, value_name = "FILE")]
     pub(crate) idl: PathBuf,
-    /// Method arguments as a JSON object, keyed by name. Also prints errors as JSON. Default: {}.
+    /// Method arguments as a JSON object, keyed by name. Use - to read it from stdin. Default: {}.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) data: Option<String>,
+    /// Print errors as {"code", "message", "retry"} on stderr. If a value follows, it is also used as the arguments,
+    /// like --data.
     #[arg(long, value_name = "JSON", num_args = 0..=1, default_missing_value = "")]
     pub(crate) json: Vec<String>,
     /// Address of a node's Thrift listener.

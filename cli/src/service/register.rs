@@ -75,10 +75,10 @@ fn sentence(
     sentence
 }
 
-/// What a Thrift instance was found to speak, as the next part of the sentence.
+/// Describes a Thrift instance's format, as the next part of the sentence.
 fn speaks(thrift: ThriftInstance) -> String {
     match (thrift_text(&thrift), thrift.protocol()) {
-        (text, _) if text.is_empty() => text,
+        (text, _) if text.is_empty() => "; its format is detected on the first call (set it with --thrift)".to_owned(),
         (text, ThriftProtocol::Json) => {
             format!("; it uses {text}, so only clients that use the JSON protocol can call it")
         }
@@ -182,7 +182,7 @@ mod tests {
         let said = |text: &str| speaks(weft_node::wire::checks::thrift(text).expect("it is right"));
         assert_eq!(said("binary,framed"), "; it uses binary,framed");
         assert!(said("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
-        assert_eq!(said(""), "", "it has not answered yet");
+        assert!(said("").contains("detected on the first call"));
     }
 
     #[test]

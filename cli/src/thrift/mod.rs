@@ -52,7 +52,18 @@ pub(super) fn description(file: &Path, name: &str) -> Result<String, Failure> {
 async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let idl = Idl::read(&call.idl).map_err(Failure::invalid)?;
     let method = idl.method(&call.service, &call.method).map_err(Failure::invalid)?;
-    let arguments = arguments(&idl, &method, &call.json)?;
+    let arguments = match call.data.as_deref() {
+        Some(_) if call.json.iter().any(|text| !text.trim().is_empty()) => {
+            return Err(Failure::invalid("the arguments are given by both --data and --json; use only --data"));
+        }
+        Some("-") => {
+            let text = std::io::read_to_string(std::io::stdin());
+            let text = text.map_err(|error| Failure::failed(format!("cannot read stdin: {error}")))?;
+            parse_arguments(&idl, &method, text.trim_start_matches('\u{feff}'), "--data")?
+        }
+        Some(text) => parse_arguments(&idl, &method, text, "--data")?,
+        None => arguments(&idl, &method, &call.json)?,
+    };
     let kind = if method.function.oneway { MessageType::Oneway } else { MessageType::Call };
     let head = Head { protocol: Protocol::Binary, kind, name: &call.method, seqid: 1 };
     let info = [
@@ -61,7 +72,7 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
         ("weft-timeout-ms", call.timeout.as_millis().to_string()),
     ];
     let token = target.token.text()?.map(|token| (TOKEN, token));
-    let info = info.into_iter().chain(token).map(|(name, value)| (name.to_owned(), value)).collect();
+    let info = info.into_iter().chain(token).map(|(name, value)| (name.into(), value.into())).collect();
     let request =
         Envelope::Header(Header { info, ..Header::default() }).wrap(head.join(&arguments.write(head.protocol)));
 
@@ -103,8 +114,13 @@ fn arguments(idl: &Idl, method: &Method<'_>, json: &[String]) -> Result<Tree, Fa
         [text] => text.as_str(),
         _ => return Err(Failure::invalid("a call takes one JSON object of arguments; pass --json only once")),
     };
-    let json = serde_json::from_str(text).map_err(|error| Failure::invalid(format!("--json is not JSON: {error}")))?;
-    idl.to_struct(&method.arguments(), &json, "--json").map_err(Failure::invalid)
+    parse_arguments(idl, method, text, "--json")
+}
+
+/// Converts the JSON object that was passed with `flag` to a call's argument struct.
+fn parse_arguments(idl: &Idl, method: &Method<'_>, text: &str, flag: &str) -> Result<Tree, Failure> {
+    let json = serde_json::from_str(text).map_err(|error| Failure::invalid(format!("{flag} is not JSON: {error}")))?;
+    idl.to_struct(&method.arguments(), &json, flag).map_err(Failure::invalid)
 }
 
 /// What a method has returned, as JSON.

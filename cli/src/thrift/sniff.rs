@@ -44,7 +44,7 @@ pub(super) struct Found {
 }
 
 impl Found {
-    fn read(transport: Transport, envelope: Envelope, payload: &Bytes) -> Result<Found, Error> {
+    fn read(transport: Transport, envelope: &Envelope, payload: &Bytes) -> Result<Found, Error> {
         let (head, body) = Head::split(payload)?;
         let transport = match transport {
             Transport::Unframed => "unframed",
@@ -58,10 +58,9 @@ impl Found {
             MessageType::Exception => "exception",
             MessageType::Oneway => "oneway call",
         };
-        let headers = match envelope {
-            Envelope::Header(header) => header.info,
-            _ => Vec::new(),
-        };
+        let headers = envelope.header().map_or(&[][..], |header| &header.info);
+        let text =
+            |bytes: &[u8]| std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned);
         let fields = match Tree::read(head.protocol, &body, Limits::default()) {
             Ok(tree) => Some(plain(&tree)),
             Err(Error::Untranslatable { .. }) => None,
@@ -73,7 +72,7 @@ impl Found {
             kind,
             method: head.name.to_owned(),
             seqid: head.seqid,
-            headers: headers.into_iter().map(|(name, value)| (name, value.into())).collect(),
+            headers: headers.iter().map(|(name, value)| (text(name), text(value).into())).collect(),
             fields,
         })
     }
@@ -113,7 +112,7 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
         (Messages::new(transport, Limits::default()), Vec::new(), BytesMut::from(bytes));
     while !rest.is_empty() {
         let left = rest.len();
-        let message = of.next(&mut rest).and_then(|it| Found::read(transport, it.envelope, &it.payload));
+        let message = of.next(&mut rest).and_then(|it| Found::read(transport, &it.envelope, &it.payload));
         match message {
             Ok(message) => found.push(message),
             Err(Error::Incomplete) if !found.is_empty() => return Ok((found, left)),

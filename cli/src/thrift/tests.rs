@@ -139,3 +139,16 @@ fn captured_bytes_are_told_apart() {
         assert!(failure.message.contains(wanted), "{}", failure.message);
     }
 }
+
+#[test]
+fn a_missing_include_is_an_error_only_if_it_is_used() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("cart.thrift");
+    std::fs::write(&file, CART).expect("written");
+    let idl = Idl::read(&file).expect("the compiler only warns");
+    let method = idl.method("Cart", "get").expect("it is defined");
+    parse_arguments(&idl, &method, r#"{"user": "u1"}"#, "--data").expect("no included type is used");
+    let failure = parse_arguments(&idl, &method, r#"{"like": {"name": "tea", "size": 5}}"#, "--data");
+    let message = failure.expect_err("Size is in the missing file").message;
+    assert!(message.contains("shared.thrift does not exist"), "{message}");
+}

@@ -5,8 +5,8 @@
 //! of each level.
 
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, RegistryCommand};
-use weft_proto::v1::{Balance, GroupSettings};
+use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, PutInstance, RegistryCommand};
+use weft_proto::v1::{Balance, GroupSettings, ThriftTransport};
 
 use super::names;
 
@@ -15,6 +15,10 @@ pub const IDS: u32 = 2;
 
 /// The level from which on the records of a batch may be compressed. Older nodes cannot read such a batch.
 pub const COMPRESSION: u32 = 2;
+
+/// The level from which nodes detect a Thrift instance's format on the first call, and identify the client's connection in
+/// forwarded Thrift calls. Older nodes would treat an undetected format as framed binary.
+pub const THRIFT_CLIENT_INFO: u32 = 3;
 
 /// A command as it is proposed: with the level that knows it.
 pub fn command(mut command: Command) -> RegistryCommand {
@@ -30,6 +34,8 @@ pub(super) fn level_of(command: &Command) -> u32 {
         // Whoever does not know the window, or when events go, would make the topic without it.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
+        Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
+        Command::ConfigureService(service) if service.set_oneway_methods => 3,
         Command::PutInstance(put) if !names::is_grpc(&put.service) => 2,
         Command::ConfigureService(service)
             if service.set_call_keys
@@ -81,6 +87,10 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SetQuota(_)
         | Command::BytesStored(_) => 2,
     }
+}
+
+fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
+    Some(put.instance.as_ref()?.thrift.as_ref()?.transport())
 }
 
 /// Older nodes would leave out what they do not know, and hold another registry.

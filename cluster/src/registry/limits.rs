@@ -82,6 +82,8 @@ pub const SERVICES_MAX: usize = 10_000;
 pub const GRPC_SERVICES_MAX: usize = 100;
 /// Entries in a service's list of idempotent methods.
 pub const IDEMPOTENT_METHODS_MAX: usize = 1_000;
+/// Maximum number of methods of a Thrift service that are configured as oneway.
+pub const ONEWAY_METHODS_MAX: usize = 256;
 /// Methods of a Thrift service whose calls have their key in an argument.
 pub const CALL_KEYS_MAX: usize = 1_000;
 /// Structs that are gone through to a key.

@@ -72,6 +72,11 @@ impl Service {
         self.record.idempotent_methods.iter().any(listed)
     }
 
+    /// Returns whether a method of this Thrift service is configured as oneway.
+    pub fn is_oneway(&self, method: &str) -> bool {
+        self.record.oneway_methods.iter().any(|entry| entry.split_once('/').is_some_and(|(_, name)| name == method))
+    }
+
     /// The fields that lead to the key of a Thrift method's calls, by their ids: that of an argument, then of fields in it.
     pub fn key_fields(&self, thrift_service: &str, method: &str) -> Option<Vec<i16>> {
         let fields = |entry: &String| {
@@ -92,6 +97,7 @@ impl Service {
         let record = &self.record;
         !usual
             || !record.idempotent_methods.is_empty()
+            || !record.oneway_methods.is_empty()
             || !record.call_keys.is_empty()
             || !record.descriptors.is_empty()
             || record.timeout_ms > 0
@@ -269,6 +275,10 @@ impl State {
         if command.set_idempotent_methods {
             check::methods(&record, &command.idempotent_methods)?;
             record.idempotent_methods = command.idempotent_methods.clone();
+        }
+        if command.set_oneway_methods {
+            check::oneway_methods(&record, &command.oneway_methods)?;
+            record.oneway_methods = command.oneway_methods.clone();
         }
         if command.set_call_keys {
             check::call_keys(&record, &command.call_keys)?;

@@ -28,11 +28,6 @@ impl ConcurrencyLimit {
         ConcurrencyLimit { limit, max, places: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
     }
 
-    /// Calls that have a place.
-    pub(super) fn taken(&self) -> usize {
-        self.max.saturating_sub(self.places.available_permits())
-    }
-
     /// A place for a call, until it is dropped.
     ///
     /// # Errors

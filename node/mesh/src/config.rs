@@ -29,6 +29,10 @@ pub struct CallsConfig {
     pub connections_total_max: u32,
     /// Maximum number of connections per Thrift instance. Each carries one call at a time, and further calls wait.
     pub thrift_connections_max: usize,
+    /// A connection to a Thrift instance is closed after this long without calls, because it may occupy one of the server's
+    /// threads. Increase it for non-blocking servers to save handshakes. `calls.idle_timeout` also applies.
+    #[serde(with = "humantime_serde")]
+    pub thrift_idle_timeout: Duration,
     /// Maximum number of connections per HTTP instance. Each carries one request at a time, and further requests wait.
     pub http_connections_max: usize,
     /// How long a call waits for capacity on the connections to an instance before it is rejected.
@@ -92,6 +96,7 @@ impl Default for CallsConfig {
             stalled_connections_max: 256,
             connections_total_max: 4_096,
             thrift_connections_max: 256,
+            thrift_idle_timeout: Duration::from_millis(100),
             http_connections_max: 256,
             room_timeout: Duration::from_secs(5),
             connection_calls: 64,

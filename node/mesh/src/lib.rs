@@ -78,7 +78,7 @@ pub use metrics::MeshMetrics;
 #[cfg(any(test, feature = "testing"))]
 pub use metrics::ServiceLabel;
 pub use protocol::Protocol;
-pub use thrift::{ThriftAnswer, ThriftPool, ThriftRequest};
+pub use thrift::{ThriftAnswer, ThriftClientInfo, ThriftPool, ThriftRequest};
 
 use balancer::Rotations;
 use commit_index::News;

@@ -54,6 +54,7 @@ fn service(view: &ClusterView, service: &Service) -> Value {
         "grpc_services": service.grpc_services(),
         "balance": record.balance().as_str_name(),
         "idempotent_methods": record.idempotent_methods,
+        "oneway_methods": record.oneway_methods,
         "call_keys": record.call_keys,
         "timeout_ms": record.timeout_ms,
         "instances": view.registry.instances_of(service).map(|instance| json!({

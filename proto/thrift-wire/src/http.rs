@@ -3,16 +3,16 @@
 use bytes::{Buf, Bytes, BytesMut};
 use httparse::{Header, Status};
 
-use crate::{Error, Limits};
+use crate::{Envelope, Error, Headers, Limits, http_headers};
 
 /// The largest head of a request or an answer.
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
-const HEADERS_MAX: usize = 64;
+const HEADERS_MAX: usize = 128;
 /// The longest line between chunks.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
 /// What HTTP says beside a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Http {
     /// The target of a request: "/hello". Empty in answers.
     pub path: String,
@@ -20,37 +20,50 @@ pub struct Http {
     pub status: u16,
     /// The connection takes another call afterwards.
     pub keep_alive: bool,
+    /// The end-to-end headers, with lowercase names.
+    pub headers: Headers,
+    /// The frame or THeader frame around the message in the body, if any.
+    pub inner: Option<Box<Envelope>>,
 }
 
 impl Http {
-    /// A request with `message`, to `host`.
+    /// Encodes a request to `host` whose body is `message`.
     pub fn request(host: &str, path: &str, message: &[u8]) -> Vec<u8> {
-        let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/x-thrift\r\nAccept: application/x-thrift\r\n\
-             Content-Length: {}\r\n\r\n",
-            message.len()
-        );
-        [head.as_bytes(), message].concat()
+        Http::request_with_headers(host, path, &[], message)
+    }
+
+    /// Encodes a request with those of `headers` that HTTP can forward.
+    pub fn request_with_headers(host: &str, path: &str, headers: &[(Bytes, Bytes)], message: &[u8]) -> Vec<u8> {
+        encode(format!("POST {path} HTTP/1.1\r\nHost: {host}\r\nAccept: application/x-thrift\r\n"), headers, message)
     }
 
     /// Takes the head of a message from the buffer, however large its body is, and returns that body's length beside it. `None`:
     /// no head is there that gives one.
     pub fn begin(buffer: &mut BytesMut) -> Option<(Http, usize)> {
         match Coming::begin(buffer, Limits { message_bytes_max: usize::MAX, ..Limits::default() }) {
-            Ok(Coming { http, body: Body::Length(length) }) => Some((http, length)),
+            Ok(Coming { http, body: Body::Length(length), .. }) => Some((http, length)),
             _ => None,
         }
     }
 
-    /// The answer to this request, with `message`; empty for a oneway call.
-    pub(crate) fn answer(&self, message: &[u8]) -> Vec<u8> {
+    /// Encodes a response. `message` is empty for a oneway call.
+    pub(crate) fn answer(&self, message: Vec<u8>) -> Vec<u8> {
+        let body = match &self.inner {
+            Some(inner) if !message.is_empty() => inner.wrap(message),
+            _ => message,
+        };
         let connection = if self.keep_alive { "keep-alive" } else { "close" };
-        let head = format!(
-            "HTTP/1.1 200 OK\r\nContent-Type: application/x-thrift\r\nConnection: {connection}\r\nContent-Length: {}\r\n\r\n",
-            message.len()
-        );
-        [head.as_bytes(), message].concat()
+        encode(format!("HTTP/1.1 200 OK\r\nConnection: {connection}\r\n"), &self.headers, &body)
     }
+}
+
+fn encode(first_lines: String, headers: &[(Bytes, Bytes)], body: &[u8]) -> Vec<u8> {
+    let mut out = first_lines.into_bytes();
+    http_headers::write(&mut out, headers);
+    let last_lines = format!("Content-Type: application/x-thrift\r\nContent-Length: {}\r\n\r\n", body.len());
+    out.extend_from_slice(last_lines.as_bytes());
+    out.extend_from_slice(body);
+    out
 }
 
 /// A request or an answer whose body is coming.
@@ -58,6 +71,8 @@ impl Http {
 pub(crate) struct Coming {
     http: Http,
     body: Body,
+    /// The client waits for `100 Continue` before it sends the body.
+    pub(crate) expects_continue: bool,
 }
 
 #[derive(Debug)]
@@ -99,10 +114,14 @@ impl Coming {
             Some(value) if value.eq_ignore_ascii_case("keep-alive") => true,
             _ => version == Some(1),
         };
-        let body = body(&headers, is_answer, limits)?;
+        let has_no_body = matches!(status, 100..=199 | 204 | 304);
+        let body = if has_no_body { Body::Length(0) } else { body(&headers, is_answer, limits)? };
+        let expect = value(&headers, "expect").filter(|_| !is_answer && version == Some(1));
+        let expects_continue = expect.is_some_and(|value| value.eq_ignore_ascii_case("100-continue"));
+        let headers = http_headers::read(&headers);
         buffer.advance(bytes);
         let keep_alive = keep_alive && !matches!(body, Body::UntilClosed);
-        Ok(Coming { http: Http { path, status, keep_alive }, body })
+        Ok(Coming { http: Http { path, status, keep_alive, headers, inner: None }, body, expects_continue })
     }
 
     /// Takes the body from the buffer, when it is whole.

@@ -5,7 +5,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::http::Coming;
 use crate::json::Brackets;
 use crate::walk::Walk;
-use crate::{Error, Head, Header, Http, Limits, Transport};
+use crate::{Error, Head, Header, Headers, Http, Limits, Opening, Transport, detect};
 
 /// A message as it came through its transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,37 @@ impl Envelope {
             Envelope::Unframed => payload,
             Envelope::Framed => [&(payload.len() as u32).to_be_bytes(), payload.as_slice()].concat(),
             Envelope::Header(header) => header.write(&payload),
-            Envelope::Http(http) => http.answer(&payload),
+            Envelope::Http(http) => http.answer(payload),
+        }
+    }
+
+    /// Returns the THeader frame's header, also if the frame is inside HTTP.
+    pub fn header(&self) -> Option<&Header> {
+        match self {
+            Envelope::Header(header) => Some(header),
+            Envelope::Http(http) => http.inner.as_ref()?.header(),
+            Envelope::Unframed | Envelope::Framed => None,
+        }
+    }
+
+    /// Returns the headers to forward: those of THeader, then those of HTTP.
+    pub fn headers(&self) -> Headers {
+        let mut headers = self.header().map_or_else(Headers::new, |header| header.info.clone());
+        if let Envelope::Http(http) = self {
+            headers.extend(http.headers.iter().cloned());
+        }
+        headers
+    }
+
+    /// Turns a request's envelope into that of its response, which has `headers` if the transport can carry them.
+    pub fn into_response(self, headers: Headers) -> Envelope {
+        match self {
+            Envelope::Header(header) => Envelope::Header(Header { flags: 0, info: headers, ..header }),
+            Envelope::Http(http) => {
+                let inner = http.inner.map(|inner| Box::new(inner.into_response(headers.clone())));
+                Envelope::Http(Http { headers, inner, ..http })
+            }
+            Envelope::Unframed | Envelope::Framed => self,
         }
     }
 }
@@ -77,17 +107,47 @@ impl Messages {
                 let (header, payload) = Header::read(&self.frame(buffer)?, self.limits)?;
                 Message { payload, envelope: Envelope::Header(header) }
             }
-            Transport::Http => {
+            Transport::Http => loop {
                 if let Progress::Nothing = self.progress {
                     self.progress = Progress::Http(Coming::begin(buffer, self.limits)?);
                 }
                 let Progress::Http(coming) = &mut self.progress else { unreachable!("HTTP has begun") };
                 let (http, payload) = coming.next(buffer, self.limits)?;
-                Message { payload, envelope: Envelope::Http(http) }
-            }
+                self.progress = Progress::Nothing;
+                let is_interim = (100..200).contains(&http.status);
+                if !is_interim {
+                    break self.http_message(http, payload)?;
+                }
+            },
         };
         self.progress = Progress::Nothing;
         Ok(message)
+    }
+
+    /// Returns true once per HTTP request whose client is waiting for `100 Continue` before it sends the body.
+    pub fn take_expects_continue(&mut self) -> bool {
+        match &mut self.progress {
+            Progress::Http(coming) => std::mem::take(&mut coming.expects_continue),
+            _ => false,
+        }
+    }
+
+    /// Removes the frame or THeader frame from an HTTP body that consists of exactly one.
+    fn http_message(&self, mut http: Http, body: Bytes) -> Result<Message, Error> {
+        let is_frame = body.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize == body.len() - 4);
+        let payload = match detect(&body) {
+            Ok(Opening::Thrift(Transport::Header)) if is_frame => {
+                let (header, payload) = Header::read(&body.slice(4..), self.limits)?;
+                http.inner = Some(Box::new(Envelope::Header(header)));
+                payload
+            }
+            Ok(Opening::Thrift(Transport::Framed)) if is_frame => {
+                http.inner = Some(Box::new(Envelope::Framed));
+                body.slice(4..)
+            }
+            _ => body,
+        };
+        Ok(Message { payload, envelope: Envelope::Http(http) })
     }
 
     /// The connection has ended: an HTTP answer without a length is whole by that.
@@ -98,7 +158,7 @@ impl Messages {
         match std::mem::replace(&mut self.progress, Progress::Nothing) {
             Progress::Http(coming) => {
                 let (http, payload) = coming.closed(buffer)?;
-                Ok(Message { payload, envelope: Envelope::Http(http) })
+                self.http_message(http, payload)
             }
             _ => Err(Error::Incomplete),
         }

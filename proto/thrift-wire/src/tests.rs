@@ -188,7 +188,7 @@ fn an_answer_without_a_length_ends_with_its_connection() {
     buffer.extend_from_slice(b"HTTP/1.0 200 OK\r\nServer: x\r\n\r\nabc");
     assert_eq!(messages.next(&mut buffer), Err(Error::Incomplete));
     let message = messages.closed(&mut buffer).expect("it is whole");
-    let http = Http { path: String::new(), status: 200, keep_alive: false };
+    let http = Http { status: 200, headers: vec![("server".into(), "x".into())], ..Http::default() };
     assert_eq!(message, Message { payload: "abc".into(), envelope: Envelope::Http(http) });
 }
 
@@ -196,14 +196,39 @@ fn an_answer_without_a_length_ends_with_its_connection() {
 fn envelopes_are_read_as_they_were_written() {
     let payload = message(&[0]);
     let header = Header { flags: 1, seqid: 7, protocol: 0, info: vec![("service".into(), "shop.Cart".into())] };
-    let http = Http { path: String::new(), status: 200, keep_alive: true };
+    let http = Http { status: 200, keep_alive: true, ..Http::default() };
     for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(header), Envelope::Http(http)] {
         let (read, rest) = read(&envelope.wrap(payload.clone())).expect("a message");
         assert_eq!((read.payload, read.envelope, rest.len()), (payload.clone().into(), envelope, 0));
     }
     let (read, _) = read(&Http::request("a:1", "/cart", &payload)).expect("a request");
-    let http = Http { path: "/cart".into(), status: 0, keep_alive: true };
+    let http = Http { path: "/cart".into(), keep_alive: true, ..Http::default() };
     assert_eq!((read.payload, read.envelope), (payload.into(), Envelope::Http(http)));
+}
+
+#[test]
+fn theader_inside_http_keeps_binary_values_and_cannot_inject_http_headers() {
+    let info: Headers = vec![
+        ("trace".into(), Bytes::from_static(b"\xff\x00")),
+        ("split".into(), "a\r\nx-injected: 1".into()),
+        ("a: b\r\nc".into(), "d".into()),
+        ("Content-Length".into(), "0".into()),
+        ("user".into(), "alice".into()),
+    ];
+    let frame = Envelope::Header(Header { info: info.clone(), ..Header::default() }).wrap(message(&[0]));
+    let (request, rest) = read(&Http::request_with_headers("a:1", "/", &info, &frame)).expect("a request");
+    assert_eq!((request.payload, rest.len()), (message(&[0]).into(), 0));
+    assert_eq!(request.envelope.header().map(|header| &header.info), Some(&info));
+    assert_eq!(request.envelope.headers()[info.len()..], info[4..]);
+}
+
+#[test]
+fn interim_responses_and_hop_by_hop_headers_are_skipped() {
+    let response = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nConnection: X-Hop\r\nX-Hop: 1\r\nX-End: 2\r\n\
+                    Content-Length: 3\r\n\r\nabc";
+    let (response, _) = read(response.as_bytes()).expect("a response");
+    assert_eq!(response.payload, "abc");
+    assert_eq!(response.envelope.headers(), [(Bytes::from("x-end"), Bytes::from("2"))]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! THeader: a frame with text beside the message, by which a call says its service, its trace or its deadline.
+//! THeader: a frame with key-value headers, which carry a call's service, trace context or deadline.
 //!
 //! Source: apache/thrift, doc/specs/HeaderFormat.md.
 
@@ -17,6 +17,9 @@ const INFO: u64 = 1;
 /// Bytes of a frame before its headers: magic, flags, seqid, and how many words of headers follow.
 const FIXED_BYTES: usize = 10;
 
+/// Header names and values. THeader allows any bytes in both.
+pub type Headers = Vec<(Bytes, Bytes)>;
+
 /// What a THeader frame says beside its message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
@@ -27,15 +30,10 @@ pub struct Header {
     /// 0: binary, 2: compact. An answer has that of its call, if it is in the same protocol.
     pub protocol: u32,
     /// Names and values.
-    pub info: Vec<(String, String)>,
+    pub info: Headers,
 }
 
 impl Header {
-    /// The value of the first header with this name.
-    pub fn get(&self, name: &str) -> Option<&str> {
-        self.info.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-
     /// Reads a whole frame, without its length: the header and the message, which is unpacked if it was compressed.
     pub(crate) fn read(frame: &Bytes, limits: Limits) -> Result<(Header, Bytes), Error> {
         let read = read(frame).map_err(|error| match error {
@@ -73,7 +71,7 @@ impl Header {
             put_varint(&mut headers, self.info.len() as u64);
             for text in self.info.iter().flat_map(|(name, value)| [name, value]) {
                 put_varint(&mut headers, text.len() as u64);
-                headers.extend_from_slice(text.as_bytes());
+                headers.extend_from_slice(text);
             }
         }
         headers.resize(headers.len().next_multiple_of(4), 0);
@@ -111,17 +109,16 @@ fn read(frame: &[u8]) -> Result<(Header, Vec<u64>, usize), Error> {
         let count = cursor.varint(32)?;
         cursor.allow("headers", 2 * count)?;
         for _ in 0..count {
-            let name = text(&mut cursor)?;
-            header.info.push((name, text(&mut cursor)?));
+            let name = string(&mut cursor)?;
+            header.info.push((name, string(&mut cursor)?));
         }
     }
     Ok((header, transforms, end))
 }
 
-fn text(cursor: &mut Cursor<'_>) -> Result<String, Error> {
+fn string(cursor: &mut Cursor<'_>) -> Result<Bytes, Error> {
     let length = cursor.varint(32)?;
-    let bytes = cursor.string(length as i64)?;
-    String::from_utf8(bytes.to_vec()).map_err(|_| Error::Header("a header is not UTF-8 text"))
+    cursor.string(length as i64).map(Bytes::copy_from_slice)
 }
 
 fn inflate(packed: &[u8], max: usize) -> Result<Bytes, Error> {

@@ -115,6 +115,7 @@ impl Services {
     /// again to finish it.
     pub async fn delete(&self, service: &str) -> Result<(), Error> {
         let ServiceDescription { service: known, instances, .. } = self.describe(service).await?;
+        let has_oneway_methods = known.as_ref().is_some_and(|known| !known.oneway_methods.is_empty());
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
         let gone = |error: &Error| matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService);
         // Without settings a service is there only while it has an instance.
@@ -128,6 +129,9 @@ impl Services {
             timeout: Some(Duration::ZERO),
         };
         self.configure(&name, settings).await?;
+        if has_oneway_methods {
+            self.set_oneway_methods(&name, Vec::new()).await?;
+        }
         for instance in instances {
             let request = DeregisterInstanceRequest { instance: instance.id, ..Default::default() };
             match deregister(&self.client, request).await {
@@ -178,7 +182,41 @@ impl Services {
             set_descriptors: descriptors.is_some(),
             descriptors: descriptors.unwrap_or_default(),
             timeout_ms: timeout.map(|timeout| timeout.as_micros().div_ceil(1_000).try_into().unwrap_or(u32::MAX)),
+            ..Default::default()
         };
+        self.send_settings(request).await
+    }
+
+    /// Replaces the list of a Thrift service's oneway methods, and returns the updated service.
+    ///
+    /// Go clients send oneway calls with message type `CALL`, so Weft waits for a response unless the method is listed.
+    ///
+    /// # Errors
+    ///
+    /// - `UnknownService` if the service does not exist.
+    /// - `InvalidArgument` if an entry is not a method of the service.
+    /// - `FeatureLevel` if the cluster runs below feature level 3.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// client.services().set_oneway_methods("thrift:Cart", vec!["thrift:Cart/note".into()]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn set_oneway_methods(&self, service: &str, methods: Vec<String>) -> Result<Service, Error> {
+        let request = ConfigureServiceRequest {
+            service: service.to_owned(),
+            namespace: self.client.namespace().to_owned(),
+            oneway_methods: methods,
+            set_oneway_methods: true,
+            ..Default::default()
+        };
+        self.send_settings(request).await
+    }
+
+    async fn send_settings(&self, request: ConfigureServiceRequest) -> Result<Service, Error> {
         self.client
             .rpc("configure a service", request, |channel, request| async move {
                 ServicesClient::new(channel).configure_service(request).await
@@ -271,7 +309,7 @@ impl InstanceBuilder {
         self
     }
 
-    /// Sets the protocol and transport of a Thrift instance. By default, the home node detects them at registration.
+    /// Sets the protocol and transport of a Thrift instance. By default, the home node detects them on the first call.
     pub fn thrift(mut self, speaks: ThriftInstance) -> Self {
         self.request.thrift = Some(speaks);
         self

@@ -25,8 +25,6 @@ const SERVICE: &str = "Echo";
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest that an instance thinks about most calls.
 const WORK_MS_MAX: u64 = 30;
-/// And about oneway calls: the calls behind them on the client's connection do not wait for that.
-const ONEWAY_WORK_MS_MAX: u64 = 900;
 /// How long it thinks about those for which nobody waits to the end.
 pub const LONG_WORK_MS: u64 = 5_000;
 /// What the history says of a call that has no answer.
@@ -168,7 +166,7 @@ pub(super) async fn caller(shared: Shared) {
                 break;
             }
             let (id, is_oneway) = (shared.next_id(), rng.random_bool(0.1));
-            let work_ms = rng.random_range(0..if is_oneway { ONEWAY_WORK_MS_MAX } else { WORK_MS_MAX });
+            let work_ms = rng.random_range(0..WORK_MS_MAX);
             let mut next = Call { id, work_ms, is_oneway, give_up: TIMEOUT };
             if !is_oneway && rng.random_bool(0.05) {
                 (next.work_ms, next.give_up) = (LONG_WORK_MS, Duration::from_millis(200));

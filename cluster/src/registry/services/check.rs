@@ -18,6 +18,7 @@ use crate::registry::names;
 
 pub use http::HttpKey;
 pub(super) use http::all_names;
+pub(super) use thrift::oneway_methods;
 
 /// Checks a registration and fills in the defaults: the namespace, the gRPC service names (without any, the service's
 /// own name), the weight and the health check. The same at every door and in `apply`. Whether an HTTP service needs a route is known

@@ -280,6 +280,41 @@ fn descriptors_are_kept_within_their_limits() {
 }
 
 #[test]
+fn oneway_methods_are_validated_and_keep_their_service() {
+    let configure = |service: &str, methods: &[&str]| {
+        Command::ConfigureService(ConfigureService {
+            service: service.into(),
+            oneway_methods: methods.iter().map(|method| (*method).to_owned()).collect(),
+            set_oneway_methods: true,
+            ..Default::default()
+        })
+    };
+    let mut log = Log::founded_at(3);
+    log.put("shop.Cart", &[], "h:1");
+    let id = log.put("thrift:Cart", &[], "h:2");
+    for wrong in ["note", "thrift:Cart/", "thrift:Cart/*", "thrift:Other/note"] {
+        log.refused(configure("thrift:Cart", &[wrong]), ErrorCode::InvalidArgument, "thrift:Cart/METHOD");
+    }
+    log.refused(configure("shop.Cart", &["shop.Cart/Get"]), ErrorCode::InvalidArgument, "only Thrift services");
+
+    log.ok(configure("thrift:Cart", &["thrift:Cart/note"]));
+    log.ok(Command::RemoveInstance(RemoveInstance { id, ..Default::default() }));
+    let service = log.0.service("", "thrift:Cart").expect("its setting keeps it");
+    assert!(service.is_oneway("note") && !service.is_oneway("get"));
+    log.ok(configure("thrift:Cart", &[]));
+    assert!(log.0.service("", "thrift:Cart").is_none());
+
+    let mut old = Log::founded_at(2);
+    old.put("thrift:Cart", &[], "h:2");
+    old.refused(configure("thrift:Cart", &["thrift:Cart/note"]), ErrorCode::FeatureLevel, "feature level 3");
+    let thrift = ThriftInstance { transport: weft_proto::v1::ThriftTransport::HeaderHttp.into(), ..Default::default() };
+    let instance = InstanceRecord { home: 1, address: "h:3".into(), thrift: Some(thrift), ..Default::default() };
+    let put = PutInstance { service: "thrift:Cart".into(), instance: Some(instance), ..Default::default() };
+    old.refused(Command::PutInstance(put.clone()), ErrorCode::FeatureLevel, "feature level 3");
+    log.ok(Command::PutInstance(put));
+}
+
+#[test]
 fn keys_of_thrift_calls_are_checked_and_found() {
     let mut log = Log::founded_at(2);
     log.put("shop.Cart", &[], "h:1");

@@ -221,6 +221,15 @@ fn times_of_health_keep_their_bytes() {
     golden("registry-health", &InstanceRecord { health_since_ms: 6, ..InstanceRecord::default() }.encode_to_vec());
 }
 
+#[test]
+fn oneway_methods_keep_their_bytes() {
+    let oneway_methods = vec!["thrift:Cart/note".to_owned()];
+    let configure =
+        ConfigureService { oneway_methods: oneway_methods.clone(), set_oneway_methods: true, ..Default::default() };
+    let record = ServiceRecord { oneway_methods, ..ServiceRecord::default() };
+    golden("registry-oneway", &[entry(Command::ConfigureService(configure)), record.encode_to_vec()].concat());
+}
+
 /// The keys of Thrift calls came after the formats above.
 #[test]
 fn keys_of_calls_keep_their_bytes() {

@@ -85,6 +85,9 @@ pub fn configure_service(request: ConfigureServiceRequest) -> Result<ConfigureSe
     if !request.set_idempotent_methods && !request.idempotent_methods.is_empty() {
         return Err(invalid("idempotent_methods is given, but set_idempotent_methods is not: set it too"));
     }
+    if !request.set_oneway_methods && !request.oneway_methods.is_empty() {
+        return Err(invalid("oneway_methods is given, but set_oneway_methods is not: set it too"));
+    }
     if !request.set_call_keys && !request.call_keys.is_empty() {
         return Err(invalid("call_keys is given, but set_call_keys is not: set it too"));
     }

@@ -3,7 +3,7 @@
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 
 /// Parses comma-separated options in any order, such as `compact,framed` or `binary,http:/calls,multiplexed`. Omitted options are
-/// detected when the instance is registered.
+/// detected on the first call. `header` together with `http` means THeader inside HTTP.
 ///
 /// # Errors
 /// Returns a message that lists the valid options.
@@ -17,9 +17,13 @@ pub fn thrift(text: &str) -> Result<ThriftInstance, String> {
             "json" => speaks.set_protocol(ThriftProtocol::Json),
             "framed" => speaks.set_transport(ThriftTransport::Framed),
             "unframed" => speaks.set_transport(ThriftTransport::Unframed),
+            "header" if speaks.transport() == ThriftTransport::Http => {
+                speaks.set_transport(ThriftTransport::HeaderHttp)
+            }
             "header" => speaks.set_transport(ThriftTransport::Header),
             "http" => {
-                speaks.set_transport(ThriftTransport::Http);
+                let has_header = speaks.transport() == ThriftTransport::Header;
+                speaks.set_transport(if has_header { ThriftTransport::HeaderHttp } else { ThriftTransport::Http });
                 speaks.http_path = path.to_owned();
             }
             "multiplexed" => speaks.multiplexed = true,
@@ -49,6 +53,7 @@ pub fn thrift_text(speaks: &ThriftInstance) -> String {
         ThriftTransport::Unframed => Some("unframed".to_owned()),
         ThriftTransport::Header => Some("header".to_owned()),
         ThriftTransport::Http => Some(format!("http:{}", speaks.http_path)),
+        ThriftTransport::HeaderHttp => Some(format!("header,http:{}", speaks.http_path)),
     };
     let multiplexed = speaks.multiplexed.then(|| "multiplexed".to_owned());
     let words: Vec<String> = protocol.map(str::to_owned).into_iter().chain(transport).chain(multiplexed).collect();
@@ -61,9 +66,11 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        for text in ["", "binary,framed", "compact,http:/calls", "json,unframed,multiplexed", "header"] {
+        for text in ["", "binary,framed", "compact,http:/calls", "json,unframed,multiplexed", "header", "header,http:/"]
+        {
             assert_eq!(thrift(text).map(|speaks| thrift_text(&speaks)), Ok(text.to_owned()));
         }
+        assert_eq!(thrift("http:/a,header"), thrift("header,http:/a"));
         assert_eq!(thrift("framed, compact"), thrift("compact,framed"));
         assert!(thrift("zlib").is_err_and(|reason| reason.contains("unframed")));
     }

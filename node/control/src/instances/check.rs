@@ -33,6 +33,10 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 /// One sentence: why it may not be called.
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<(), String> {
     let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), speaks(record)).await?.io) };
+    if let Some(Kind::ThriftMethod(_)) = kind(record) {
+        let with_format = InstanceRecord { thrift: dialer.thrift_formats().of(record), ..record.clone() };
+        return over(connecting, &with_format).await;
+    }
     over(connecting, record).await
 }
 
@@ -48,8 +52,8 @@ pub(super) async fn misnamed(dialer: &Dialer, record: &InstanceRecord) -> Option
     let greets = tokio::time::timeout(GREETING_TIMEOUT, greeting).await.is_ok_and(|greets| greets == Ok(true));
     (!greets).then(|| {
         format!(
-            "it does not answer in HTTP/2, and {service}, a name without a protocol, is a gRPC service: write \
-             {THRIFT}{service} if it speaks Thrift, {HTTP}{service} if it speaks HTTP"
+            "it does not respond to HTTP/2, and {service} is a gRPC service because its name has no prefix: use \
+             {THRIFT}{service} for a Thrift server, or {HTTP}{service} for an HTTP server"
         )
     })
 }
@@ -86,7 +90,7 @@ async fn over(
 ) -> Result<(), String> {
     let timeout_ms = record.check.as_ref().map_or(CHECK_TIMEOUT_MS_DEFAULT, |check| check.timeout_ms);
     let timeout = Duration::from_millis(timeout_ms.into());
-    let late = |_| Err(format!("no answer within {timeout_ms} ms"));
+    let late = |_| Err(format!("no response within {timeout_ms} ms"));
     tokio::time::timeout(timeout, attempt(connecting, record)).await.unwrap_or_else(late)
 }
 
@@ -98,7 +102,7 @@ async fn attempt(
     match kind(record) {
         Some(Kind::GrpcService(service)) => grpc(io, record, service).await,
         Some(Kind::HttpPath(path)) => http(io, record, path).await,
-        Some(Kind::ThriftMethod(method)) => thrift::check(io, record, &record.service, method).await,
+        Some(Kind::ThriftMethod(method)) => thrift::check(io, record, method).await,
         Some(Kind::Tcp(_)) | None => Ok(()),
     }
 }
@@ -119,11 +123,11 @@ async fn grpc(io: Box<dyn Io>, record: &InstanceRecord, service: &str) -> Result
     let channel = endpoint.connect_with_connector(once).await.map_err(|error| format!("HTTP/2: {error}"))?;
     let request = HealthCheckRequest { service: service.to_owned() };
     let answer = HealthClient::new(channel).check(request).await;
-    let answer =
-        answer.map_err(|refusal| format!("grpc.health.v1.Health says {:?}: {}", refusal.code(), refusal.message()))?;
+    let answer = answer
+        .map_err(|refusal| format!("grpc.health.v1.Health failed with {:?}: {}", refusal.code(), refusal.message()))?;
     match answer.into_inner().status() {
         ServingStatus::Serving => Ok(()),
-        other => Err(format!("grpc.health.v1.Health says {}", other.as_str_name())),
+        other => Err(format!("grpc.health.v1.Health returned {}", other.as_str_name())),
     }
 }
 
@@ -145,7 +149,7 @@ async fn http(io: Box<dyn Io>, record: &InstanceRecord, path: &str) -> Result<()
         _ = connection => answer.await,
     };
     let status = answer.map_err(broken)?.status();
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("GET {path} answered {status}")) }
+    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("GET {path} returned {status}")) }
 }
 
 #[cfg(test)]

@@ -180,7 +180,8 @@ impl InstanceManager {
         instance.service = put.service.clone();
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
-            self.speaks(instance).await?;
+            let level = inner.registry.state().level();
+            instance.thrift = Some(thrift::format_to_register(&inner.dialer, instance, level).await?);
         }
         let checked = check::check(&inner.dialer, instance).await;
         instance.healthy = checked.is_ok();
@@ -203,26 +204,6 @@ impl InstanceManager {
             Outcome::Instance(instance) => Ok(instance),
             _ => Err(unexpected()),
         }
-    }
-
-    /// Completes what a Thrift instance says of itself.
-    async fn speaks(&self, instance: &mut InstanceRecord) -> Result<(), v1::Error> {
-        let given = instance.thrift.clone().unwrap_or_default();
-        let is_open = given.protocol() == v1::ThriftProtocol::Unspecified
-            || given.transport() == v1::ThriftTransport::Unspecified;
-        if is_open {
-            let found = thrift::detect(&self.inner.dialer, instance, &instance.service).await;
-            let address = &instance.address;
-            let silent = || {
-                let message = format!(
-                    "cannot detect the Thrift protocol of {address} because it does not respond: start it first, or specify \
-                     its protocol and transport"
-                );
-                error(ErrorCode::Unreachable, message)
-            };
-            instance.thrift = Some(found.ok_or_else(silent)?);
-        }
-        Ok(())
     }
 
     /// Refuses an address at which a node is known to answer. One that cannot be looked up says so by its health.

@@ -203,7 +203,7 @@ impl Watch {
             let remove = RemoveInstance {
                 id: id.0,
                 home: inner.me.0,
-                reason: "its lease ran out".into(),
+                reason: "lease expired".into(),
                 registered_ms: registered.0,
             };
             let answered =

@@ -136,6 +136,8 @@ impl ServiceAdmin {
             balance: request.balance,
             idempotent_methods: request.idempotent_methods,
             set_idempotent_methods: request.set_idempotent_methods,
+            oneway_methods: request.oneway_methods,
+            set_oneway_methods: request.set_oneway_methods,
             call_keys: request.call_keys,
             set_call_keys: request.set_call_keys,
             routes: request.routes,

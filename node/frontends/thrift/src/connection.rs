@@ -15,13 +15,11 @@ use weft_cluster::connections;
 use weft_cluster::registry::names::shown;
 use weft_cluster::route;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
-use weft_mesh::{CallError, CallSpec, ThriftAnswer};
+use weft_mesh::{CallError, CallSpec, ThriftAnswer, ThriftClientInfo};
 use weft_net::budget::MemoryGrant;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, ThriftTransport};
 use weft_telemetry::GaugeGuard;
-use weft_thrift_wire::{
-    self as wire, Envelope, Head, Header, Message, MessageType, Messages, Opening, Protocol, Transport,
-};
+use weft_thrift_wire::{self as wire, Envelope, Head, Message, MessageType, Messages, Opening, Protocol, Transport};
 
 use super::Inner;
 use super::api;
@@ -57,6 +55,7 @@ pub(super) async fn serve(
                 certified,
                 remote,
                 connected,
+                id: None,
                 service,
                 buffer,
                 grant,
@@ -93,6 +92,8 @@ pub(super) struct Served<'a> {
     certified: Option<Arc<str>>,
     pub(super) remote: SocketAddr,
     connected: connections::Connection,
+    /// Identifies the connection to home nodes. Assigned with its first call.
+    id: Option<u64>,
     /// That of calls that name none.
     pub(super) service: &'a str,
     /// What has come and is no whole message.
@@ -123,6 +124,10 @@ impl Served<'_> {
         loop {
             let then = match messages.next(&mut self.buffer) {
                 Ok(message) => self.serve(message, transport).await?,
+                Err(wire::Error::Incomplete) if messages.take_expects_continue() => {
+                    self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
+                    Then::GoOn
+                }
                 // A call that has begun to come is still served.
                 Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => Then::End,
                 Err(wire::Error::Incomplete) => self.read(stop).await?,
@@ -236,7 +241,7 @@ impl Served<'_> {
     /// Makes the call that a message asks for, and answers it.
     async fn serve(&mut self, message: Message, transport: Transport) -> Result<Then, Ending> {
         let Message { payload, envelope } = message;
-        let (head, arguments) = match Head::split(&payload) {
+        let (mut head, arguments) = match Head::split(&payload) {
             Ok(split) => split,
             Err(wire::Error::Fbthrift) => return errors::answer_fbthrift(self, envelope, &payload).await,
             Err(reason) => return errors::answer(self, transport, reason).await,
@@ -244,10 +249,18 @@ impl Served<'_> {
         let frontend = self.frontend;
         frontend.metrics.called(head.protocol, transport);
         let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
-        let asked = match self.refusal() {
+        let mut asked = match self.refusal() {
             Some(refusal) => Err(refusal),
             None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
         };
+        if let Ok(asked) = &mut asked {
+            // Go clients send oneway calls with message type CALL.
+            if frontend.calls.is_oneway(asked.namespace(), asked.service(), asked.method()) {
+                asked.request.is_oneway = true;
+                head.kind = MessageType::Oneway;
+            }
+            asked.request.client = self.client_info(&envelope);
+        }
         let ended = match &asked {
             Ok(asked) => match (self.caller(asked), frontend.api.as_ref().filter(|_| asked.is_own())) {
                 (Ok(caller), Some(api)) => self.own(api, caller, asked, &head, &arguments).await,
@@ -267,6 +280,19 @@ impl Served<'_> {
             Err(CallError::Failed(failed)) => self.failed(service, &head, failed.error),
         };
         self.answer(&head, envelope, answer, &result).await
+    }
+
+    fn client_info(&mut self, envelope: &Envelope) -> Option<ThriftClientInfo> {
+        let transport = match envelope {
+            Envelope::Unframed => ThriftTransport::Unframed,
+            Envelope::Framed => ThriftTransport::Framed,
+            Envelope::Header(_) => ThriftTransport::Header,
+            Envelope::Http(_) if envelope.header().is_some() => ThriftTransport::HeaderHttp,
+            Envelope::Http(_) => ThriftTransport::Http,
+        };
+        let calls = &self.frontend.calls;
+        let id = *self.id.get_or_insert_with(|| calls.new_connection_id());
+        calls.accepts_client_info().then(|| ThriftClientInfo::new(id, transport))
     }
 
     /// The hash of the argument that is the key of a call, where its service says one.
@@ -304,7 +330,16 @@ impl Served<'_> {
         let carried = self.frontend.calls.carry(&call, &asked.request, Arguments(Some(arguments)), &mut client);
         let deadline = call.deadline.unwrap_or_else(Instant::now);
         let carried = timeout_at(deadline, pin!(carried)).await.unwrap_or_else(|_| Err(CallError::late()));
-        client.end(carried)
+        client.end(carried).map_err(|mut failure| {
+            if let CallError::Failed(failed) = &mut failure
+                && failed.error.code() == ErrorCode::Deadline
+                && !failed.not_sent
+                && !call.once
+            {
+                failed.error.message = format!("{}; {}", failed.error.message, asked.request.oneway_hint());
+            }
+            failure
+        })
     }
 
     /// Weft's own failure as an answer.
@@ -336,14 +371,8 @@ impl Served<'_> {
         if head.kind != MessageType::Oneway {
             payload = Head { kind: answer.kind, name, ..*head }.join(result);
         }
-        let (envelope, keep_alive) = match envelope {
-            Envelope::Header(asked) => (Envelope::Header(Header { flags: 0, info: answer.info, ..asked }), true),
-            Envelope::Http(http) => {
-                let keep_alive = http.keep_alive;
-                (Envelope::Http(http), keep_alive)
-            }
-            other => (other, true),
-        };
+        let keep_alive = !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
+        let envelope = envelope.into_response(answer.info);
         // Over HTTP, a oneway call has an empty answer.
         if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {
             self.write(&envelope.wrap(payload)).await?;

@@ -37,11 +37,7 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
             matches!(wrong, wire::Error::TooLarge { bytes, max, .. } if bytes / PASSED_TIMES_MAX <= max as u64);
         let is_passed = is_large && is_modest && !expects(&served.buffer);
         let Some((http, length)) = is_passed.then(|| Http::begin(&mut served.buffer)).flatten() else {
-            let status = if is_large { "413 Content Too Large" } else { "400 Bad Request" };
-            let head = format!("HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nConnection: close");
-            let text = format!("{wrong}\n");
-            served.write(format!("{head}\r\nContent-Length: {}\r\n\r\n{text}", text.len()).as_bytes()).await?;
-            return Err(Ending::Protocol);
+            return reject_http(served, &wrong).await;
         };
         (left, envelope) = (length, Envelope::Http(http));
     } else if matches!(wrong, wire::Error::TooLarge { what: "a frame", .. }) {
@@ -71,7 +67,9 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
         }
     }
     let start = served.buffer[..served.buffer.len().min(HEAD_BYTES_MAX)].to_vec();
-    let Ok((head, _)) = Head::read(&start) else { return Err(Ending::Protocol) };
+    let Ok((head, _)) = Head::read(&start) else {
+        return if transport == Transport::Http { reject_http(served, &wrong).await } else { Err(Ending::Protocol) };
+    };
     let goes_on = left > 0;
     while left > 0 {
         let passed = left.min(served.buffer.len());
@@ -102,6 +100,16 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
     Err(Ending::Protocol)
 }
 
+/// Responds with an HTTP error and closes the connection.
+async fn reject_http(served: &mut Served<'_>, error: &wire::Error) -> Result<Then, Ending> {
+    let is_large = matches!(error, wire::Error::TooLarge { what: "a message" | "an unpacked message", .. });
+    let status = if is_large { "413 Content Too Large" } else { "400 Bad Request" };
+    let head = format!("HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nConnection: close");
+    let text = format!("{error}\n");
+    served.write(format!("{head}\r\nContent-Length: {}\r\n\r\n{text}", text.len()).as_bytes()).await?;
+    Err(Ending::Protocol)
+}
+
 /// Whether the request at the start of `buffer` has the header `Expect`: its client waits for an answer before it sends the body.
 fn expects(buffer: &[u8]) -> bool {
     let mut head = buffer.split(|byte| *byte == b'\n').take_while(|line| !line.trim_ascii().is_empty());
@@ -113,11 +121,7 @@ pub(super) async fn answer_fbthrift(served: &mut Served<'_>, envelope: Envelope,
     served.fault = Some(wire::Error::Fbthrift.to_string());
     let failure = weft_api::error(ErrorCode::InvalidArgument, wire::Error::Fbthrift.to_string());
     if let Some(answer) = Head::refuse_fbthrift(call, &exception(&served.frontend.node, &failure)) {
-        let envelope = match envelope {
-            Envelope::Header(asked) => Envelope::Header(Header { flags: 0, info: Vec::new(), ..asked }),
-            other => other,
-        };
-        served.write(&envelope.wrap(answer)).await?;
+        served.write(&envelope.into_response(Vec::new()).wrap(answer)).await?;
     }
     Err(Ending::Protocol)
 }

@@ -9,15 +9,15 @@ use weft_auth::TOKEN;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::names::{THRIFT, THRIFT_OWN};
 use weft_cluster::route;
-use weft_mesh::{CallSpec, ThriftRequest};
+use weft_mesh::{CallSpec, ThriftClientInfo, ThriftRequest};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
-use weft_thrift_wire::{Envelope, Head, Header, MessageType};
+use weft_thrift_wire::{Envelope, Head, Headers, MessageType};
 
 /// The service that is Weft's own API.
 const OWN: &str = "Weft";
 
-/// THeader's info headers that are for Weft. They have the names of gRPC's metadata for the same.
+/// The THeader and HTTP headers that Weft interprets. They are named like the corresponding gRPC metadata.
 const SERVICE: &str = "service";
 const NAMESPACE: &str = "weft-namespace";
 const IDEMPOTENT: &str = "weft-idempotent";
@@ -74,16 +74,21 @@ impl RoutedCall {
                 ));
             }
         };
-        let none = Header::default();
-        let header = if let Envelope::Header(header) = envelope { header } else { &none };
+        let headers = envelope.headers();
+        let header = |name: &str| text(&headers, name);
         let path = match envelope {
             Envelope::Http(http) => http.path.split('?').next().unwrap_or_default().trim_matches('/'),
             _ => "",
         };
         let (prefix, method) = head.name.split_once(':').unwrap_or(("", head.name));
-        let named = [prefix, header.get(SERVICE).unwrap_or_default(), path, service];
+        let named = [
+            prefix,
+            envelope.header().and_then(|header| text(&header.info, SERVICE)).unwrap_or_default(),
+            path,
+            service,
+        ];
         let service = named.into_iter().find(|name| !name.is_empty()).unwrap_or(OWN);
-        let number = |name: &str| header.get(name).map(|text| text.parse::<u32>()).transpose();
+        let number = |name: &str| header(name).map(|text| text.parse::<u32>()).transpose();
         let wrong = |name: &'static str| {
             move |_: ParseIntError| error(ErrorCode::InvalidArgument, format!("the header {name} is not a number"))
         };
@@ -91,27 +96,27 @@ impl RoutedCall {
         let timeout = timeout_ms.map_or(timeout, |timeout_ms| Duration::from_millis(timeout_ms.into()));
         let hops = number(HOPS).map_err(wrong(HOPS))?.unwrap_or_default();
         let mut request = ThriftRequest::new(service, method, head.protocol, is_oneway);
-        request.info = header.info.iter().filter(|(name, _)| name != HOPS && name != TOKEN).cloned().collect();
-        request.info.push((HOPS.to_owned(), hops.saturating_add(1).to_string()));
+        let is_forwarded = |name: &[u8]| ![HOPS, TOKEN, ThriftClientInfo::HEADER].map(str::as_bytes).contains(&name);
+        request.info = headers.iter().filter(|(name, _)| is_forwarded(name)).cloned().collect();
+        request.info.push((HOPS.into(), hops.saturating_add(1).to_string().into()));
         Ok(RoutedCall {
             service: format!("{THRIFT}{service}"),
-            namespace: header.get(NAMESPACE).unwrap_or_default().to_owned(),
+            namespace: header(NAMESPACE).unwrap_or_default().to_owned(),
             method: method.to_owned(),
             deadline: now + timeout,
             is_limited: timeout_ms.is_some(),
-            idempotent: header.get(IDEMPOTENT) == Some("true"),
-            key: header.get(KEY).map(|key| route::key_hash(key.as_bytes())),
+            idempotent: header(IDEMPOTENT) == Some("true"),
+            key: value(&headers, KEY).map(route::key_hash),
             hops,
-            client: header.get(CALLER).unwrap_or_default().to_owned(),
-            token: header.get(TOKEN).map(str::to_owned),
+            client: header(CALLER).unwrap_or_default().to_owned(),
+            token: value(&headers, TOKEN).map(|token| String::from_utf8_lossy(token).into_owned()),
             request,
         })
     }
 
     /// The trace that its client has named.
     pub(super) fn trace(&self) -> Trace {
-        let info = &self.request.info;
-        let value = |name: &str| info.iter().find(|(named, _)| named == name).map_or("", |(_, value)| value.as_str());
+        let value = |name: &str| text(&self.request.info, name).unwrap_or_default();
         Trace::received(value(TRACEPARENT), value(TRACESTATE))
     }
 
@@ -156,9 +161,19 @@ impl RoutedCall {
     }
 }
 
+/// Returns the value of the first header with this name.
+fn value<'a>(headers: &'a Headers, name: &str) -> Option<&'a [u8]> {
+    headers.iter().find(|(key, _)| key == name).map(|(_, value)| &value[..])
+}
+
+/// Returns a header's value as text. A binary value becomes U+FFFD, so that it is rejected instead of ignored.
+fn text<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {
+    value(headers, name).map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use weft_thrift_wire::{Http, Protocol};
+    use weft_thrift_wire::{Header, Http, Protocol};
 
     use super::*;
 
@@ -170,9 +185,10 @@ mod tests {
 
     #[test]
     fn the_service_is_the_one_named_nearest_to_the_call() {
-        let header =
-            |name: &str| Envelope::Header(Header { info: vec![(SERVICE.into(), name.into())], ..Header::default() });
-        let http = |path: &str| Envelope::Http(Http { path: path.into(), status: 0, keep_alive: true });
+        let header = |name: &str| {
+            Envelope::Header(Header { info: vec![(SERVICE.into(), name.to_owned().into())], ..Header::default() })
+        };
+        let http = |path: &str| Envelope::Http(Http { path: path.into(), ..Http::default() });
         let is = |service: &str| Ok((format!("thrift:{service}"), "get".to_owned()));
         assert_eq!(read("Cart:get", &header("Other"), "Port"), is("Cart"));
         assert_eq!(read("get", &header("Other"), "Port"), is("Other"));
@@ -184,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_client_may_say_who_it_is() {
-        let info = vec![(CALLER.to_owned(), "shop.Orders".to_owned())];
+        let info = vec![(CALLER.into(), "shop.Orders".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
         let asked = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");

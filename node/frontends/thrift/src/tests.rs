@@ -2,8 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+mod formats;
 mod instances;
 mod limits;
+mod threads;
 
 use parking_lot::Mutex;
 use std::io;
@@ -17,12 +19,13 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use weft_auth::Authenticator;
 use weft_cluster::ids::NodeId;
+use weft_cluster::registry::{State, THRIFT_CLIENT_INFO};
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{BoxFuture, Connection, Host, Listener};
 use weft_mesh::testing::{MemoryNet, MeshTestNode, authority, pair, record, view};
 use weft_mesh::{CallsConfig, ThriftPool};
-use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::internal::v1::{InstanceRecord, RegistryState};
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{
     Envelope, Error, Exception, Head, Header, Http, Limits, Message, MessageType, Messages, Protocol, Transport,
@@ -166,13 +169,20 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
 }
 
 fn instances(node: &MeshTestNode<ThriftPool>, records: &[InstanceRecord]) {
-    node.view.send_replace(Arc::new(view(node.id(), records, &[])));
+    let mut view = view(node.id(), records, &[]);
+    let state = RegistryState { level: THRIFT_CLIENT_INFO, ..view.registry.to_proto() };
+    view.registry = Arc::new(State::from_proto(state).expect("a valid state"));
+    node.view.send_replace(Arc::new(view));
 }
 
 /// A node that is the home of instances at these ports.
 async fn home(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
+    home_with(ports, CallsConfig::default()).await
+}
+
+async fn home_with(ports: &[u16], config: CallsConfig) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
     let net = MemoryNet::new();
-    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, CallsConfig::default()).await;
+    let node = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 1, config).await;
     instances(&node, &Vec::from_iter(ports.iter().map(|port| record((*port).into(), node.id(), *port))));
     (net, node)
 }

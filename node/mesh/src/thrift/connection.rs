@@ -1,6 +1,6 @@
 //! One Thrift connection to an instance, with one call at a time.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use weft_host::Io;
 use weft_net::budget::{MemoryBudget, MemoryGrant};
-use weft_proto::v1::ErrorCode;
+use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{Error, Message, Messages};
 
@@ -23,21 +23,39 @@ const READ_BYTES: usize = 16 << 10;
 /// Each answer may hold so many bytes, whatever the others hold.
 const FREE_BYTES: usize = 64 << 10;
 
-/// A connection that is up.
+/// An open connection.
 pub(super) struct Connection {
     io: Box<dyn Io>,
     buffer: BytesMut,
     messages: Messages,
     seqid: i32,
+    pub(super) format: Arc<ThriftInstance>,
     pub(super) age: Age,
-    free_from: Instant,
+    pub(super) opened: Instant,
+    pub(super) idle_since: Instant,
     _open: GaugeGuard,
 }
 
 impl Connection {
-    pub(super) fn new(io: Box<dyn Io>, messages: Messages, age: Age, open: Gauge) -> Connection {
-        let (buffer, free_from) = (BytesMut::new(), Instant::now());
-        Connection { io, buffer, messages, seqid: 0, age, free_from, _open: GaugeGuard::new(open) }
+    pub(super) fn new(
+        io: Box<dyn Io>,
+        format: Arc<ThriftInstance>,
+        messages: Messages,
+        age: Age,
+        open: Gauge,
+    ) -> Connection {
+        let opened = Instant::now();
+        Connection {
+            io,
+            buffer: BytesMut::new(),
+            messages,
+            seqid: 0,
+            format,
+            age,
+            opened,
+            idle_since: opened,
+            _open: GaugeGuard::new(open),
+        }
     }
 
     /// The number of the next call on it.
@@ -51,16 +69,18 @@ impl Connection {
         self.buffer.is_empty() && self.io.read_buf(&mut self.buffer).now_or_never().is_none()
     }
 
-    /// No call is on it any more, or will not be after `pause`.
-    pub(super) fn rest(&mut self, pause: Duration) {
-        let now = Instant::now();
-        self.age.rest(now);
-        self.free_from = now + pause;
+    /// Records that its call has finished.
+    pub(super) fn rest(&mut self) {
+        self.idle_since = Instant::now();
+        self.age.rest(self.idle_since);
     }
 
-    /// Whether a call on it would be served at once.
-    pub(super) fn is_free(&self, now: Instant) -> bool {
-        now >= self.free_from
+    /// Closes the sending side and waits until the server closes the connection, which it does after the calls that it has
+    /// received. Discards any responses.
+    pub(super) async fn drain(&mut self) {
+        // If this fails the server has closed the connection, which the read reports.
+        let _ = self.io.shutdown().await;
+        let _ = tokio::io::copy(&mut self.io, &mut tokio::io::sink()).await;
     }
 
     /// Sends a message.

@@ -8,11 +8,12 @@ use tokio::time::Instant;
 use weft_cluster::errors::{error, over};
 use weft_net::budget::MemoryGrant;
 use weft_net::endpoint::thrift;
-use weft_proto::v1::ErrorCode;
-use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, Transport, translate};
+use weft_proto::v1::{ErrorCode, ThriftInstance};
+use weft_thrift_wire::{Envelope, Error, Head, Message, MessageType, translate};
 
 use super::connection::{BYTES_MAX, Gathered, unreadable};
 use super::head::{ThriftAnswer, ThriftRequest};
+use super::oneway;
 use super::pool::{Lease, ThriftPool};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
@@ -26,15 +27,16 @@ pub(super) async fn carry(
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     // First of all: arguments that are not taken from their source can go elsewhere, however large they are.
-    let mut lease = beside(client, pin!(pool.lease())).await??;
+    let head = request.head();
+    let deadline = request.deadline();
+    let mut lease = beside(client, pin!(pool.lease(head))).await??;
     request.left(Instant::now())?;
     let arguments = beside(client, pin!(gather(pool, request))).await??;
-    let head = request.head();
     let seqid = lease.connection.next_seqid();
-    let message = message(pool, head, &arguments, seqid)?;
+    let message = message(pool, &lease.connection.format, head, &arguments, seqid)?;
     drop(arguments);
     let begin = async {
-        let probe = pool.probe();
+        let probe = pool.idle.probe();
         lease.connection.send(&message).await?;
         drop(message);
         if !head.is_oneway {
@@ -43,10 +45,7 @@ pub(super) async fn carry(
             return Ok((answer, result, false));
         }
         probe.passed();
-        match thrift::transport(&pool.speaks) {
-            Transport::Http => pool.hear_out(lease),
-            _ => lease.keep_after_oneway(),
-        }
+        Box::pin(oneway::finish(pool, lease, head, deadline)).await;
         Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
     };
     let up = request.read_ahead();
@@ -87,8 +86,14 @@ async fn gather(
 ///
 /// # Errors
 /// The instance does not speak what the client does, and it cannot be translated.
-fn message(pool: &ThriftPool, request: &ThriftRequest, arguments: &Bytes, seqid: i32) -> Result<Vec<u8>, CallError> {
-    let (from, to) = (request.protocol, thrift::protocol(&pool.speaks));
+fn message(
+    pool: &ThriftPool,
+    format: &ThriftInstance,
+    request: &ThriftRequest,
+    arguments: &Bytes,
+    seqid: i32,
+) -> Result<Vec<u8>, CallError> {
+    let (from, to) = (request.protocol, thrift::protocol(format));
     let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
         let message =
             format!("the arguments cannot be converted for {}, which uses {}: {reason}", pool.endpoint, to.name());
@@ -99,10 +104,10 @@ fn message(pool: &ThriftPool, request: &ThriftRequest, arguments: &Bytes, seqid:
             _ => error(ErrorCode::InvalidArgument, message),
         }
     })?;
-    let name = thrift::method(&pool.speaks, request.service(), request.method());
+    let name = thrift::method(format, request.service(), request.method());
     let kind = if request.is_oneway { MessageType::Oneway } else { MessageType::Call };
     let message = Head { protocol: to, kind, name: &name, seqid }.join(&arguments);
-    Ok(thrift::wrap(&pool.speaks, &pool.endpoint.address, message, seqid, &request.info))
+    Ok(thrift::wrap(format, &pool.endpoint.address, message, seqid, &request.info))
 }
 
 /// Takes the answer from the connection, checks that it is one to this call, and writes it as the client reads it.
@@ -113,20 +118,20 @@ async fn receive(
     seqid: i32,
 ) -> Result<(ThriftAnswer, Struct), CallError> {
     let (Message { payload, envelope }, grant) = lease.connection.receive(pool.unread()).await?;
-    let (info, keeps) = match envelope {
-        Envelope::Http(http) if http.status != 200 => {
+    match &envelope {
+        Envelope::Http(http) if !(200..300).contains(&http.status) => {
             return Err(CallError::unknown(format!("the instance responded with HTTP status {}", http.status)));
         }
-        Envelope::Http(http) => (Vec::new(), http.keep_alive),
-        Envelope::Header(header) => (header.info, true),
-        Envelope::Framed | Envelope::Unframed => (Vec::new(), true),
-    };
+        Envelope::Http(_) if payload.is_empty() => {
+            return Err(CallError::unknown(format!("the instance's response is empty; {}", request.oneway_hint())));
+        }
+        _ => {}
+    }
     let (head, result) = Head::split(&payload).map_err(unreadable)?;
     check(&head, request, seqid)?;
     let result = translate(head.protocol, request.protocol, &result, pool.limits()).map_err(unreadable)?;
-    if keeps {
-        lease.keep();
-    }
+    let info = envelope.headers();
+    lease.release(&envelope);
     Ok((ThriftAnswer { kind: head.kind, info }, Struct(Some((result, grant)))))
 }
 

@@ -2,18 +2,48 @@
 
 use std::iter;
 
+use bytes::Bytes;
 use weft_cluster::caller::Trace;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
-use weft_telemetry::TRACEPARENT;
-use weft_thrift_wire::{MessageType, Protocol};
+use weft_proto::v1::ThriftTransport;
+use weft_telemetry::{TRACEPARENT, TRACESTATE};
+use weft_thrift_wire::{Headers, MessageType, Protocol};
 
 use crate::protocol::{Fields, Head};
 
-/// The names of the first two headers; those of THeader follow.
+/// The names of the first two headers; the forwarded headers follow.
 const PROTOCOL: &str = "protocol";
 const TYPE: &str = "type";
 const CALL: &str = "call";
 const ONEWAY: &str = "oneway";
+
+/// Identifies a client's connection and transport. On links it is an optional third header: the connection as 8 big-endian
+/// bytes, then the number of the transport as one byte. Readers ignore any further bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ThriftClientInfo([u8; 9]);
+
+impl ThriftClientInfo {
+    /// The name of the header, which clients must not be able to set.
+    pub const HEADER: &str = ":client";
+
+    /// Creates the value for a connection ID and a transport.
+    pub fn new(connection: u64, transport: ThriftTransport) -> ThriftClientInfo {
+        let mut bytes = [transport as u8; 9];
+        bytes[..8].copy_from_slice(&connection.to_be_bytes());
+        ThriftClientInfo(bytes)
+    }
+
+    /// Returns the ID of the connection, whose calls run in order.
+    pub fn connection(self) -> u64 {
+        let [connection @ .., _] = self.0;
+        u64::from_be_bytes(connection)
+    }
+
+    /// Returns the transport, with which format detection starts.
+    pub fn transport(self) -> ThriftTransport {
+        ThriftTransport::try_from(i32::from(self.0[8])).unwrap_or_default()
+    }
+}
 
 /// The message header of a Thrift call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,19 +54,27 @@ pub struct ThriftRequest {
     pub protocol: Protocol,
     /// Whether the call is oneway and has no response.
     pub is_oneway: bool,
-    /// THeader key-value pairs, which are forwarded if the instance uses THeader.
-    pub info: Vec<(String, String)>,
+    /// The headers that are forwarded if the instance uses THeader or HTTP.
+    pub info: Headers,
+    /// The client's connection. Absent for the node's own calls, and below feature level 3.
+    pub client: Option<ThriftClientInfo>,
 }
 
 impl ThriftRequest {
     /// Creates the header for a method and a service, named as in the IDL.
     pub fn new(service: &str, method: &str, protocol: Protocol, is_oneway: bool) -> ThriftRequest {
-        ThriftRequest { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new() }
+        ThriftRequest { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new(), client: None }
     }
 
     /// Adds the trace context, if there is one.
     pub fn within(self, trace: &Trace) -> ThriftRequest {
         self.traced(trace).unwrap_or(self)
+    }
+
+    /// Returns the remedy for a call without a response, which may be a oneway call that its client did not mark.
+    pub fn oneway_hint(&self) -> String {
+        let (service, method) = self.split();
+        format!("if {method} is a oneway method, run `weft service configure thrift:{service} --oneway {method}`")
     }
 
     /// The service, as a multiplexed instance has it.
@@ -59,13 +97,17 @@ impl Head for ThriftRequest {
         let kind = if self.is_oneway { ONEWAY } else { CALL };
         let own = [(PROTOCOL, self.protocol.name()), (TYPE, kind)];
         let own = own.into_iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        Fields { path: &*self.path, authority: "", status: 0, headers: own.chain(pairs(&self.info)) }
+        let client = self.client.as_ref().map(|client| (ThriftClientInfo::HEADER.as_bytes(), &client.0[..]));
+        Fields { path: &*self.path, authority: "", status: 0, headers: own.chain(client).chain(pairs(&self.info)) }
     }
 
     fn traced(&self, trace: &Trace) -> Option<Self> {
         let mut request = self.clone();
         request.info.retain(|(name, _)| name != TRACEPARENT);
-        request.info.push((TRACEPARENT.to_owned(), trace.parent()?.to_owned()));
+        request.info.push((TRACEPARENT.into(), trace.parent()?.to_owned().into()));
+        if !trace.state().is_empty() && !request.info.iter().any(|(name, _)| name == TRACESTATE) {
+            request.info.push((TRACESTATE.into(), trace.state().to_owned().into()));
+        }
         Some(request)
     }
 
@@ -74,17 +116,19 @@ impl Head for ThriftRequest {
     }
 
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
-        let mut headers = texts(fields.headers)?.into_iter();
+        let mut headers = fields.headers.into_iter().map(|header| (header.name, header.value)).peekable();
         let mut own = |name: &str| headers.next().filter(|header| header.0 == name).map(|header| header.1);
         let protocol = own(PROTOCOL)
-            .and_then(|name| Protocol::of_name(&name))
+            .and_then(|name| Protocol::of_name(std::str::from_utf8(&name).ok()?))
             .ok_or("the request does not name a Thrift protocol")?;
-        let is_oneway = match own(TYPE).as_deref() {
-            Some(CALL) => false,
-            Some(ONEWAY) => true,
+        let is_oneway = match own(TYPE) {
+            Some(kind) if kind == CALL => false,
+            Some(kind) if kind == ONEWAY => true,
             _ => return Err("the message type is neither call nor oneway".into()),
         };
-        Ok(ThriftRequest { path: fields.path, protocol, is_oneway, info: headers.collect() })
+        let client = headers.next_if(|(name, _)| name == ThriftClientInfo::HEADER);
+        let client = client.and_then(|(_, value)| value.first_chunk().copied()).map(ThriftClientInfo);
+        Ok(ThriftRequest { path: fields.path, protocol, is_oneway, info: headers.collect(), client })
     }
 }
 
@@ -93,8 +137,8 @@ impl Head for ThriftRequest {
 pub struct ThriftAnswer {
     /// A reply or an application exception. `Oneway` means that there is no response.
     pub kind: MessageType,
-    /// THeader key-value pairs of the response.
-    pub info: Vec<(String, String)>,
+    /// The response's THeader and HTTP headers.
+    pub info: Headers,
 }
 
 impl Head for ThriftAnswer {
@@ -105,7 +149,7 @@ impl Head for ThriftAnswer {
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         let kind = u8::try_from(fields.status).map_err(|_| "invalid Thrift message type".to_owned());
         let kind = MessageType::of(kind?).map_err(|error| error.to_string())?;
-        Ok(ThriftAnswer { kind, info: texts(fields.headers)? })
+        Ok(ThriftAnswer { kind, info: fields.headers.into_iter().map(|header| (header.name, header.value)).collect() })
     }
 }
 
@@ -123,12 +167,25 @@ impl Head for NoTrailers {
     }
 }
 
-fn pairs(info: &[(String, String)]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    info.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()))
+fn pairs(info: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    info.iter().map(|(name, value)| (&name[..], &value[..]))
 }
 
-fn texts(headers: Vec<CallHeader>) -> Result<Vec<(String, String)>, String> {
-    let text =
-        |bytes: bytes::Bytes| String::from_utf8(bytes.into()).map_err(|_| "a header is not UTF-8 text".to_owned());
-    headers.into_iter().map(|header| Ok((text(header.name)?, text(header.value)?))).collect()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_info_keeps_its_bytes_on_links() {
+        let mut request = ThriftRequest::new("Cart", "get", Protocol::Compact, false);
+        request.client = Some(ThriftClientInfo::new(0x0102, ThriftTransport::HeaderHttp));
+        request.info = vec![("id".into(), Bytes::from_static(b"\xff"))];
+        let golden: [(&'static str, &'static [u8]); 4] =
+            [("protocol", b"compact"), ("type", b"call"), (":client", b"\0\0\0\0\0\0\x01\x02\x05"), ("id", b"\xff")];
+        assert_eq!(Vec::from_iter(request.fields().headers), golden.map(|(name, value)| (name.as_bytes(), value)));
+
+        let headers = golden.map(|(name, value)| CallHeader { name: name.into(), value: value.into() }).to_vec();
+        let fields = Fields { path: "Cart/get".to_owned(), headers, ..Fields::default() };
+        assert_eq!(ThriftRequest::read(fields), Ok(request));
+    }
 }

@@ -4,8 +4,33 @@
 
 mod connection;
 mod exchange;
+mod format;
 mod head;
+mod idle;
+mod oneway;
 mod pool;
 
-pub use head::{ThriftAnswer, ThriftRequest};
+use weft_cluster::registry::THRIFT_CLIENT_INFO;
+use weft_cluster::route;
+
+pub use head::{ThriftAnswer, ThriftClientInfo, ThriftRequest};
 pub use pool::ThriftPool;
+
+use crate::CallProxy;
+
+impl CallProxy<ThriftPool> {
+    /// Returns whether a service's settings declare a method as oneway.
+    pub fn is_oneway(&self, namespace: &str, service: &str, method: &str) -> bool {
+        route::service(&self.router.view.borrow(), namespace, service).is_ok_and(|service| service.is_oneway(method))
+    }
+
+    /// Returns whether every node of the cluster can decode [`ThriftRequest::client`].
+    pub fn accepts_client_info(&self) -> bool {
+        self.router.view.borrow().registry.level() >= THRIFT_CLIENT_INFO
+    }
+
+    /// Returns a random value for [`ThriftClientInfo::connection`].
+    pub fn new_connection_id(&self) -> u64 {
+        self.router.roll()
+    }
+}

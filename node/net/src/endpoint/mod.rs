@@ -50,6 +50,7 @@ pub enum AppProtocol {
 pub struct Dialer {
     host: Arc<dyn Host>,
     roots: Arc<RootCertStore>,
+    thrift_formats: thrift::DetectedFormats,
 }
 
 impl InstanceEndpoint {
@@ -104,7 +105,12 @@ impl Dialer {
 
     /// Creates a dialer that trusts `roots`.
     pub fn believing(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
-        Dialer { host, roots: Arc::new(roots) }
+        Dialer { host, roots: Arc::new(roots), thrift_formats: thrift::DetectedFormats::default() }
+    }
+
+    /// Returns the formats of Thrift instances that calls through this dialer or its clones have detected.
+    pub fn thrift_formats(&self) -> &thrift::DetectedFormats {
+        &self.thrift_formats
     }
 
     /// Opens a connection for the protocol `speaks`.

@@ -1,7 +1,16 @@
 //! The wire format of a Thrift instance, shared by calls and health checks.
 
+mod detect;
+mod formats;
+mod probe;
+
+use bytes::Bytes;
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{Envelope, Header, Http, Protocol, Transport};
+
+pub use detect::{DetectError, Detector};
+pub use formats::{DetectedFormats, Registration};
+pub use probe::{ProbeError, ProbeResponse, call_without_arguments};
 
 /// THeader's number of the compact protocol; binary has 0.
 const HEADER_COMPACT: u32 = 2;
@@ -21,8 +30,18 @@ pub fn transport(speaks: &ThriftInstance) -> Transport {
         ThriftTransport::Unspecified | ThriftTransport::Framed => Transport::Framed,
         ThriftTransport::Unframed => Transport::Unframed,
         ThriftTransport::Header => Transport::Header,
-        ThriftTransport::Http => Transport::Http,
+        ThriftTransport::Http | ThriftTransport::HeaderHttp => Transport::Http,
     }
+}
+
+/// Returns whether a registration specifies both the protocol and the transport, so that nothing has to be detected.
+pub fn is_complete(format: &ThriftInstance) -> bool {
+    format.protocol() != ThriftProtocol::Unspecified && format.transport() != ThriftTransport::Unspecified
+}
+
+/// Returns whether a transport has THeader frames.
+pub fn has_theader(transport: ThriftTransport) -> bool {
+    matches!(transport, ThriftTransport::Header | ThriftTransport::HeaderHttp)
 }
 
 /// Returns a method's name on the wire, prefixed with the service if the instance is multiplexed.
@@ -30,25 +49,26 @@ pub fn method(speaks: &ThriftInstance, service: &str, method: &str) -> String {
     if speaks.multiplexed { format!("{service}:{method}") } else { method.to_owned() }
 }
 
-/// Wraps a message in the instance's transport. `info` is sent only with THeader.
+/// Wraps a message in the instance's transport. `headers` are sent only with THeader and HTTP.
 pub fn wrap(
-    speaks: &ThriftInstance,
+    format: &ThriftInstance,
     address: &str,
     message: Vec<u8>,
     seqid: i32,
-    info: &[(String, String)],
+    headers: &[(Bytes, Bytes)],
 ) -> Vec<u8> {
-    match transport(speaks) {
-        Transport::Unframed => message,
-        Transport::Framed => Envelope::Framed.wrap(message),
-        Transport::Header => {
-            let protocol = if protocol(speaks) == Protocol::Compact { HEADER_COMPACT } else { 0 };
-            let header = Header { flags: 0, seqid: seqid as u32, protocol, info: info.to_vec() };
-            Envelope::Header(header).wrap(message)
-        }
+    let body = if has_theader(format.transport()) {
+        let protocol = if protocol(format) == Protocol::Compact { HEADER_COMPACT } else { 0 };
+        Envelope::Header(Header { flags: 0, seqid: seqid as u32, protocol, info: headers.to_vec() }).wrap(message)
+    } else {
+        message
+    };
+    match transport(format) {
+        Transport::Unframed | Transport::Header => body,
+        Transport::Framed => Envelope::Framed.wrap(body),
         Transport::Http => {
-            let path = if speaks.http_path.is_empty() { "/" } else { &speaks.http_path };
-            Http::request(address, path, &message)
+            let path = if format.http_path.is_empty() { "/" } else { &format.http_path };
+            Http::request_with_headers(address, path, headers, &body)
         }
     }
 }

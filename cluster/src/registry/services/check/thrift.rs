@@ -1,11 +1,11 @@
-//! What only the instances of Thrift services have.
+//! Validates the settings that only Thrift services and their instances have.
 
-use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1::health_check::Kind;
 use weft_proto::v1::{Error, ThriftProtocol, ThriftTransport};
 
 use crate::registry::apply::invalid;
-use crate::registry::limits::NODE_TEXT_BYTES_MAX;
+use crate::registry::limits::{NODE_TEXT_BYTES_MAX, ONEWAY_METHODS_MAX};
 use crate::registry::names::{self, THRIFT};
 
 /// Checks what an instance of `service` says of Thrift.
@@ -42,10 +42,32 @@ pub(super) fn check(service: &str, grpc_services: &[String], instance: &Instance
     }
     let path = &thrift.http_path;
     let is_path = path.is_empty() || (path.starts_with('/') && path.len() <= NODE_TEXT_BYTES_MAX && is_plain(path));
-    if !is_path || (!path.is_empty() && thrift.transport() != ThriftTransport::Http) {
+    let is_http = matches!(thrift.transport(), ThriftTransport::Http | ThriftTransport::HeaderHttp);
+    if !is_path || (!path.is_empty() && !is_http) {
         return Err(invalid(format!(
             "thrift.http_path is {path:?}: begin with /, and use it with the transport HTTP only"
         )));
+    }
+    Ok(())
+}
+
+/// Checks that every entry names a method of this Thrift service.
+pub(in crate::registry::services) fn oneway_methods(service: &ServiceRecord, methods: &[String]) -> Result<(), Error> {
+    let name = &service.name;
+    if !name.starts_with(THRIFT) && !methods.is_empty() {
+        return Err(invalid(format!("service {name:?} cannot have oneway methods: only Thrift services can")));
+    }
+    if methods.len() > ONEWAY_METHODS_MAX {
+        return Err(invalid(format!("oneway_methods must have at most {ONEWAY_METHODS_MAX} entries")));
+    }
+    let is_identifier = |method: &str| {
+        (1..=NODE_TEXT_BYTES_MAX).contains(&method.len())
+            && method.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    for entry in methods {
+        if !entry.split_once('/').is_some_and(|(service, method)| service == name && is_identifier(method)) {
+            return Err(invalid(format!("{entry:?} is not a method of service {name:?}: use {name}/METHOD")));
+        }
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ async fn an_http_check_wants_200_to_399() {
     for (answer, part) in [
         ("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", None),
         ("HTTP/1.1 302 Found\r\ncontent-length: 0\r\n\r\n", None),
-        ("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Some("GET /healthz answered 503")),
+        ("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Some("GET /healthz returned 503")),
         ("220 mail.example ESMTP\r\n\r\n", Some("HTTP/1.1:")),
         ("", Some("HTTP/1.1:")),
     ] {
@@ -71,8 +71,8 @@ async fn a_grpc_check_asks_the_health_service() {
     for (name, part) in [
         ("shop.Cart", None),
         ("", None),
-        ("shop.Stock", Some("says NOT_SERVING")),
-        ("shop.Bill", Some("says NotFound")),
+        ("shop.Stock", Some("returned NOT_SERVING")),
+        ("shop.Bill", Some("failed with NotFound")),
     ] {
         let service = service.clone();
         let result = checked(Kind::GrpcService(name.into()), |io| async move {
@@ -147,7 +147,7 @@ async fn an_instance_that_never_answers_fails() {
         let connecting = std::future::ready(Ok(Box::new(here) as Box<dyn Io>));
         let mut record = record(kind);
         record.check.as_mut().expect("set").timeout_ms = 1;
-        assert_eq!(over(connecting, &record).await, Err("no answer within 1 ms".to_owned()));
+        assert_eq!(over(connecting, &record).await, Err("no response within 1 ms".to_owned()));
     }
 }
 
@@ -184,9 +184,11 @@ async fn an_instance_with_tls_is_asked_over_tls() {
     let (health, service) = tonic_health::server::health_reporter();
     health.set_service_status("shop.Cart", ServingStatus::Serving).await;
     health.set_service_status("shop.Stock", ServingStatus::NotServing).await;
-    for (name, trusted, part) in
-        [("shop.Cart", true, None), ("shop.Stock", true, Some("says NOT_SERVING")), ("shop.Cart", false, Some("TLS: "))]
-    {
+    for (name, trusted, part) in [
+        ("shop.Cart", true, None),
+        ("shop.Stock", true, Some("returned NOT_SERVING")),
+        ("shop.Cart", false, Some("TLS: ")),
+    ] {
         let service = service.clone();
         let result = checked_over_tls(Kind::GrpcService(name.into()), trusted, |mut io| async move {
             assert_eq!(io.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));

@@ -4,8 +4,15 @@
 
 use std::path::Path;
 
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_mesh::testing::{MemoryNet, address};
-use weft_thrift_wire::{ExceptionType, Message, Transport};
+use weft_net::endpoint::thrift::Registration;
+use weft_proto::v1::HealthCheck;
+use weft_proto::v1::health_check::Kind;
+use weft_thrift_wire::{
+    Error, Exception, ExceptionType, Head, Limits, Message, MessageType, Messages, Protocol, Transport,
+};
 
 use super::*;
 
@@ -19,11 +26,11 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, m
                 loop {
                     match messages.next(&mut buffer) {
                         Ok(Message { payload, envelope }) => {
-                            let (head, _) = Head::split(&payload).expect("a call");
+                            let Ok((head, _)) = Head::split(&payload) else { return };
                             if head.protocol != protocol || (multiplexed && !head.name.starts_with("Cart:")) {
                                 return;
                             }
-                            let name = head.name.rsplit(':').next().expect("a name");
+                            let name = head.name.strip_prefix("Cart:").filter(|_| multiplexed).unwrap_or(head.name);
                             let unknown = ExceptionType::UnknownMethod as i32;
                             let exception = Exception { kind: unknown, message: "unknown".into() }.write(protocol);
                             let answer = match name {
@@ -44,32 +51,60 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, m
     });
 }
 
-#[tokio::test]
-async fn what_an_instance_speaks_is_found_out_and_checked() {
+fn record(port: u16, method: &str) -> InstanceRecord {
+    let check = HealthCheck { kind: Some(Kind::ThriftMethod(method.into())), timeout_ms: 1_000, ..Default::default() };
+    InstanceRecord {
+        service: "thrift:Cart".into(),
+        address: address(port).to_string(),
+        check: Some(check),
+        thrift: Some(ThriftInstance::default()),
+        ..Default::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_level_3_the_format_is_detected_at_registration() {
     let net = MemoryNet::new();
     let dialer = Dialer::new(net.clone(), Path::new("")).expect("no file is named");
     let cases = [
         (Transport::Framed, Protocol::Binary, ThriftTransport::Framed, ThriftProtocol::Binary),
         (Transport::Unframed, Protocol::Compact, ThriftTransport::Unframed, ThriftProtocol::Compact),
+        (Transport::Header, Protocol::Binary, ThriftTransport::Header, ThriftProtocol::Binary),
         (Transport::Http, Protocol::Binary, ThriftTransport::Http, ThriftProtocol::Binary),
     ];
     for (at, (transport, protocol, wanted_transport, wanted_protocol)) in cases.into_iter().enumerate() {
         for multiplexed in [false, true] {
             let port = 10 + 2 * at as u16 + u16::from(multiplexed);
             serve(&net, port, transport, protocol, multiplexed);
-            let mut record = InstanceRecord { address: address(port).to_string(), ..Default::default() };
-            let found = detect(&dialer, &record, "thrift:Cart").await.expect("it answers");
+            let found = format_to_register(&dialer, &record(port, "ping"), 2).await.expect("it responds");
             assert_eq!((found.transport(), found.protocol()), (wanted_transport, wanted_protocol));
             assert_eq!(found.multiplexed, multiplexed);
-            record.thrift = Some(found);
-            let endpoint = InstanceEndpoint::of(&record);
-            for (method, good) in [("ping", true), ("pong", false)] {
-                let io = dialer.open(&endpoint, AppProtocol::Other).await.expect("it takes connections").io;
-                let checked = check(io, &record, "thrift:Cart", method).await;
-                assert_eq!(checked.is_ok(), good, "{method}: {checked:?}");
+            for (method, passes) in [("ping", true), ("pong", false)] {
+                let record = InstanceRecord { thrift: Some(found.clone()), ..record(port, method) };
+                let checked = crate::instances::check::check(&dialer, &record).await;
+                assert_eq!(checked.is_ok(), passes, "{method}: {checked:?}");
             }
         }
     }
-    let nobody = InstanceRecord { address: address(99).to_string(), ..Default::default() };
-    assert_eq!(detect(&dialer, &nobody, "thrift:Cart").await, None);
+    let error = format_to_register(&dialer, &record(99, "ping"), 2).await.expect_err("nothing listens");
+    assert_eq!(error.code(), ErrorCode::Unreachable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_receives_no_bytes_until_a_call_has_detected_its_format() {
+    let net = MemoryNet::new();
+    let dialer = Dialer::new(net.clone(), Path::new("")).expect("no file is named");
+    let mut accepted = net.take(80);
+    let record = record(80, "pong");
+    assert_eq!(format_to_register(&dialer, &record, 3).await, Ok(ThriftInstance::default()));
+    assert_eq!(crate::instances::check::check(&dialer, &record).await, Ok(()));
+    let mut connection = accepted.try_recv().expect("the check connects");
+    assert_eq!(connection.read_to_end(&mut Vec::new()).await.ok(), Some(0));
+    assert!(accepted.is_empty());
+
+    serve(&net, 80, Transport::Framed, Protocol::Compact, false);
+    let detected = weft_api::checks::thrift("compact,framed").expect("a valid format");
+    dialer.thrift_formats().insert(Registration::of(&record), detected);
+    let checked = crate::instances::check::check(&dialer, &record).await;
+    assert_eq!(checked, Err("pong threw TApplicationException 1: unknown".to_owned()));
 }

@@ -20,6 +20,7 @@ pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<
         grpc_services: called_as(record),
         balance: balance.into(),
         idempotent_methods: record.idempotent_methods.clone(),
+        oneway_methods: record.oneway_methods.clone(),
         call_keys: record.call_keys.clone(),
         descriptors_bytes: count(record.descriptors.len()),
         timeout_ms: record.timeout_ms,

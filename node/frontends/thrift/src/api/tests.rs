@@ -218,7 +218,7 @@ async fn every_way_to_speak_reaches_the_api() {
     for (round, protocol) in [Protocol::Binary, Protocol::Compact, Protocol::Json].into_iter().enumerate() {
         let body = arguments(vec![text("t"), event("ä").write(Form::of(protocol))]).write(protocol);
         let (named, bare) = (call(protocol, "Weft:publish", 7, &body), call(protocol, "publish", 7, &body));
-        let info = vec![("service".to_owned(), "Weft".to_owned())];
+        let info = vec![("service".into(), "Weft".into())];
         let id = if protocol == Protocol::Compact { 2 } else { 0 };
         let mut ways = vec![
             (Transport::Unframed, "Cart", named.clone()),

@@ -8,6 +8,10 @@ use weft_tls::Authority;
 
 use super::*;
 
+async fn home_with_lasting_connections(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
+    home_with(ports, CallsConfig { thrift_idle_timeout: Duration::from_secs(300), ..CallsConfig::default() }).await
+}
+
 #[tokio::test(start_paused = true)]
 async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
     let (net, node) = home(&[80, 81]).await;
@@ -30,7 +34,7 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
 
 #[tokio::test(start_paused = true)]
 async fn connections_that_have_gone_silent_cost_one_call() {
-    let (net, node) = home(&[80]).await;
+    let (net, node) = home_with_lasting_connections(&[80]).await;
     let (relay, _called) = (net.relay(80, 90), serve(&net, 90, Transport::Framed));
     let frontend = frontend(&node, ThriftConfig { call_timeout: Duration::from_secs(1), ..ThriftConfig::default() });
     let mut clients = [(); 3].map(|()| Client::connect(&frontend, Transport::Framed));
@@ -43,7 +47,7 @@ async fn connections_that_have_gone_silent_cost_one_call() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_follow_the_name_of_their_instance() {
-    let (net, node) = home(&[]).await;
+    let (net, node) = home_with_lasting_connections(&[]).await;
     instances(&node, &[InstanceRecord { address: "echo.example:1".into(), ..record(1, node.id(), 80) }]);
     let [old, new] = [80, 81].map(|port| serve(&net, port, Transport::Framed));
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
@@ -65,7 +69,7 @@ async fn calls_with_the_same_key_in_theader_go_to_the_same_instance() {
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Header);
     let mut chosen = std::collections::BTreeSet::new();
     for key in 0..12 {
-        let info = vec![("weft-key".to_owned(), key.to_string())];
+        let info = vec![("weft-key".into(), key.to_string().into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         for _ in 0..5 {
             client.send(&envelope.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;

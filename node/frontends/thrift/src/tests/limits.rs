@@ -117,7 +117,7 @@ async fn a_call_has_its_clients_deadline_or_its_services_or_the_listeners() {
     let mut client = Client::connect(&frontend, Transport::Header);
     for (named, timeout_ms, seconds) in [(None, 0, 5), (None, 2_000, 2), (None, 9_000, 9), (Some("7000"), 2_000, 7)] {
         node.configure(|service| service.timeout_ms = timeout_ms);
-        let info = Vec::from_iter(named.map(|named: &str| ("weft-timeout-ms".to_owned(), named.to_owned())));
+        let info = Vec::from_iter(named.map(|named: &str| ("weft-timeout-ms".into(), named.to_owned().into())));
         let (envelope, began) = (Envelope::Header(Header { info, ..Header::default() }), Instant::now());
         client.send(&envelope.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
         assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));

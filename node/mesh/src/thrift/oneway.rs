@@ -1,0 +1,134 @@
+//! Keeps a client's next call from overtaking its oneway call.
+//!
+//! A oneway call has no response, but a server closes a half-closed connection only after it has handled the calls on it. The
+//! call is therefore reported as finished once its connection is drained, which orders it before the client's next call to any
+//! instance. That costs a connection per call, so above a rate limit the connection is reserved for the client's next call
+//! instead, which keeps the order at this instance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use weft_net::endpoint::thrift;
+use weft_thrift_wire::Transport;
+
+use super::head::{ThriftClientInfo, ThriftRequest};
+use super::pool::{Lease, ThriftPool};
+
+/// The sustained rate of drained connections, 100 per second, keeps sockets in TIME_WAIT well below the ephemeral port range.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+/// Allows bursts of 1,000 drained connections.
+const DRAIN_BURST: Duration = Duration::from_secs(10);
+/// The longest wait for a server to finish its oneway calls.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the next call waits for an HTTP server's response to a oneway call. Node.js servers never send one.
+const HTTP_WAIT: Duration = Duration::from_secs(1);
+/// How long the connection stays open for that response.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Requests a reserved connection. The receiver drops the request if it drains the connection instead.
+type Claim = oneshot::Sender<Lease>;
+
+/// The state of oneway calls to one instance.
+pub(super) struct OnewayCalls {
+    /// The reserved connections, by client connection. Each holds a slot of `calls.thrift_connections_max`.
+    reserved: Mutex<BTreeMap<u64, oneshot::Sender<Claim>>>,
+    /// The rate limit's virtual time: each drain advances it by `DRAIN_INTERVAL`.
+    drained_until: Mutex<Instant>,
+    /// Whether the HTTP server failed to respond to the last oneway call.
+    is_silent: AtomicBool,
+}
+
+impl OnewayCalls {
+    pub(super) fn new() -> OnewayCalls {
+        OnewayCalls {
+            reserved: Mutex::default(),
+            drained_until: Mutex::new(Instant::now()),
+            is_silent: AtomicBool::new(false),
+        }
+    }
+
+    /// Takes the connection on which this client's oneway calls may still be running, or waits until it is drained.
+    pub(super) async fn claim(&self, request: &ThriftRequest) -> Option<Lease> {
+        let holder = self.reserved.lock().remove(&client_of(request))?;
+        let (claim, lease) = oneshot::channel();
+        holder.send(claim).ok()?;
+        lease.await.ok()
+    }
+
+    fn may_drain(&self) -> bool {
+        let now = Instant::now();
+        let mut drained_until = self.drained_until.lock();
+        let is_allowed = *drained_until < now + DRAIN_BURST;
+        if is_allowed {
+            *drained_until = now.max(*drained_until) + DRAIN_INTERVAL;
+        }
+        is_allowed
+    }
+}
+
+/// Calls that do not identify their connection count as one client.
+fn client_of(request: &ThriftRequest) -> u64 {
+    request.client.map_or(0, ThriftClientInfo::connection)
+}
+
+/// Returns when the client's next call can be sent after the oneway call on `lease`, and in any case before `deadline`.
+pub(super) async fn finish(
+    pool: &Arc<ThriftPool>,
+    mut lease: Lease,
+    request: &ThriftRequest,
+    deadline: Option<Instant>,
+) {
+    // The call was delivered, so it must not be reported as having timed out.
+    let patience =
+        deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
+    if thrift::transport(&lease.connection.format) == Transport::Http {
+        await_http_response(pool, lease, patience).await;
+    } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
+        let _ = timeout(patience, lease.connection.drain()).await;
+    } else {
+        reserve(pool, lease, client_of(request));
+    }
+}
+
+/// Holds a connection until its client claims it, and drains it if it is idle for too long.
+fn reserve(pool: &Arc<ThriftPool>, mut lease: Lease, client: u64) {
+    let (holder, mut claims) = oneshot::channel::<Claim>();
+    pool.oneway.reserved.lock().insert(client, holder);
+    let owner = pool.clone();
+    pool.shared.tasks.spawn("thrift oneway", async move {
+        // A claim that is not served stays alive until the connection is drained, which makes its call wait.
+        let mut unserved_claim = None;
+        if let Ok(Ok(claim)) = timeout(owner.idle.timeout(), &mut claims).await {
+            if lease.connection.is_quiet() {
+                drop(claim.send(lease));
+                return;
+            }
+            unserved_claim = Some(claim);
+        }
+        let _ = timeout(DRAIN_TIMEOUT, lease.connection.drain()).await;
+        drop((claims, unserved_claim));
+        owner.oneway.reserved.lock().retain(|_, holder| !holder.is_closed());
+    });
+}
+
+/// HTTP servers may cancel a request on a half-close, so the end of the response marks the end of the call.
+async fn await_http_response(pool: &Arc<ThriftPool>, mut lease: Lease, patience: Duration) {
+    let (responded, response) = oneshot::channel();
+    let owner = pool.clone();
+    pool.shared.tasks.spawn("thrift oneway", async move {
+        if let Ok(Ok((message, _))) = timeout(HTTP_TIMEOUT, lease.connection.receive(owner.unread())).await {
+            owner.oneway.is_silent.store(false, Ordering::Relaxed);
+            lease.release(&message.envelope);
+            let _ = responded.send(());
+        }
+    });
+    let is_silent = &pool.oneway.is_silent;
+    if !is_silent.load(Ordering::Relaxed) && timeout(patience.min(HTTP_WAIT), response).await.is_err() {
+        is_silent.store(true, Ordering::Relaxed);
+    }
+}
