@@ -159,8 +159,8 @@ impl Visit {
     }
 
     pub(super) async fn thrift(&self) -> Result<Thrift> {
-        let mut info = vec![("weft-timeout-ms".to_owned(), "600000".to_owned())];
-        info.extend(self.token().map(|token| ("weft-token".to_owned(), token.to_owned())));
+        let mut info = vec![("weft-timeout-ms".into(), "600000".into())];
+        info.extend(self.token().map(|token| ("weft-token".into(), token.to_owned().into())));
         Ok(Thrift { io: self.connect(&self.ports.thrift).await?, header: Header { info, ..Header::default() } })
     }
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod others;
+mod stock;
 
 use std::path::Path;
 use std::time::Instant;
@@ -82,6 +83,7 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
 
     check_command_line(&doors[0], &ca, report);
     api::check(python, &doors, spoil, report)?;
+    stock::check(python, &nodes, &doors[0], report)?;
 
     let mut first = python.start("thrift_server.py", "first", folder, spoil, &[])?;
     let second = python.start("thrift_server.py", "second", folder, spoil, &[])?;
@@ -99,14 +101,14 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
 /// Calls with JSON, by the IDL: an answer, and an exception.
 fn check_command_line(door: &str, ca: &str, report: &mut Report) {
     let idl = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/hello.thrift").display().to_string();
-    let say = |data: &str| {
+    let say = |flag: &str, data: &str| {
         let json = serde_json::json!({"id": "command line", "data": data}).to_string();
-        let call = ["thrift", "call", "Unframed", "say", "--idl", &idl, "--json", &json];
+        let call = ["thrift", "call", "Unframed", "say", "--idl", &idl, flag, &json];
         weft(&[&call[..], &["--address", door, "--tls-ca", ca]].concat())
     };
-    let said = say("Grüße");
+    let said = say("--data", "Grüße");
     report.check(matches!(&said, Ok(said) if said == "\"Grüße\"\n"), || format!("weft thrift call said {said:?}"));
-    let refused = say("refuse").err().map(|error| error.to_string()).unwrap_or_default();
+    let refused = say("--json", "refuse").err().map(|error| error.to_string()).unwrap_or_default();
     let is_told = refused.contains("say threw refusal: ") && refused.contains("asked to refuse");
     report.check(is_told, || format!("weft thrift call failed with {refused:?}"));
 }
@@ -123,7 +125,7 @@ fn name_of(service: &str) -> String {
     format!("thrift:{service}")
 }
 
-/// Registers a server until the node has found out what it speaks: on a busy machine it may answer too late.
+/// Registers a server until it passes its health check, which can time out on a busy machine.
 fn register(node: &str, service: &str, address: &str) -> Result<()> {
     let (service, began) = (name_of(service), Instant::now());
     loop {

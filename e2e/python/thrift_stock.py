@@ -1,0 +1,286 @@
+"""Calls stock Apache Thrift servers, registered with default settings, through two nodes.
+
+Prints one line {"case", "passed", "why"} per case. Clients connect to one node, and the servers' home is another.
+"""
+
+import argparse
+import contextlib
+import functools
+import json
+import logging
+import os
+import pathlib
+import socket
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import hello
+from thrift.protocol import (
+    TBinaryProtocol,
+    TCompactProtocol,
+    THeaderProtocol,
+    TJSONProtocol,
+    TMultiplexedProtocol,
+)
+from thrift.server import THttpServer, TNonblockingServer, TServer
+from thrift.Thrift import TApplicationException, TMessageType
+from thrift.TMultiplexedProcessor import TMultiplexedProcessor
+from thrift.transport import THeaderTransport, THttpClient, TSocket, TTransport
+
+TIMEOUT_SECONDS = 20
+NODE_SERVER = pathlib.Path(__file__).parent.parent / "node" / "thrift_stock_server.js"
+PROTOCOLS = {
+    "binary": TBinaryProtocol.TBinaryProtocol,
+    "compact": TCompactProtocol.TCompactProtocol,
+    "json": TJSONProtocol.TJSONProtocol,
+}
+TRANSPORTS = {"framed": TTransport.TFramedTransport, "unframed": TTransport.TBufferedTransport}
+HEADERS_ONLY = [THeaderTransport.THeaderClientType.HEADERS]
+HEADERS_OR_FRAMED = [*HEADERS_ONLY, THeaderTransport.THeaderClientType.FRAMED_BINARY]
+
+
+class Handler:
+    """`note` is a slow oneway call. `say` returns its data, the notes so far, or the handler's name."""
+
+    def __init__(self, name=""):
+        self.name = name
+        self.notes = []
+
+    def note(self, id):
+        time.sleep(0.005)
+        self.notes.append(id)
+
+    def say(self, id, data):
+        return {"notes": ",".join(self.notes), "name": self.name}.get(id, data)
+
+
+class HeaderEcho(hello.Processor):
+    """Copies the THeader header `trace` from the request to the response."""
+
+    def process(self, iprot, oprot):
+        self.handler = self
+        self.protocols = (iprot, oprot)
+        return super().process(iprot, oprot)
+
+    def say(self, id, data):
+        iprot, oprot = self.protocols
+        oprot.set_header(b"trace", iprot.get_headers().get(b"trace", b"missing"))
+        return data
+
+    def on_message_begin(self, func):
+        pass
+
+
+def wait_until(condition, what):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.02)
+
+
+def start(kind, processor, protocol=None):
+    """Starts a server in this process and returns its port."""
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        address = free.getsockname()
+    protocol = protocol or TBinaryProtocol.TBinaryProtocolFactory()
+    listener = TSocket.TServerSocket(*address)
+    if kind == "THttpServer":
+        server = THttpServer.THttpServer(processor, address, protocol)
+        server.httpd.RequestHandlerClass.log_message = lambda *_: None
+    elif kind == "TNonblockingServer":
+        server = TNonblockingServer.TNonblockingServer(processor, listener)
+    else:
+        server = getattr(TServer, kind)(processor, listener, TTransport.TBufferedTransportFactory(), protocol)
+    threading.Thread(target=server.serve, daemon=True).start()
+
+    def is_listening():
+        with socket.socket() as probe:
+            return probe.connect_ex(address) == 0
+
+    wait_until(is_listening, "the server listens")
+    return address[1]
+
+
+class Cluster:
+    def __init__(self, args):
+        self.args = args
+        host, port = args.address.rsplit(":", 1)
+        self.address = (host, int(port))
+
+    def weft(self, node, *arguments):
+        command = [self.args.weft, "--server", node, *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def register(self, service, port, *flags, node=None):
+        home = node or self.args.home
+        self.weft(home, "service", "register", f"thrift:{service}", "--address", f"127.0.0.1:{port}", *flags)
+        self.wait_for(service, "healthy")
+
+    def wait_for(self, service, text):
+        """Waits until the clients' node describes the service with this text."""
+        describe = functools.partial(self.weft, self.args.node, "service", "describe", f"thrift:{service}")
+        wait_until(lambda: text in describe(), f"{service} is {text}")
+
+    @contextlib.contextmanager
+    def client(self, service, protocol="binary", transport="framed"):
+        if transport == "http":
+            connection = THttpClient.THttpClient("http://{}:{}/".format(*self.address))
+        else:
+            connection = TSocket.TSocket(*self.address)
+        connection.setTimeout(TIMEOUT_SECONDS * 1000)
+        connection.open()
+        if protocol == "header":
+            wire = THeaderProtocol.THeaderProtocol(connection, HEADERS_ONLY)
+        else:
+            wire = PROTOCOLS[protocol](TRANSPORTS[transport](connection))
+        client = hello.Client(TMultiplexedProtocol.TMultiplexedProtocol(wire, service))
+        client.wire = wire
+        with contextlib.closing(connection):
+            yield client
+
+
+def check_notes(client, send):
+    notes = []
+    for count in (1, 1, 1, 30):
+        for _ in range(count):
+            notes.append(str(len(notes)))
+            send(notes[-1])
+        seen = client.say("notes", "")
+        assert seen == ",".join(notes), f"after {len(notes)} oneway calls the server has {seen!r}"
+
+
+def concurrent_clients(cluster, service, kind):
+    """One server is registered as two services with different homes, so two nodes compete for its threads."""
+    port = start(kind, hello.Processor(Handler()))
+    cluster.register(service, port)
+    cluster.register(f"{service}Local", port, node=cluster.args.node)
+
+    def run(number):
+        with cluster.client(service + "Local" * (number % 2)) as client:
+            for _ in range(5):
+                assert client.say("", str(number)) == str(number)
+
+    with ThreadPoolExecutor(24) as pool:
+        list(pool.map(run, range(24)))
+
+
+def oneway_order(cluster, service, kind):
+    cluster.register(service, start(kind, hello.Processor(Handler())))
+    with cluster.client(service) as client:
+        check_notes(client, client.note)
+
+
+def oneway_as_go_sends_it(cluster, service):
+    cluster.register(service, start("TSimpleServer", hello.Processor(Handler())))
+    cluster.weft(cluster.args.home, "service", "configure", f"thrift:{service}", "--oneway", "note")
+    cluster.wait_for(service, "oneway methods")
+    with cluster.client(service) as client:
+        check_notes(client, lambda id: client._send("note", TMessageType.CALL, hello.NoteArgs(id=id)))
+
+
+def health_check_shares_the_only_thread(cluster, service):
+    handler = Handler()
+    checks = threading.Semaphore(0)
+    handler.say = lambda id, data: data or checks.release() or "checked"
+    check = ["--check", "thrift:say", "--check-interval", "1s"]
+    cluster.register(service, start("TSimpleServer", hello.Processor(handler)), *check)
+    with cluster.client(service) as client:
+
+        def call():
+            # On an overloaded machine a check can time out, which briefly ejects the instance.
+            try:
+                assert client.say("", "tea") == "tea"
+            except TApplicationException as error:
+                assert "NO_INSTANCE" in error.message, error.message
+            return checks.acquire(blocking=False)
+
+        for _ in range(3):
+            wait_until(call, "a health check is served between calls")
+
+
+def named_processor(cluster, service):
+    processor = TMultiplexedProcessor()
+    processor.registerDefault(hello.Processor(Handler("A")))
+    processor.registerProcessor(f"{service}B", hello.Processor(Handler("B")))
+    port = start("TThreadedServer", processor)
+    for name in "BA":
+        cluster.register(service + name, port)
+        with cluster.client(service + name) as client:
+            responder = client.say("name", "")
+            assert responder == name, f"{responder} responded to a call for {name}"
+
+
+def theader(cluster, service, kind, client_types):
+    cluster.register(service, start(kind, HeaderEcho(None), THeaderProtocol.THeaderProtocolFactory(client_types)))
+    with cluster.client(service) as client:
+        assert client.say("", "tea") == "tea"
+    for transport in ("socket", "http"):
+        with cluster.client(service, "header", transport) as client:
+            client.wire.set_header(b"trace", b"\xff\x00")
+            assert client.say("", "tea") == "tea"
+            assert client.wire.get_headers().get(b"trace") == b"\xff\x00", client.wire.get_headers()
+
+
+def node_server(cluster, service, protocol, transport, multiplexed, client_formats):
+    command = ["node", NODE_SERVER, protocol, transport, *([service] if multiplexed else [])]
+    environment = {**os.environ, **json.loads(cluster.args.node_environment), "NODE_NO_WARNINGS": "1"}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as server:
+        cluster.register(service, int(server.stdout.readline()))
+        for client_format in client_formats:
+            with cluster.client(service, *client_format) as client:
+                assert client.say("", "tea") == "tea"
+        assert server.poll() is None, "the server has crashed"
+
+
+def cases():
+    for kind in ("TSimpleServer", "TThreadPoolServer", "TThreadedServer", "TNonblockingServer"):
+        yield concurrent_clients, kind
+        yield oneway_order, kind
+    yield (oneway_as_go_sends_it,)
+    yield (health_check_shares_the_only_thread,)
+    yield (named_processor,)
+    yield theader, "TThreadedServer", HEADERS_ONLY
+    yield theader, "TThreadedServer", HEADERS_OR_FRAMED
+    yield theader, "THttpServer", HEADERS_ONLY
+    header = ("header", "socket")
+    yield node_server, "binary", "framed", False, [("binary", "unframed"), header]
+    yield node_server, "binary", "unframed", True, [("binary", "unframed"), header]
+    yield node_server, "compact", "framed", True, [("compact", "framed"), header]
+    yield node_server, "compact", "unframed", False, [("compact", "unframed"), header]
+    yield node_server, "json", "framed", False, [("json", "framed")]
+    yield node_server, "json", "unframed", False, [("json", "unframed")]
+
+
+def main():
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--weft", required=True, help="the weft binary")
+    parser.add_argument("--address", required=True, help="the Thrift port of the clients' node")
+    parser.add_argument("--node", required=True, help="the client port of that node")
+    parser.add_argument("--home", required=True, help="the client port of another node")
+    parser.add_argument("--node-environment", required=True, help="environment variables for Node.js, as JSON")
+    cluster = Cluster(parser.parse_args())
+    # The servers log every probe that they cannot parse.
+    logging.disable(logging.CRITICAL)
+
+    def run(number, case):
+        check, *arguments = case
+        try:
+            check(cluster, f"Stock{number}", *arguments)
+            why = ""
+        except Exception as error:  # noqa: BLE001 - every failure is reported as its case's result
+            why = repr(error)
+        return {"case": f"stock {check.__name__} {arguments}", "passed": not why, "why": why}
+
+    with ThreadPoolExecutor(3) as pool:
+        for result in pool.map(lambda numbered: run(*numbered), enumerate(cases())):
+            print(json.dumps(result), flush=True)
+    # Stock servers cannot be stopped.
+    os._exit(0)
+
+
+main()
