@@ -226,7 +226,8 @@ fn theader_inside_http_keeps_binary_values_and_cannot_inject_http_headers() {
 fn interim_responses_and_hop_by_hop_headers_are_skipped() {
     let response = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nConnection: X-Hop\r\nX-Hop: 1\r\nX-End: 2\r\n\
                     Content-Length: 3\r\n\r\nabc";
-    let (response, _) = read(response.as_bytes()).expect("a response");
+    let mut messages = Messages::new(Transport::Http, Limits::default());
+    let response = messages.next(&mut BytesMut::from(response)).expect("a response");
     assert_eq!(response.payload, "abc");
     assert_eq!(response.envelope.headers(), [(Bytes::from("x-end"), Bytes::from("2"))]);
 }

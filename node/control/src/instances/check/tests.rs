@@ -126,7 +126,7 @@ async fn who_is_taken_for_a_grpc_service_is_told_what_to_write() {
     };
     let asked = async {
         let told_so = told("Cart", Kind::Tcp(true)).await.expect("it is none");
-        assert!(told_so.contains("write thrift:Cart") && told_so.contains("http:Cart"), "{told_so}");
+        assert!(told_so.contains("use thrift:Cart") && told_so.contains("http:Cart"), "{told_so}");
         assert_eq!(told("thrift:Cart", Kind::Tcp(true)).await, None);
         assert_eq!(told("Cart", Kind::GrpcService(String::new())).await, None);
     };
