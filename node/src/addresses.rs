@@ -1,6 +1,6 @@
 //! Binds the node's listen addresses, and determines the addresses that it advertises.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result};
 use weft_host::{Host, Listener};
@@ -62,7 +62,7 @@ async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> 
     if !address.ip().is_unspecified() {
         return Ok(address);
     }
-    let outward = if node.peer_advertise.is_empty() { outward_ip(&node.seeds, host).await } else { None };
+    let outward = if node.peer_advertise.is_empty() { outward_ip(&node.seeds, address, host).await } else { None };
     let ip = outward.with_context(|| {
         format!(
             "node.peer_advertise: other nodes cannot reach {told}, and there is no route to the seeds; set a \
@@ -74,19 +74,24 @@ async fn peer_address(node: &NodeConfig, host: &dyn Host) -> Result<SocketAddr> 
     Ok(SocketAddr::new(ip, address.port()))
 }
 
-/// An address outside, for documentation only (RFC 5737): the way there is the default route.
-const OUTSIDE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
+/// Documentation addresses (RFC 5737, RFC 3849), used only to look up the default route of each family.
+const OUTSIDE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// This machine's address towards the seeds, or, while none of their names resolves, towards the outside.
-async fn outward_ip(seeds: &[String], host: &dyn Host) -> Option<IpAddr> {
-    let towards = |at: SocketAddr| host.source_ip(at).ok().filter(|ip| !ip.is_unspecified());
+async fn outward_ip(seeds: &[String], listen: SocketAddr, host: &dyn Host) -> Option<IpAddr> {
+    // A socket on `[::]` serves both families, but one on `0.0.0.0` only IPv4.
+    let is_served = |ip: &IpAddr| !ip.is_unspecified() && (listen.is_ipv6() || ip.is_ipv4());
+    let towards = |at: SocketAddr| host.source_ip(at).ok().filter(is_served);
     for seed in seeds {
         let found = host.resolve(seed).await.unwrap_or_default();
         if let Some(ip) = found.into_iter().find_map(towards) {
             return Some(ip);
         }
     }
-    towards(OUTSIDE)
+    let mut outside = OUTSIDE;
+    outside.sort_by_key(|ip| ip.is_ipv4() != listen.is_ipv4());
+    outside.into_iter().find_map(|ip| towards(SocketAddr::new(ip, 9)))
 }
 
 /// The IP told to clients: the one listened on, or, if that is all, the one told to other nodes.

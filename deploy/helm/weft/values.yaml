@@ -21,10 +21,12 @@ fullnameOverride: ""
 #   config:
 #     raft: {forget_after: 30m}
 #     log: {format: json}
-# If the pod network's MTU is below 1480, set `link: {mtu: 1200}`, or the cluster will not form.
 # `kubernetes: {services: true}` lets the nodes read Services and EndpointSlices in all namespaces, or only in those listed
 # in `namespaces: "shop,bank"`.
 config: {}
+
+# Address family of the pod network: IPv4, or IPv6 for IPv6-only and IPv6-first clusters.
+ipFamily: IPv4
 
 # Zone of all nodes. If empty, each node uses its machine's label topology.kubernetes.io/zone, which Kubernetes exposes to
 # pods from 1.35. On older versions, or without that label, the zone is `default`.
@@ -65,8 +67,20 @@ backup:
   # Backup schedule, in cron syntax.
   schedule: "0 2 * * *"
   # Name of a Secret with the S3 environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for stores
-  # other than AWS, AWS_ENDPOINT_URL. The job does not use the machine's credentials by default.
+  # other than AWS, AWS_ENDPOINT_URL.
   secretName: ""
+  # Get credentials from the machine's instance metadata service, as on EC2. Keys in the Secret take precedence.
+  machineCredentials: false
+  # The job's ServiceAccount, for workload identity (IRSA, EKS Pod Identity). The chart creates one unless `name` is set.
+  serviceAccount:
+    name: ""
+    annotations: {}
+  # Seconds after which a backup and its retries are stopped, so that a hung job cannot block later ones.
+  deadlineSeconds: 21600
+  # Additional environment variables, volumes and mounts, such as a proxy or the store's CA.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # The persistent volume of each node.
 storage:
@@ -85,7 +99,6 @@ resources:
 # Seconds that a stopping node has to transfer its leaderships and finish requests in flight.
 stopSeconds: 30
 # Seconds that a node has to move its data when you scale down. Data that has not moved by then stays on its volume.
-# A hung pod is also killed only after this time.
 drainSeconds: 86400
 # Seconds that a starting node has to read its disk.
 startSeconds: 600
@@ -127,6 +140,11 @@ metrics:
   dashboards:
     enabled: false
     labels: {grafana_dashboard: "1"}
+
+# Additional environment variables, volumes and mounts of the nodes, such as the file that `config.calls.tls_ca` names.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 
 podAnnotations: {}
 podLabels: {}

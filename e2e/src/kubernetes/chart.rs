@@ -92,6 +92,15 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
     let following = json!({"config": {"kubernetes": {"services": true, "namespaces": "shop, bank"}}});
     let (namespace, nobody) =
         (format!("{NODES_ALONE}        - podSelector: {{}}\n"), format!("{NODES_ALONE}    - ports:\n"));
+    let extras = json!({
+        "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy.example"}],
+        "extraVolumes": [{"name": "roots", "secret": {"secretName": "roots"}}],
+        "extraVolumeMounts": [{"name": "roots", "mountPath": "/roots"}],
+    });
+    let mut backup = extras.clone();
+    backup["to"] = json!("s3://a/b");
+    backup["serviceAccount"] = json!({"name": "ours"});
+    backup["deadlineSeconds"] = json!(60);
     let taken = [
         (
             json!({}),
@@ -137,6 +146,38 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
             vec!["kind: CronJob", "s3://copies/weft", "secretRef: {name: store}", "weft.dev/backup-of: weft"],
         ),
         (json!({"config": {"kubernetes": {"services": true}}}), vec!["kind: ClusterRoleBinding", "[services]"]),
+        (
+            json!({}),
+            vec![
+                "failureThreshold: 600\n            terminationGracePeriodSeconds: 50\n",
+                "failureThreshold: 6\n            terminationGracePeriodSeconds: 50\n",
+            ],
+        ),
+        (json!({"metrics": {"serviceMonitor": {"enabled": true}}}), vec!["{action: labeldrop, regex: service}"]),
+        (
+            json!({"ipFamily": "IPv6", "thrift": {"enabled": true}}),
+            vec!["\"[::]:7400\"", "\"[::]:7401\"", "\"[::]:7402\"", "\"[::]:7403\""],
+        ),
+        (extras, vec!["name: HTTPS_PROXY", "mountPath: /roots", "secretName: roots"]),
+        (
+            json!({"backup": {"to": "s3://a/b", "machineCredentials": true, "serviceAccount": {"annotations": {"role": "r"}}}}),
+            vec![
+                "name: AWS_EC2_METADATA_DISABLED\n                  value: \"false\"",
+                "role: r",
+                "serviceAccountName: weft-backup",
+                "activeDeadlineSeconds: 21600",
+            ],
+        ),
+        (
+            json!({"access": {"enforce": true}, "backup": backup}),
+            vec![
+                "serviceAccountName: ours",
+                "activeDeadlineSeconds: 60",
+                "name: HTTPS_PROXY",
+                "mountPath: /roots",
+                "secretName: roots",
+            ],
+        ),
         (following, vec!["namespace: shop", "namespace: bank", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
@@ -165,6 +206,8 @@ fn refuses_what_is_wrong(render: Render<'_>, report: &mut Report) -> Result<()> 
         (json!({"config": {"node": {"dir": "/data"}}}), "config.node.dir"),
         (json!({"access": {"enforce": true}, "config": {"access": {"mode": "off"}}}), "access.enforce"),
         (json!({"founders": 5}), "founders"),
+        (json!({"ipFamily": "6"}), "ipFamily"),
+        (json!({"backup": {"to": "s3://a/b", "serviceAccount": {"name": "a", "annotations": {"b": "c"}}}}), "annotate"),
         (json!({"maxUnavailable": 2}), "maxUnavailable"),
         (json!({"backup": {"to": "s3://a/b", "schedule": "never"}}), "schedule"),
         (json!({"thrift": {"port": 7400}}), "port"),

@@ -66,35 +66,49 @@ secret:
     - {key: token, path: token}
 {{- end -}}
 
-{{/* Volumes that a client pod needs for TLS and access control. */}}
+{{/* The volumes of a client pod: those for TLS and access control, and the list `extra`. `root` is the chart's context. */}}
 {{- define "weft.clientVolumes" -}}
-{{- if or .Values.tls.secretName .Values.access.enforce -}}
+{{- $values := .root.Values -}}
+{{- if or $values.tls.secretName $values.access.enforce .extra -}}
 volumes:
-  {{- if .Values.tls.secretName }}
-  - {{- include "weft.portsVolume" . | nindent 4 }}
+  {{- if $values.tls.secretName }}
+  - {{- include "weft.portsVolume" .root | nindent 4 }}
   {{- end }}
-  {{- if .Values.access.enforce }}
-  - {{- include "weft.tokenVolume" . | nindent 4 }}
+  {{- if $values.access.enforce }}
+  - {{- include "weft.tokenVolume" .root | nindent 4 }}
+  {{- end }}
+  {{- with .extra }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end -}}
 {{- end -}}
 
-{{/* Mounts for those volumes. */}}
-{{- define "weft.clientMeans" -}}
-{{- if or .Values.tls.secretName .Values.access.enforce -}}
+{{/* The environment variables and mounts for those volumes, and the lists `env` and `mounts`. */}}
+{{- define "weft.clientSettings" -}}
+{{- $values := .root.Values -}}
+{{- $isSecured := or $values.tls.secretName $values.access.enforce -}}
+{{- if or $isSecured .env }}
 env:
-  {{- if .Values.tls.secretName }}
-  {{- include "weft.clientVariables" . | nindent 2 }}
+  {{- if $values.tls.secretName }}
+  {{- include "weft.clientVariables" .root | nindent 2 }}
   {{- end }}
-  {{- if .Values.access.enforce }}
+  {{- if $values.access.enforce }}
   - {name: WEFT_TOKEN_FILE, value: /token/token}
   {{- end }}
+  {{- with .env }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+{{- if or $isSecured .mounts }}
 volumeMounts:
-  {{- if .Values.tls.secretName }}
+  {{- if $values.tls.secretName }}
   - {name: ports, mountPath: /ports, readOnly: true}
   {{- end }}
-  {{- if .Values.access.enforce }}
+  {{- if $values.access.enforce }}
   - {name: token, mountPath: /token, readOnly: true}
+  {{- end }}
+  {{- with .mounts }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end -}}
 {{- end -}}

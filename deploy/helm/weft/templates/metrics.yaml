@@ -15,6 +15,10 @@ spec:
     - port: admin
       path: /metrics
       interval: {{ .interval }}
+      # The operator's target label `service` would replace Weft's own. `honorLabels` is no alternative, because the rules select
+      # by the target's `namespace`. Weft's namespace is in `exported_namespace`.
+      relabelings:
+        - {action: labeldrop, regex: service}
       {{- with $.Values.tls.secretName }}
       scheme: https
       tlsConfig:

@@ -1,5 +1,7 @@
 {{- $name := include "weft.fullname" . }}
 {{- $own := ternary "https://localhost" "127.0.0.1" (not (empty .Values.tls.secretName)) }}
+{{- $isIPv6 := eq (default "IPv4" .Values.ipFamily) "IPv6" }}
+{{- $any := ternary "[::]" "0.0.0.0" $isIPv6 }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -95,8 +97,12 @@ spec:
             - name: WEFT_NODE__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
+            {{- if $isIPv6 }}
+            - {name: WEFT_NODE__LISTEN, value: "[::]:7400"}
+            - {name: WEFT_NODE__PEER_LISTEN, value: "[::]:7401"}
+            {{- end }}
             # Probes and Prometheus connect from outside the pod. The NetworkPolicy restricts access.
-            - {name: WEFT_NODE__ADMIN_LISTEN, value: "0.0.0.0:7403"}
+            - {name: WEFT_NODE__ADMIN_LISTEN, value: "{{ $any }}:7403"}
             # A pod's address changes when it is replaced, but its name does not.
             - {name: WEFT_NODE__ADVERTISE, value: "$(POD_NAME).{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7400"}
             - {name: WEFT_NODE__SEEDS, value: "{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7401"}
@@ -111,7 +117,7 @@ spec:
             {{- if hasKey (default dict .Values.config.thrift) "listen" }}
             {{- fail "thrift.enabled and config.thrift.listen conflict: remove config.thrift.listen and set thrift.port" }}
             {{- end }}
-            - {name: WEFT_THRIFT__LISTEN, value: "0.0.0.0:{{ int .Values.thrift.port }}"}
+            - {name: WEFT_THRIFT__LISTEN, value: "{{ $any }}:{{ int .Values.thrift.port }}"}
             {{- end }}
             {{- if .Values.tls.secretName }}
             {{- range $door := list "API" "ADMIN" "THRIFT" }}
@@ -143,6 +149,9 @@ spec:
               value: {{ if kindIs "float64" $value }}{{ if eq (floor $value) $value }}{{ $value | int64 | quote }}{{ else }}{{ $value | quote }}{{ end }}{{ else }}{{ $value | toString | quote }}{{ end }}
             {{- end }}
             {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - {name: clients, containerPort: 7400}
             - {name: links, containerPort: 7401, protocol: UDP}
@@ -150,17 +159,20 @@ spec:
             - {name: thrift, containerPort: {{ int .Values.thrift.port }}}
             {{- end }}
             - {name: admin, containerPort: 7403}
-          # The node reads its disk before it opens the port. Probes never need TLS.
+          # The node reads its disk before it opens the port. Probes never need TLS. Without their own grace period, a hung node
+          # would be killed only after the time allowed for draining.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: {{ int .Values.startSeconds }}
+            terminationGracePeriodSeconds: {{ add (int .Values.stopSeconds) 20 }}
           livenessProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: {{ add (int .Values.stopSeconds) 20 }}
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
             periodSeconds: 2
@@ -184,6 +196,9 @@ spec:
             {{- if .Values.access.enforce }}
             - {name: token, mountPath: /token, readOnly: true}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         {{- if .Values.tls.secretName }}
         - {{- include "weft.portsVolume" . | nindent 10 }}
@@ -206,6 +221,9 @@ spec:
               - {key: tls.crt, path: ca.pem}
         - name: certificate
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

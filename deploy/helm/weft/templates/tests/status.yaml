@@ -16,7 +16,7 @@ spec:
   {{- with .Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
-  {{- with include "weft.clientVolumes" . }}
+  {{- with include "weft.clientVolumes" (dict "root" .) }}
   {{- . | nindent 2 }}
   {{- end }}
   containers:
@@ -24,7 +24,7 @@ spec:
       image: {{ include "weft.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       args: [--server, "{{ include "weft.host" . }}:7400", cluster, status, --wait, 60s]
-      {{- with include "weft.clientMeans" . }}
+      {{- with include "weft.clientSettings" (dict "root" .) | trim }}
       {{- . | nindent 6 }}
       {{- end }}
       securityContext: {{- include "weft.containerSecurity" . | nindent 8 }}
