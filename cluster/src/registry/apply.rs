@@ -126,6 +126,7 @@ impl State {
             Command::InstanceHealth(command) => self.instance_health(command),
             Command::RehomeInstances(command) => self.rehome_instances(command),
             Command::ConfigureService(command) => self.configure_service(command),
+            Command::DeclareService(command) => self.declare_service(command),
             Command::CreateSchedule(command) => self.create_schedule(command),
             Command::PauseSchedule(command) => self.pause_schedule(command),
             Command::DeleteSchedule(command) => self.delete_schedule(command),

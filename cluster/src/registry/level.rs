@@ -16,6 +16,9 @@ pub const IDS: u32 = 2;
 /// The level from which on the records of a batch may be compressed. Older nodes cannot read such a batch.
 pub const COMPRESSION: u32 = 2;
 
+/// The level from which service discovery can keep a service that has no instances.
+pub const DECLARED_SERVICES: u32 = 3;
+
 /// A command as it is proposed: with the level that knows it.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
@@ -63,6 +66,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SeatsTaken(_) => 1,
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
+        Command::DeclareService(_) => DECLARED_SERVICES,
         Command::DrainNode(_)
         | Command::EdgesLost(_)
         | Command::ConfigureTopic(_)

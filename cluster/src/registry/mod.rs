@@ -35,7 +35,7 @@ pub use access::{ADMIN, check_principal};
 pub use codec::StateError;
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, check_handler};
-pub use level::{COMPRESSION, IDS, command};
+pub use level::{COMPRESSION, DECLARED_SERVICES, IDS, command};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::place_of;

@@ -1,6 +1,7 @@
 //! Services and their instances.
 
 mod check;
+mod declaration;
 
 use std::sync::Arc;
 
@@ -349,7 +350,9 @@ impl State {
 
     /// Takes a service out that nothing is left of.
     fn end_service(&mut self, namespace: &str, name: &str) {
-        let left = |service: &Service| !service.instances.is_empty() || service.has_settings();
+        let left = |service: &Service| {
+            !service.instances.is_empty() || service.record.declaration.is_some() || service.has_settings()
+        };
         if !self.service(namespace, name).is_some_and(left) {
             self.take_service(namespace, name);
         }

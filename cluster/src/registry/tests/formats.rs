@@ -258,6 +258,18 @@ fn routes_keep_their_bytes() {
 }
 
 #[test]
+fn service_declarations_keep_their_bytes() {
+    use weft_proto::internal::v1::{DeclareService, ServiceDeclaration};
+
+    let declaration =
+        Some(ServiceDeclaration { origins: vec!["shop/cart".into()], routes: vec!["http://*/cart".into()] });
+    let record = ServiceRecord { declaration: declaration.clone(), ..ServiceRecord::default() };
+    let declare = DeclareService { namespace: "default".into(), service: "http:cart".into(), declaration };
+    assert_eq!(crate::registry::command(Command::DeclareService(declare.clone())).level, 3);
+    golden("registry-declarations", &[entry(Command::DeclareService(declare)), record.encode_to_vec()].concat());
+}
+
+#[test]
 fn states_do_not_change() {
     let replica = |replica_id, node| ReplicaRecord { replica_id, node };
     let state = RegistryState {

@@ -19,8 +19,10 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use weft_cluster::registry::{DECLARED_SERVICES, command};
 use weft_control::instances::InstanceManager;
 use weft_host::instants::interval;
+use weft_proto::internal::v1::registry_command::Command;
 use weft_registry::RegistryHandle;
 
 use super::Metrics;
@@ -35,6 +37,8 @@ const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Instances that are registered or deregistered at a time.
 const CHANGES_MAX: usize = 32;
+/// How long a declaration may take to commit.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Follows the Services while this node leads the registry, for as long as the node runs.
 pub(crate) async fn follow(
@@ -69,49 +73,60 @@ pub(crate) async fn follow(
 
 /// What is known of the Kubernetes cluster.
 struct Cluster {
-    services: Vec<Store<Service>>,
-    slices: Vec<Store<EndpointSlice>>,
-    /// Yields when something has changed. A watch that is lost begins again by itself.
+    scopes: Vec<Scope>,
+    /// Yields when something has changed. A lost watch restarts by itself.
     changes: BoxStream<'static, ()>,
+}
+
+/// The objects of one namespace, or of all.
+struct Scope {
+    namespace: Option<String>,
+    services: Store<Service>,
+    slices: Store<EndpointSlice>,
+}
+
+impl Scope {
+    /// Returns whether both kinds have been listed once.
+    fn is_read(&self) -> bool {
+        let services = self.services.wait_until_ready().now_or_never();
+        let slices = self.slices.wait_until_ready().now_or_never();
+        matches!((services, slices), (Some(Ok(())), Some(Ok(()))))
+    }
 }
 
 impl Cluster {
     fn watch(client: &kube::Client, namespaces: &[String], metrics: &Metrics) -> Cluster {
-        let mut cluster =
-            Cluster { services: Vec::new(), slices: Vec::new(), changes: futures::stream::pending().boxed() };
+        let mut scopes = Vec::new();
         let mut changes = Vec::new();
-        let scopes: Vec<Option<&String>> =
+        let namespaces: Vec<Option<&String>> =
             if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-        for namespace in scopes {
-            // Of others than those that are annotated only their names are kept.
+        for namespace in namespaces {
+            // Only the names of Services without Weft's annotations are kept.
             let (services, changed) = watch(client, namespace, metrics, |service: &mut Service| {
                 if !concerns(service) {
                     (service.spec, service.metadata.annotations) = (None, None);
                 }
                 service.status = None;
             });
-            cluster.services.push(services);
             changes.push(changed);
             let (slices, changed) = watch(client, namespace, metrics, |slice: &mut EndpointSlice| {
                 for endpoint in &mut slice.endpoints {
                     (endpoint.target_ref, endpoint.node_name, endpoint.hints) = (None, None, None);
                 }
             });
-            cluster.slices.push(slices);
             changes.push(changed);
+            scopes.push(Scope { namespace: namespace.cloned(), services, slices });
         }
-        cluster.changes = select_all(changes).boxed();
-        cluster
+        Cluster { scopes, changes: select_all(changes).boxed() }
     }
 
-    /// What it asks for; `None` until all was read once.
+    /// Returns what the namespaces that have been read define, or `None` while a watch of all namespaces has not been read.
     fn wanted(&self) -> Option<Wanted> {
-        let read = |ready: Option<Result<(), _>>| matches!(ready, Some(Ok(())));
-        let all = self.services.iter().all(|store| read(store.wait_until_ready().now_or_never()))
-            && self.slices.iter().all(|store| read(store.wait_until_ready().now_or_never()));
-        let services: Vec<Arc<Service>> = self.services.iter().flat_map(Store::state).collect();
-        let slices: Vec<Arc<EndpointSlice>> = self.slices.iter().flat_map(Store::state).collect();
-        all.then(|| Wanted::of(&services, &slices))
+        let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
+        let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
+        let services: Vec<Arc<Service>> = read.iter().flat_map(|scope| scope.services.state()).collect();
+        let slices: Vec<Arc<EndpointSlice>> = read.iter().flat_map(|scope| scope.slices.state()).collect();
+        Some(Wanted { unread, ..Wanted::of(&services, &slices) })
     }
 }
 
@@ -137,6 +152,7 @@ where
     };
     let (store, writer) = reflector::store();
     let errors = metrics.errors.clone();
+    let namespace = namespace.cloned();
     let reduced = move |object: &mut K| {
         object.managed_fields_mut().clear();
         reduce(object);
@@ -145,7 +161,7 @@ where
     let changes = changes.map(move |change| {
         if let Err(error) = change {
             errors.inc();
-            tracing::warn!(%error, "Kubernetes API request failed; keeping the last known {}", K::plural(&()));
+            tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::plural(&()));
         }
     });
     (store, changes.boxed())
@@ -180,6 +196,7 @@ impl Follower<'_> {
 
     /// Has the registry hold what is wanted, as far as it can be had now.
     async fn compare(&mut self, wanted: Wanted) {
+        let undeclared = self.declare(&wanted).await;
         let Changes { gone, put } = wanted.changes(&self.registry.state());
         let (instances, own) = (self.instances, self.registry.own());
         let removed = futures::stream::iter(gone).map(|id| {
@@ -210,12 +227,27 @@ impl Follower<'_> {
         let registered: Vec<_> = registered.buffer_unordered(CHANGES_MAX).collect().await;
         let refused =
             removed.into_iter().chain(registered).filter_map(|(what, done)| Some((what, done.err()?.message)));
-        let faults: BTreeMap<String, String> = wanted.faults.into_iter().chain(refused).collect();
+        let faults: BTreeMap<String, String> = wanted.faults.into_iter().chain(undeclared).chain(refused).collect();
         for (what, why) in faults.iter().filter(|(what, why)| self.faults.get(*what) != Some(why)) {
             tracing::warn!("{what}, from Kubernetes: {why}");
         }
         self.metrics.instances.set(i64::try_from(wanted.instances.len()).unwrap_or(i64::MAX));
-        self.metrics.faults.set(i64::try_from(faults.len()).unwrap_or(i64::MAX));
+        self.metrics.faults.set(i64::try_from(faults.len() + wanted.unread.len()).unwrap_or(i64::MAX));
         self.faults = faults;
+    }
+
+    /// Makes the registry keep the services of existing Services, before their last instances go. Returns the errors by service.
+    async fn declare(&self, wanted: &Wanted) -> Vec<(String, String)> {
+        let state = self.registry.state();
+        if state.level() < DECLARED_SERVICES {
+            return Vec::new();
+        }
+        let own = &self.registry.own();
+        let results = futures::stream::iter(wanted.declarations(&state)).map(|declare| async move {
+            let service = declare.service.clone();
+            let result = self.registry.propose(own, command(Command::DeclareService(declare)), PROPOSE_TIMEOUT).await;
+            result.err().map(|error| (service, error.message))
+        });
+        results.buffered(CHANGES_MAX).filter_map(std::future::ready).collect().await
     }
 }

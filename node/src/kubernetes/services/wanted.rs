@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use weft_cluster::ids::InstanceId;
 use weft_cluster::registry::{State, names};
-use weft_proto::internal::v1::{InstanceRecord, PutInstance};
+use weft_proto::internal::v1::{DeclareService, InstanceRecord, PutInstance, ServiceDeclaration};
 
 use crate::config::ServiceConfig;
 
@@ -33,6 +33,10 @@ pub(super) struct Wanted {
     /// Services, as `namespace/name`, whose annotations are wrong: why, and what would be right. What is registered for them
     /// stays as it is.
     pub(super) faults: BTreeMap<String, String>,
+    /// The services that exist even without a ready endpoint, by namespace and name.
+    pub(super) services: BTreeMap<(String, String), ServiceDeclaration>,
+    /// Kubernetes namespaces that have not been read yet. What is registered for them stays as it is.
+    pub(super) unread: BTreeSet<String>,
 }
 
 /// What is to be done so that the registry has what is wanted.
@@ -60,12 +64,59 @@ impl Wanted {
         for service in services.iter().filter(|service| concerns(service)) {
             let (namespace, name) = (text(&service.metadata.namespace), text(&service.metadata.name));
             let slices = by_service.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
-            match instances(service, slices) {
-                Ok(instances) => wanted.instances.extend(instances),
-                Err(fault) => drop(wanted.faults.insert(format!("{namespace}/{name}"), fault)),
+            let origin = format!("{namespace}/{name}");
+            if let Err(fault) = wanted.add(&origin, service, slices) {
+                wanted.faults.insert(origin, fault);
+            }
+        }
+        // Services arrive in no particular order.
+        for ServiceDeclaration { origins, routes } in wanted.services.values_mut() {
+            for list in [origins, routes] {
+                list.sort();
+                list.dedup();
             }
         }
         wanted
+    }
+
+    /// Adds the services and instances of one Service.
+    ///
+    /// # Errors
+    /// Names the invalid annotation and its valid values.
+    fn add(&mut self, origin: &str, service: &Service, slices: &[&EndpointSlice]) -> Result<(), String> {
+        let offer = Offer::of(service)?;
+        let templates = offer.templates()?;
+        self.instances.extend(instances(&offer, service, slices)?);
+        for put in templates {
+            let routes: Vec<String> = put.grpc_services.into_iter().filter(|name| *name != put.service).collect();
+            let declaration = self.services.entry((put.namespace, put.service)).or_default();
+            declaration.origins.push(origin.to_owned());
+            declaration.routes.extend(routes);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the current definition of the Service `origin` is unavailable.
+    fn is_unknown(&self, origin: &str) -> bool {
+        let namespace = origin.split_once('/').map(|(namespace, _)| namespace);
+        self.faults.contains_key(origin) || namespace.is_some_and(|namespace| self.unread.contains(namespace))
+    }
+
+    /// Returns the declarations that differ from the registered ones. Withdrawals come first, because they free routes.
+    pub(super) fn declarations(&self, registered: &State) -> Vec<DeclareService> {
+        let mut withdrawals = Vec::new();
+        let mut changed = self.services.clone();
+        for record in registered.services_all().map(|service| service.record()) {
+            let Some(current) = &record.declaration else { continue };
+            let key = (record.namespace.clone(), record.name.clone());
+            if current.origins.iter().any(|origin| self.is_unknown(origin)) || changed.get(&key) == Some(current) {
+                changed.remove(&key);
+            } else if !changed.contains_key(&key) {
+                withdrawals.push((key, None));
+            }
+        }
+        let commands = withdrawals.into_iter().chain(changed.into_iter().map(|(key, wanted)| (key, Some(wanted))));
+        commands.map(|((namespace, service), declaration)| DeclareService { namespace, service, declaration }).collect()
     }
 
     /// Compares with what is registered. Instances that are not from Kubernetes stay, unless a Service has their place.
@@ -80,7 +131,7 @@ impl Wanted {
                     kept.insert(place);
                 }
                 Some(_) => {}
-                None if self.faults.contains_key(origin) => {}
+                None if self.is_unknown(origin) => {}
                 None => changes.gone.push(InstanceId(instance.id)),
             }
         }
@@ -122,31 +173,54 @@ type Instances = BTreeMap<(String, String, String), PutInstance>;
 ///
 /// # Errors
 /// One sentence that names the annotation and what would be right.
-fn instances(service: &Service, slices: &[&EndpointSlice]) -> Result<Instances, String> {
-    let offer = Offer::of(service)?;
-    let mut found = Instances::new();
+fn instances(offer: &Offer, service: &Service, slices: &[&EndpointSlice]) -> Result<Instances, String> {
+    let mut endpoints = Vec::new();
     // Pods of a dual-stack cluster are there twice, once for each family.
     let family = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
     for slice in slices.iter().filter(|slice| family.is_none_or(|family| slice.address_type == *family)) {
         let port = slice.ports.iter().flatten().find(|port| text(&port.name) == offer.port);
         let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
-        let ready = |endpoint: &&Endpoint| endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
-        for endpoint in slice.endpoints.iter().filter(ready) {
-            let Some(ip) = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok()) else { continue };
-            for name in &offer.names {
-                let put = ServiceConfig {
-                    name: name.clone(),
-                    address: SocketAddr::new(ip, port).to_string(),
-                    zone: endpoint.zone.clone().unwrap_or_else(|| ZONE_DEFAULT.into()),
-                    ..offer.settings.clone()
-                }
-                .registration()?;
-                let address = put.instance.as_ref().map(|it| it.address.clone()).unwrap_or_default();
-                found.insert((put.namespace.clone(), put.service.clone(), address), put);
+        endpoints.extend(slice.endpoints.iter().filter_map(|endpoint| {
+            let ip: IpAddr = endpoint.addresses.first()?.parse().ok()?;
+            Some((Readiness::of(endpoint)?, SocketAddr::new(ip, port), &endpoint.zone))
+        }));
+    }
+
+    let best = endpoints.iter().map(|(readiness, ..)| *readiness).max();
+    let mut found = Instances::new();
+    for (_, address, zone) in endpoints.into_iter().filter(|(readiness, ..)| Some(*readiness) == best) {
+        for name in &offer.names {
+            let put = ServiceConfig {
+                name: name.clone(),
+                address: address.to_string(),
+                zone: zone.clone().unwrap_or_else(|| ZONE_DEFAULT.into()),
+                ..offer.settings.clone()
             }
+            .registration()?;
+            found.insert((put.namespace.clone(), put.service.clone(), address.to_string()), put);
         }
     }
     Ok(found)
+}
+
+/// Whether an endpoint can take requests. As with kube-proxy, terminating pods get them only while no pod is ready.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    ServingWhileTerminating,
+    Ready,
+}
+
+impl Readiness {
+    /// Returns `None` if the endpoint cannot take requests.
+    fn of(endpoint: &Endpoint) -> Option<Readiness> {
+        let conditions = endpoint.conditions.clone().unwrap_or_default();
+        let is_serving = conditions.serving.unwrap_or(true);
+        match conditions.terminating.unwrap_or(false) {
+            true => is_serving.then_some(Readiness::ServingWhileTerminating),
+            // `ready` is true without `serving` if the Service sets publishNotReadyAddresses.
+            false => conditions.ready.unwrap_or(is_serving).then_some(Readiness::Ready),
+        }
+    }
 }
 
 /// What the annotations of a Service say.
@@ -197,18 +271,15 @@ impl Offer {
         };
         let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
         let port = port(ports, value("port"))?.to_owned();
-        let offer = Offer { names, port, settings };
-        offer.check()?;
-        Ok(offer)
+        Ok(Offer { names, port, settings })
     }
 
-    /// Finds what is wrong before there is an endpoint.
-    fn check(&self) -> Result<(), String> {
-        for name in &self.names {
-            let settings = self.settings.clone();
-            ServiceConfig { name: name.clone(), address: "10.0.0.1:80".into(), ..settings }.registration()?;
-        }
-        Ok(())
+    /// Returns a checked registration for each service, with a placeholder address, so that errors show before there is an endpoint.
+    fn templates(&self) -> Result<Vec<PutInstance>, String> {
+        let template = |name: &String| {
+            ServiceConfig { name: name.clone(), address: "10.0.0.1:80".into(), ..self.settings.clone() }.registration()
+        };
+        self.names.iter().map(template).collect()
     }
 }
 

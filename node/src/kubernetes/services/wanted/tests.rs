@@ -1,7 +1,9 @@
 //! Which services and instances follow from the objects of Kubernetes.
 
 use serde_json::{Value, json};
-use weft_proto::internal::v1::{NodeRecord, RegistryState, ServiceRecord};
+use weft_cluster::ids::LogPosition;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{NodeRecord, RegistryEntry, RegistryState, ServiceRecord};
 use weft_proto::v1::health_check::Kind;
 
 use super::*;
@@ -57,6 +59,7 @@ fn registry(put: &[PutInstance]) -> State {
     };
     let state = RegistryState {
         cluster_id: 1,
+        level: 3,
         shards_total: 1,
         nodes: vec![NodeRecord { id: 1, name: "n1".into(), ..Default::default() }],
         services: names.into_iter().map(service).collect(),
@@ -175,5 +178,77 @@ fn wrong_annotations_are_told_and_take_nothing_away() {
         let fault = wanted.faults.get("shop/cart").unwrap_or_else(|| panic!("{annotations} is taken"));
         assert!(fault.contains(said), "{annotations}: {fault}");
         assert_eq!(wanted.changes(&registered), Changes::default());
+    }
+}
+
+#[test]
+fn terminating_endpoints_are_used_only_while_they_serve_and_none_is_ready() {
+    let services = [service("cart", json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc"}), ports())];
+    let ready = json!({"ready": true, "serving": true, "terminating": false});
+    let starting = json!({"ready": false, "serving": false, "terminating": false});
+    let draining = json!({"ready": false, "serving": true, "terminating": true});
+    let stopped = json!({"ready": false, "serving": false, "terminating": true});
+    let published = json!({"ready": true, "serving": false, "terminating": false});
+    let published_stopped = json!({"ready": true, "serving": false, "terminating": true});
+    let cases = [
+        ([&ready, &draining], vec![1]),
+        ([&starting, &draining], vec![2]),
+        ([&draining, &draining], vec![1, 2]),
+        ([&starting, &stopped], vec![]),
+        ([&published, &published_stopped], vec![1]),
+        ([&json!({"serving": false}), &json!({})], vec![2]),
+    ];
+    for (conditions, expected) in cases {
+        // The choice spans all slices of a Service.
+        let endpoints = conditions.iter().zip(1..).map(|(conditions, host)| {
+            slice("cart", "IPv4", json!([{"addresses": [format!("10.1.0.{host}")], "conditions": conditions}]))
+        });
+        let wanted = Wanted::of(&services, &endpoints.collect::<Vec<_>>());
+        let addresses: Vec<String> = wanted.instances.into_keys().map(|(.., address)| address).collect();
+        let expected: Vec<String> = expected.iter().map(|host| format!("10.1.0.{host}:8080")).collect();
+        assert_eq!(addresses, expected, "{conditions:?}");
+    }
+}
+
+/// Applies the declarations that `wanted` requires, and returns the routes of `http:cart`.
+fn declared_routes(wanted: &Wanted, state: &mut State) -> Option<Vec<String>> {
+    for declare in wanted.declarations(state) {
+        let command = weft_cluster::registry::command(Command::DeclareService(declare));
+        let at = LogPosition { term: 1, index: state.applied().map_or(1, |at| at.index + 1) };
+        state.apply(at, &RegistryEntry { log_time_ms: 0, command: Some(command) });
+    }
+    assert_eq!(wanted.declarations(state), [], "the registry has accepted them");
+    state.service("default", "http:cart").map(|service| service.http_routes().to_vec())
+}
+
+#[test]
+fn routes_follow_the_annotations_of_a_service_without_endpoints() {
+    let at = |path: &str| {
+        let annotations = json!({"weft.dev/service": "http:cart", "weft.dev/port": "web", "weft.dev/path": path});
+        Wanted::of(&[service("cart", annotations, ports())], &[])
+    };
+    let mut state = registry(&[]);
+    let unread = Wanted { unread: ["shop".to_owned()].into(), ..Wanted::default() };
+    let steps = [
+        ("the default route", at(""), Some("http://*/cart")),
+        ("another path", at("/basket"), Some("http://*/basket")),
+        ("an invalid annotation", at("/v1"), Some("http://*/basket")),
+        ("an unread namespace", unread, Some("http://*/basket")),
+        ("the default again", at(""), Some("http://*/cart")),
+        ("a deleted Service", Wanted::default(), None),
+    ];
+    for (step, wanted, route) in steps {
+        assert_eq!(declared_routes(&wanted, &mut state), route.map(|route| vec![route.to_owned()]), "{step}");
+    }
+}
+
+#[test]
+fn instances_of_an_unread_namespace_stay() {
+    let services = [service("cart", json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc"}), ports())];
+    let slices = [slice("cart", "IPv4", json!([{"addresses": ["10.1.0.1"]}]))];
+    let registered = registry(&Wanted::of(&services, &slices).changes(&registry(&[])).put);
+    for (namespace, gone) in [("shop", 0), ("bank", 1)] {
+        let wanted = Wanted { unread: [namespace.to_owned()].into(), ..Wanted::default() };
+        assert_eq!(wanted.changes(&registered).gone.len(), gone, "{namespace}");
     }
 }

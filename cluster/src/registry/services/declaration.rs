@@ -1,0 +1,73 @@
+//! Declared services. Service discovery keeps a service and its routes while it has no instances, so that its requests fail instead
+//! of reaching another service with a shorter prefix.
+
+use weft_proto::internal::v1::{DeclareService, ServiceDeclaration, ServiceRecord};
+use weft_proto::v1::Error;
+
+use super::check;
+use crate::registry::apply::{Answer, DONE, full, invalid};
+use crate::registry::limits::{GRPC_SERVICES_MAX, NODE_TEXT_BYTES_MAX, SERVICES_MAX};
+use crate::registry::{State, names};
+
+/// The maximum number of objects that define one service.
+const ORIGINS_MAX: usize = 256;
+
+impl State {
+    pub(in crate::registry) fn declare_service(&mut self, command: &DeclareService) -> Answer {
+        let namespace = names::namespace_or_default(&command.namespace);
+        let name = &command.service;
+        let known = self.service(namespace, name).map(|service| service.record().clone());
+        let Some(declaration) = &command.declaration else {
+            if let Some(record) = known {
+                self.put_service(ServiceRecord { declaration: None, ..record });
+                self.end_service(namespace, name);
+            }
+            return DONE;
+        };
+
+        check_declaration(namespace, name, declaration)?;
+        if known.is_none() && self.services_total >= SERVICES_MAX {
+            return Err(full("services", SERVICES_MAX));
+        }
+        let mut record = known.unwrap_or_else(|| ServiceRecord {
+            namespace: namespace.to_owned(),
+            name: name.clone(),
+            ..ServiceRecord::default()
+        });
+        if name.starts_with(names::HTTP) {
+            record.grpc_services = self.routes(&record, &merged_routes(&record, declaration)?)?;
+        } else if !record.grpc_services.contains(name) {
+            self.check_free(namespace, name, std::slice::from_ref(name))?;
+            record.grpc_services.push(name.clone());
+        }
+        record.declaration = Some(declaration.clone());
+
+        self.forget_names(namespace, name);
+        self.put_service(record);
+        DONE
+    }
+}
+
+fn check_declaration(namespace: &str, service: &str, declaration: &ServiceDeclaration) -> Result<(), Error> {
+    names::check("namespace", namespace).map_err(invalid)?;
+    names::check_service("service", service).map_err(invalid)?;
+    let ServiceDeclaration { origins, routes } = declaration;
+    if origins.len() > ORIGINS_MAX || origins.iter().any(|origin| origin.len() > NODE_TEXT_BYTES_MAX) {
+        return Err(invalid(format!("a service can have {ORIGINS_MAX} origins of {NODE_TEXT_BYTES_MAX} bytes each")));
+    }
+    if routes.len() > GRPC_SERVICES_MAX {
+        return Err(full("routes of this service", GRPC_SERVICES_MAX));
+    }
+    if !routes.is_empty() && !service.starts_with(names::HTTP) {
+        return Err(invalid(format!("service {service:?} cannot have routes: only HTTP services can")));
+    }
+    Ok(())
+}
+
+/// Replaces the routes of the previous declaration with the new ones. Routes from other sources stay.
+fn merged_routes(record: &ServiceRecord, declaration: &ServiceDeclaration) -> Result<Vec<String>, Error> {
+    let previous = record.declaration.as_ref().map(|previous| check::all_names(&record.name, &previous.routes));
+    let previous = previous.transpose()?.unwrap_or_default();
+    let kept = record.grpc_services.iter().filter(|route| !previous.contains(route));
+    Ok(kept.chain(&declaration.routes).cloned().collect())
+}
