@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use weft_cluster::operate::absence;
 use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
 
 use super::args::Cluster as Command;
@@ -29,7 +30,7 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Status { check, wait } => {
             let found = settled(&cluster, wait.unwrap_or_default()).await?;
-            status(&found, output)?;
+            status(&found, &absent_members(&cluster, &found).await, output)?;
             match found.healthy || !(check || wait.is_some()) {
                 true => Ok(()),
                 false => Err(Failure::failed(format!("not healthy: {}", found.problems.join("; ")))),
@@ -66,6 +67,17 @@ async fn settled(cluster: &Cluster, wait: Duration) -> Result<ClusterStatus, Fai
             _ => tokio::time::sleep(left.min(ASK_AGAIN)).await,
         }
     }
+}
+
+/// Returns the members that are not alive, by name. The status is still worth printing if they cannot be listed.
+async fn absent_members(cluster: &Cluster, status: &ClusterStatus) -> Vec<Member> {
+    if status.members_alive == status.members_total {
+        return Vec::new();
+    }
+    let mut members = cluster.members().await.unwrap_or_default();
+    members.retain(|member| absence(member).is_some());
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members
 }
 
 fn state_of(member: &Member) -> &'static str {
@@ -137,15 +149,18 @@ pub(super) fn status_json(status: &ClusterStatus) -> Value {
     })
 }
 
-fn status(status: &ClusterStatus, output: &mut Output) -> Result<(), Failure> {
+fn status(status: &ClusterStatus, absent: &[Member], output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(status_json(status));
+        let mut object = status_json(status);
+        object["members_down"] = absent.iter().map(|member| member.name.as_str()).collect();
+        return output.line(object);
     }
+    let absences: String = absent.iter().filter_map(absence).flat_map(|text| ["; ".to_owned(), text]).collect();
     let leader = if status.registry_leader.is_empty() { "none" } else { &status.registry_leader };
     let voters = plural(status.registry_voters, "voter");
     let rows = [
         ("healthy", if status.healthy { "yes" } else { "no" }.to_owned()),
-        ("members", format!("{} of {} alive", status.members_alive, status.members_total)),
+        ("members", format!("{} of {} alive{absences}", status.members_alive, status.members_total)),
         ("registry", format!("{voters}, led by {leader}, at index {}", status.registry_index)),
         ("shards", format!("{} of {} owned", status.shards_owned, status.shards_total)),
         ("underreplicated", status.shards_underreplicated.to_string()),

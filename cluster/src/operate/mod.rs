@@ -5,4 +5,4 @@ mod nodes;
 mod status;
 
 pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, spread};
-pub use status::{Leader, live, members, shard, summary};
+pub use status::{Leader, absence, live, members, shard, summary};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use weft_proto::internal::v1::{NodeRecord, PlanShards, ShardRecord};
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::status::{count, counted};
 use crate::errors::error;
 use crate::ids::{NodeId, ShardId};
 use crate::placement::{Candidate, spread_leaders};
@@ -121,8 +122,8 @@ fn held(view: &ClusterView, node: NodeId) -> Vec<String> {
     let replicas = view.registry.shards().filter(holds).count();
     let instances = homes(view).get(&node).copied().unwrap_or(0);
     let votes = view.registry.node(node).is_some_and(|node| node.registry_votes || node.registry_replica_id != 0);
-    let replicas = (replicas > 0).then(|| format!("{replicas} replicas"));
-    let instances = (instances > 0).then(|| format!("{instances} instances of services"));
+    let replicas = (replicas > 0).then(|| counted(count(replicas), "replica"));
+    let instances = (instances > 0).then(|| counted(instances, "service instance"));
     replicas.into_iter().chain(instances).chain(votes.then(|| "a vote in the registry".to_owned())).collect()
 }
 

@@ -140,8 +140,15 @@ pub fn summary(
     };
     problem(shards_total == 0, &|| "the cluster is not bootstrapped".into());
     problem(leader.is_none(), &|| "the registry has no leader: topics, groups and services cannot be created".into());
-    problem(owned < shards_total, &|| format!("{} of {shards_total} shards have no owner", shards_total - owned));
-    problem(underreplicated > 0, &|| format!("{underreplicated} shards are underreplicated"));
+    problem(owned < shards_total, &|| {
+        let ownerless = shards_total - owned;
+        let verb = if ownerless == 1 { "has" } else { "have" };
+        format!("{ownerless} of {} {verb} no owner", counted(shards_total, "shard"))
+    });
+    problem(underreplicated > 0, &|| {
+        let verb = if underreplicated == 1 { "is" } else { "are" };
+        format!("{} {verb} underreplicated", counted(underreplicated, "shard"))
+    });
     // Three nodes can bear a failure, however few of them vote.
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let seats = || view.registry.registry_seats().map(|(node, _)| node);
@@ -150,9 +157,11 @@ pub fn summary(
         let filled = seats().filter(|node| view.usable(*node) && !voters.contains(node));
         let filled = names(filled.map(|node| view.name_of(node)));
         format!(
-            "the registry cannot tolerate another failure: {} of {nodes} nodes vote; voters not responding: {away}; \
+            "the registry cannot tolerate another failure: {} of {} {}; voters not responding: {away}; \
              voters catching up: {filled}",
-            voters.len()
+            voters.len(),
+            counted(count(nodes), "node"),
+            if voters.len() == 1 { "votes" } else { "vote" }
         )
     });
     for member in view.members.values().filter(|member| view.usable(member.id) && member.disk_full) {
@@ -166,6 +175,13 @@ pub fn summary(
     for (node, reason) in missing_links.iter().filter(|(node, _)| view.present(*node)) {
         let (me, node) = (view.name_of(view.me), view.name_of(*node));
         problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
+    }
+    // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
+    if !problems.is_empty() {
+        let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
+        let mut absences: Vec<String> = absent.filter_map(absence).collect();
+        absences.sort();
+        problems.splice(..0, absences);
     }
     v1::ClusterStatus {
         cluster_id: view.registry.cluster_id(),
@@ -185,6 +201,22 @@ pub fn summary(
         registry_failures_max: registry_bears,
         shards_failures_max: shards_bear,
     }
+}
+
+/// Describes a member that is not alive, such as "node n3 is down".
+pub fn absence(member: &v1::Member) -> Option<String> {
+    let state = match member.state() {
+        v1::MemberState::Alive => return None,
+        v1::MemberState::Suspect => "is not responding",
+        v1::MemberState::Left => "is down (it was shut down)",
+        v1::MemberState::Down | v1::MemberState::Unspecified => "is down",
+    };
+    Some(format!("node {} {state}", member.name))
+}
+
+/// Formats a count with a regular noun: "1 shard", "3 shards".
+pub(super) fn counted(count: u32, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn count(count: usize) -> u32 {

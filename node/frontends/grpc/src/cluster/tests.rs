@@ -159,7 +159,7 @@ async fn a_shard_whose_successor_has_died_is_not_called_owned() {
         frontend.backend.leaders.lock().insert(ShardId(1), leader);
         let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
         assert_eq!(status.shards_owned, owned, "{leader:?}");
-        let told = status.problems.iter().any(|problem| problem.contains("1 of 4 shards have no owner"));
+        let told = status.problems.iter().any(|problem| problem.contains("1 of 4 shards has no owner"));
         assert_eq!(told, owned < 4, "{:?}", status.problems);
     }
 }
