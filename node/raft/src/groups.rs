@@ -73,7 +73,7 @@ pub(super) struct Inner {
     /// Bumped on every change of a leadership on this node.
     pub(super) leaderships: watch::Sender<u64>,
     running: Mutex<BTreeMap<RaftGroup, RaftReplica>>,
-    /// Replicas that lack what they have acknowledged: they are to be fenced, and serve nothing until then.
+    /// Replicas that lack acknowledged entries or contradict their leader. They serve nothing until they are fenced.
     forgetful: Mutex<BTreeMap<RaftGroup, String>>,
     pub(super) fenced: Fenced,
     pub(super) metrics: Metrics,
@@ -219,7 +219,7 @@ impl RaftGroups {
         self.0.fenced.insert(id, reason);
     }
 
-    /// Takes the replicas that lack what they have acknowledged out of use.
+    /// Fences the replicas that lack acknowledged entries or contradict their leader.
     pub async fn fence_forgetful(&self) {
         let forgetful = self.lock_forgetful().clone();
         for (id, reason) in forgetful {
@@ -245,8 +245,8 @@ impl RaftGroups {
         }
     }
 
-    /// Notes that a replica lacks what it has acknowledged. `fence_forgetful` is due, and this wakes who watches
-    /// `leaderships`.
+    /// Records that a replica lacks acknowledged entries or contradicts its leader. Wakes the watcher of `leaderships`, which calls
+    /// `fence_forgetful`.
     pub(super) fn note_forgetful(&self, id: RaftGroup, reason: String) {
         self.lock_forgetful().insert(id, reason);
         self.0.leaderships.send_modify(|changes| *changes += 1);

@@ -38,7 +38,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         return Err(format!("{id} is on this node as {}, not as r{}", group.replica(), request.to));
     }
     if let Some(reason) = groups.forgetful(id) {
-        return Err(format!("{id} is missing entries on this node: {reason}"));
+        return Err(format!("{id} must be rebuilt on this node: {reason}"));
     }
     // Held until the answer: a replica stops once what it serves is done, and serves nothing new from then on.
     let _served = group.serves().ok_or_else(|| format!("{id} is stopping on this node"))?;
@@ -57,7 +57,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             }
             let applied = group.applied();
             let told = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
-            agrees(&group, applied, term, told)?;
+            agrees(groups, &group, applied, term, told)?;
             // A follower sends its entries to nobody.
             if let Some(applied) = applied {
                 group.inner.log.release(applied.index);
@@ -104,7 +104,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             }
             let _receiving = Receiving(&group);
             // Boxed: each append would have room for it otherwise.
-            let response = Box::pin(install(&group, from, snapshot)).await.map_err(|e| text(&e))?;
+            let response = Box::pin(install(groups, &group, from, snapshot)).await.map_err(|e| text(&e))?;
             Ok(Response::Snapshot(response))
         }
         Request::Quiesce(_) => unreachable!("it is of no single group, and was answered above"),
@@ -131,13 +131,15 @@ fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked:
     Err(format!("{id} is missing entries on this node: {reason}"))
 }
 
-/// A leader that contradicts what is committed here leads by the votes of replicas that have forgotten what they
-/// acknowledged. Nothing is taken from it: this replica may be the last to have what was promised, and a person must look.
-/// `told`: entries that the leader of term `epoch` has, in their order.
+/// Checks the entries `told`, in log order, of the leader of term `epoch` against what is committed on this replica.
+///
+/// A leader that contradicts them was elected by replicas that forgot what they had acknowledged. The two logs cannot be merged, so
+/// this replica is fenced, which the cluster's status reports, and rebuilt from the leader.
 ///
 /// # Errors
-/// It is so.
+/// Fails if the leader contradicts this replica.
 fn agrees<'a>(
+    groups: &RaftGroups,
     group: &RaftReplica,
     applied: Option<LogPosition>,
     epoch: u64,
@@ -156,9 +158,12 @@ fn agrees<'a>(
             let id = group.id();
             tracing::error!(
                 group = %id, epoch, %at, %committed,
-                "the leader contradicts entries committed on this node; rejecting its entries"
+                "the leader contradicts entries committed on this node, so acknowledged writes are lost; rebuilding the replica"
             );
-            return Err(format!("{id}: entry {at} contradicts the log committed on this node up to {committed}"));
+            let reason =
+                format!("the leader's entry {at} contradicts the log committed on this node up to {committed}");
+            groups.note_forgetful(id, reason.clone());
+            return Err(format!("{id}: {reason}"));
         }
     }
     Ok(())
@@ -200,6 +205,7 @@ impl Drop for Receiving<'_> {
 /// on after a failure. Votes and appends come and go meanwhile; openraft decides by what they left, and what it
 /// refuses has changed nothing.
 async fn install(
+    groups: &RaftGroups,
     group: &RaftReplica,
     from: NodeId,
     request: wire::SnapshotRequest,
@@ -207,7 +213,7 @@ async fn install(
     let vote = convert::vote_from_wire(request.vote)?;
     let meta = request.meta.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no snapshot metadata"))?;
     let meta = convert::meta_from_wire(meta)?;
-    agrees(group, group.applied(), vote.leader_id.term, meta.last_log_id.iter()).map_err(io::Error::other)?;
+    agrees(groups, group, group.applied(), vote.leader_id.term, meta.last_log_id.iter()).map_err(io::Error::other)?;
     let snapshot = group.inner.machine.stage(from, &meta, Manifest { bytes: request.manifest }).await?;
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;

@@ -206,6 +206,11 @@ async fn follow_stream(
     mut stream: LinkStream,
 ) -> Result<(), LinkError> {
     let mut state = State::clone(&registry.state());
+    let has_seat = state.node(registry.inner.me).is_some_and(|node| node.registry_replica_id != 0);
+    if has_seat && registry.group().is_none() {
+        // The replica that produced this state is fenced, and its log may contradict the leader's.
+        state = State::default();
+    }
     let from_index = state.applied().map_or(0, |at| at.index + 1);
     let request = WatchRequest { from_index, edge: registry.inner.links.me().edge };
     stream.send.send(vec![request.encode_to_vec().into()]).await?;

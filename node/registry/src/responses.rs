@@ -28,6 +28,10 @@ pub(super) struct Answers {
 impl Answers {
     /// Takes in the entries since the last call, if none is left out; `applied`: the index of the newest state.
     pub(super) fn publish(&mut self, applied: u64, entries: Vec<WatchEntry>) {
+        if self.state.as_ref().is_some_and(|(at, _)| *at >= applied) {
+            // The index stands still or falls only when a state that contradicted the leader is replaced.
+            self.state = None;
+        }
         for entry in entries {
             let index = entry.index;
             let last = self.tail.back().map(|(last, _)| *last);
