@@ -5,12 +5,17 @@
 //! nothing here is needed for safety.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::ids::{Millis, NodeId};
 
 /// What a peer said is forgotten after this: its clock may have been set since.
 pub const READING_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A link that is served this much too late has a backlog. Half of the smallest clock tolerance.
+const LATENESS_MAX: Duration = Duration::from_millis(500);
+/// How long reading a backlog may take.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// What a node knows of its peers' wall clocks.
 #[derive(Debug, Default)]
@@ -89,6 +94,27 @@ impl Clocks {
     fn fresh(&self, now: Duration) -> impl Iterator<Item = (NodeId, i64)> {
         let heard = self.readings.iter().filter(move |(_, reading)| now < reading.at + READING_LIFETIME);
         heard.map(move |(peer, reading)| (*peer, reading.base_ms.saturating_add(millis(now))))
+    }
+}
+
+/// Detects that a link was not read for a while, as when the process is paused. The readings that queued up meanwhile are stale,
+/// and would make every peer's clock appear to be behind.
+#[derive(Debug, Default)]
+pub struct ReadBacklog {
+    drained_at: Option<Instant>,
+}
+
+impl ReadBacklog {
+    /// Records that the link is served at `now`, and should have been by `due`.
+    pub fn served(&mut self, now: Instant, due: Instant) {
+        if now > due + LATENESS_MAX {
+            self.drained_at = Some(now + DRAIN_TIME);
+        }
+    }
+
+    /// Returns whether a reading that arrives at `now` may have been queued during a pause.
+    pub fn is_draining(&self, now: Instant) -> bool {
+        self.drained_at.is_some_and(|drained_at| now < drained_at)
     }
 }
 

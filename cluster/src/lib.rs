@@ -21,6 +21,7 @@ pub mod hashing;
 pub mod home;
 pub mod ids;
 pub mod keepalive;
+pub mod lineage;
 pub mod link;
 pub mod membership;
 pub mod operate;

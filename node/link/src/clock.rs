@@ -1,9 +1,11 @@
 //! Peers tell each other their wall clocks; log time comes from here.
 
 use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use weft_cluster::clock::{Clocks, Judgement};
 use weft_cluster::ids::{Millis, NodeId};
 
@@ -12,6 +14,8 @@ use super::{Inner, Links};
 
 /// How often a node tells each peer its wall clock.
 pub(super) const TELL_EVERY: Duration = Duration::from_secs(2);
+/// Every connected peer sends a new reading within this time.
+const CONFIRM_AFTER: Duration = Duration::from_secs(5);
 /// A clock that stays wrong is logged once per so long.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 
@@ -19,12 +23,13 @@ const LOG_EVERY: Duration = Duration::from_secs(600);
 pub(super) struct Clock {
     origin: Instant,
     clocks: Mutex<Clocks>,
-    logged: Mutex<Option<Instant>>,
+    /// Whether a wrong clock is being confirmed, or was logged recently.
+    is_reporting: AtomicBool,
 }
 
 impl Clock {
     pub(super) fn new() -> Clock {
-        Clock { origin: Instant::now(), clocks: Mutex::default(), logged: Mutex::default() }
+        Clock { origin: Instant::now(), clocks: Mutex::default(), is_reporting: AtomicBool::new(false) }
     }
 
     pub(super) fn forget(&self, peer: NodeId) {
@@ -33,6 +38,12 @@ impl Clock {
 }
 
 impl Inner {
+    fn judge_clock(&self, voters: &[NodeId]) -> Judgement {
+        let now = self.clock.origin.elapsed();
+        let tolerance = self.config.clock_tolerance;
+        self.clock.clocks.lock().judge(now, self.me.id, self.host.wall(), voters.iter().copied(), tolerance)
+    }
+
     /// This node's wall clock as it is told to peers.
     pub(super) fn wall_ms(&self) -> u64 {
         u64::try_from(self.host.wall().0).unwrap_or(0)
@@ -62,35 +73,36 @@ impl Links {
     pub fn log_time(&self, previous: Millis, voters: impl FnOnce() -> Vec<NodeId>) -> Millis {
         let inner = &self.inner;
         let (now, mine, tolerance) = (inner.clock.origin.elapsed(), inner.host.wall(), inner.config.clock_tolerance);
-        let judgement = {
-            let clocks = inner.clock.clocks.lock();
-            match clocks.agree(now, mine, tolerance) {
-                true => Judgement::Taken(mine),
-                false => clocks.judge(now, inner.me.id, mine, voters(), tolerance),
-            }
-        };
-        let time = match judgement {
+        if inner.clock.clocks.lock().agree(now, mine, tolerance) {
+            return mine.max(previous);
+        }
+        let voters = voters();
+        let time = match inner.judge_clock(&voters) {
             Judgement::Taken(mine) => mine,
             Judgement::Refused { median } => {
-                self.clock_refused(mine, median);
+                inner.metrics.clock_refused.inc();
+                if !inner.clock.is_reporting.swap(true, Ordering::AcqRel) {
+                    inner.tasks.spawn("link clock", report_if_confirmed(inner.clone(), voters));
+                }
                 median
             }
         };
         time.max(previous)
     }
+}
 
-    fn clock_refused(&self, mine: Millis, median: Millis) {
-        self.inner.metrics.clock_refused.inc();
-        let mut logged = self.inner.clock.logged.lock();
-        if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
-            return;
-        }
-        *logged = Some(Instant::now());
+/// Logs a wrong clock if new readings confirm it. After a machine was suspended, only the old readings are wrong.
+async fn report_if_confirmed(inner: Arc<Inner>, voters: Vec<NodeId>) {
+    sleep(CONFIRM_AFTER).await;
+    if let Judgement::Refused { median } = inner.judge_clock(&voters) {
+        let mine = inner.host.wall();
         tracing::error!(
             wall_ms = mine.0,
             median_ms = median.0,
             "this node's wall clock is {} s from the median of its shards' voters, so the median is used instead; correct the clock",
             (mine.0.saturating_sub(median.0)) / 1000
         );
+        sleep(LOG_EVERY).await;
     }
+    inner.clock.is_reporting.store(false, Ordering::Release);
 }

@@ -14,8 +14,8 @@ pub const MTU_MAX: u16 = 6_500;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkConfig {
-    /// Bytes of a UDP datagram's payload, pinned: there is no path MTU discovery. 1,200 to 6,500; raise it
-    /// above 1,452 only where the whole network carries it (loopback, jumbo frames).
+    /// Upper limit on the UDP payload size in bytes, 1,200 to 6,500, or 0 for none. Each link discovers the largest size that its
+    /// path supports.
     pub mtu: u16,
     /// Asked for as the UDP socket's receive and send buffers. Less than that is logged.
     pub socket_buffer: ByteSize,
@@ -63,7 +63,7 @@ pub struct LinkConfig {
 impl Default for LinkConfig {
     fn default() -> Self {
         LinkConfig {
-            mtu: 1_452,
+            mtu: 0,
             socket_buffer: ByteSize::mib(4),
             suspect_after: Duration::from_millis(600),
             ping_after: Duration::from_millis(200),
@@ -96,9 +96,9 @@ impl LinkConfig {
 
     /// Checks the ranges. The error is one sentence that names the key and what would be right.
     pub fn check(&self) -> Result<(), String> {
-        if !(MTU_MIN..=MTU_MAX).contains(&self.mtu) {
+        if self.mtu != 0 && !(MTU_MIN..=MTU_MAX).contains(&self.mtu) {
             return Err(format!(
-                "link.mtu is {}, but must be {MTU_MIN} to {MTU_MAX}: one system call sends ten datagrams and at most 64 KiB, so larger \
+                "link.mtu is {}, but must be {MTU_MIN} to {MTU_MAX}, or 0 for automatic: one system call sends ten datagrams and at most 64 KiB, so larger \
                  ones would be dropped silently",
                 self.mtu
             ));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_cluster::Backoff;
 use weft_cluster::ids::NodeId;
 use weft_proto::internal::v1::Hello;
@@ -187,8 +187,10 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         .endpoint
         .connect_with(inner.client.lock().clone(), address, "weft")
         .map_err(|error| DialError::Failed(error.to_string()))?;
+    let deadline = Instant::now() + inner.config.handshake_timeout;
     let shake = async {
         let connection = connecting.await.map_err(why)?;
+        inner.announce().await;
         let heard = async {
             let (mut send, receive) =
                 open_stream(&connection, KIND_HELLO, Lane::Control).await.ok_or_else(|| ended(&connection))?;
@@ -203,7 +205,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         let heard = heard.await?;
         Ok((connection, heard))
     };
-    let (connection, (hello, mut send)) = timeout(inner.config.handshake_timeout, shake)
+    let (connection, (hello, mut send)) = timeout_at(deadline, shake)
         .await
         .map_err(|_| DialError::Failed("the connection attempt timed out".into()))??;
     let _ = send.finish();
@@ -216,7 +218,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
     let link = Arc::new(Link::new(connection.clone(), peer.clone(), hello.cluster_id, true, inner));
-    inner.clock_heard(&link, hello.wall_ms);
+    hear_clock(inner, &link, &hello, deadline);
     inner.register(link).await.map_err(refuse)?;
     Ok(peer)
 }
@@ -263,7 +265,8 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
         let hello = read_hello(receive).await.map_err(|reason| reason.unwrap_or("it sent no Hello".into()))?;
         Ok((connection, hello, send))
     };
-    let shaken = timeout(inner.config.handshake_timeout, shake).await;
+    let deadline = Instant::now() + inner.config.handshake_timeout;
+    let shaken = timeout_at(deadline, shake).await;
     let (connection, hello, mut send) = shaken.map_err(|_| "its handshake timed out".to_owned())??;
     let refuse = |refusal: Refusal| {
         connection.close(refusal.code(), refusal.reason().as_bytes());
@@ -271,11 +274,19 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
     let link = Arc::new(Link::new(connection.clone(), peer, hello.cluster_id, false, inner));
-    inner.clock_heard(&link, hello.wall_ms);
+    hear_clock(inner, &link, &hello, deadline);
+    inner.announce().await;
     inner.register(link).await.map_err(refuse)?;
     let _ = timeout(inner.config.handshake_timeout, write_hello(inner, &mut send)).await;
     let _ = send.finish();
     Ok(())
+}
+
+/// A handshake completes after its deadline only if this process was paused, and then the clock reading is stale.
+fn hear_clock(inner: &Inner, link: &Link, hello: &Hello, deadline: Instant) {
+    if Instant::now() <= deadline {
+        inner.clock_heard(link, hello.wall_ms);
+    }
 }
 
 fn check(inner: &Inner, connection: &Connection, hello: &Hello) -> Result<Peer, Refusal> {
@@ -290,7 +301,8 @@ fn check(inner: &Inner, connection: &Connection, hello: &Hello) -> Result<Peer, 
 }
 
 async fn write_hello(inner: &Inner, send: &mut SendStream) -> Option<()> {
-    let hello = Hello { wall_ms: inner.wall_ms(), ..hello::mine(&inner.me, inner.cluster()) }.encode_to_vec();
+    let lineage = Some(inner.ledger.lineage.to_wire());
+    let hello = Hello { wall_ms: inner.wall_ms(), lineage, ..hello::mine(&inner.me, inner.cluster()) }.encode_to_vec();
     let length = u32::try_from(hello.len()).ok()?.to_be_bytes();
     send.write_all_chunks(&mut [length.to_vec().into(), hello.into()]).await.ok()
 }

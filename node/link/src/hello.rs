@@ -1,6 +1,7 @@
 //! The first message on a link, both ways: who is there, and whether the two fit together.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
@@ -18,7 +19,7 @@ pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 /// The longest text in a Hello.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// This node's Hello.
+/// Returns this node's Hello, without its clock and lineage.
 pub(super) fn mine(me: &Me, cluster: u64) -> Hello {
     Hello {
         cluster_id: cluster,
@@ -35,6 +36,7 @@ pub(super) fn mine(me: &Me, cluster: u64) -> Hello {
         wall_ms: 0,
         start: me.start,
         edge: me.edge,
+        lineage: None,
     }
 }
 
@@ -109,6 +111,7 @@ pub(super) fn check(
         zone: hello.zone.clone(),
         generation: Generation(hello.generation),
         start: hello.start,
+        lineage: Arc::new(hello.lineage.clone().unwrap_or_default().into()),
         client_address: hello.client_address.clone(),
         peer_address,
         edge: hello.edge,

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::ids::{Generation, NodeId, Start};
+use weft_cluster::lineage::Lineage;
 use weft_cluster::rng::SeededRng;
 
 use weft_host::{BoxFuture, Host, Tasks, Workers};
@@ -31,6 +32,7 @@ mod gossip;
 mod hello;
 mod lane;
 mod metrics;
+mod mtu;
 mod namesake;
 mod peers;
 mod serve;
@@ -45,7 +47,7 @@ pub use config::{LinkConfig, MTU_MAX, MTU_MIN};
 pub use frame::{FrameReceiver, FrameSender, count_frames};
 use metrics::Metrics;
 use peers::{Table, code};
-pub use starts::{KeepStarts, Starts};
+pub use starts::{StartHistory, StartStore, Starts};
 pub use weft_cluster::link::Verdict;
 
 /// The first byte of a bidirectional stream; the lane follows.
@@ -122,6 +124,8 @@ pub struct Peer {
     pub generation: Generation,
     /// Drawn at its start; 0: not told.
     pub start: u64,
+    /// The starts that its data directory has been through.
+    pub lineage: Arc<Lineage>,
     /// Where clients reach it, host:port.
     pub client_address: String,
     /// Where links reach it.
@@ -272,8 +276,24 @@ impl Links {
         host: Arc<dyn Host>,
         config: LinkConfig,
         bind: SocketAddr,
+        me: Me,
+        credentials: Credentials,
+        tasks: &Tasks,
+    ) -> io::Result<Links> {
+        Links::resume(host, config, bind, me, credentials, StartHistory::default(), tasks).await
+    }
+
+    /// Like [`Links::start`], for a node with a data directory. `history` applies from the first connection on.
+    ///
+    /// # Errors
+    /// As for [`Links::start`].
+    pub async fn resume(
+        host: Arc<dyn Host>,
+        config: LinkConfig,
+        bind: SocketAddr,
         mut me: Me,
         credentials: Credentials,
+        history: StartHistory,
         tasks: &Tasks,
     ) -> io::Result<Links> {
         config.check().map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
@@ -304,7 +324,7 @@ impl Links {
             metrics,
             clock: clock::Clock::new(),
             namesake: namesake::Namesake::new(),
-            ledger: starts::Ledger::new(),
+            ledger: starts::Ledger::new(history),
             table: Mutex::default(),
             verdicts: watch::Sender::default(),
             on_verdict: OnceLock::new(),
@@ -491,13 +511,13 @@ impl Links {
         self.inner.namesake.stays().await
     }
 
-    /// Takes the starts of peers that this node's disk remembers, and has new ones written there before their nodes are
-    /// let in. Call it before `serve`.
-    pub fn remember(&self, starts: Starts, keep: KeepStarts) {
-        self.inner.remember(starts, keep);
+    /// Records in the data directory that other nodes can learn of this start. Links do so before their first Hello. Call it before
+    /// the start becomes known in any other way.
+    pub async fn announce_start(&self) {
+        self.inner.announce().await;
     }
 
-    /// Tells of starts that others have met; links to nodes whose start is over end.
+    /// Adopts the starts that the registry records, and closes links to peers that contradict them.
     pub fn met(&self, starts: impl IntoIterator<Item = (NodeId, Start)>) {
         self.inner.met(starts);
     }

@@ -58,6 +58,7 @@ pub(super) struct Metrics {
     pub(super) socket_receive_bytes: Gauge,
     pub(super) socket_send_bytes: Gauge,
     pub(super) mtu_bytes: Gauge,
+    pub(super) packet_bytes: Family<PeerLabel, Gauge>,
 }
 
 impl Metrics {
@@ -179,8 +180,13 @@ impl Metrics {
         );
         registry.register(
             "weft_link_mtu_bytes",
-            "Maximum peer packet size in bytes (link.mtu)",
+            "Configured limit on the peer packet size in bytes (link.mtu), or 0 if there is none",
             self.mtu_bytes.clone(),
+        );
+        registry.register(
+            "weft_link_packet_bytes",
+            "Largest UDP payload in bytes that path MTU discovery currently allows to the peer",
+            self.packet_bytes.clone(),
         );
     }
 
@@ -199,6 +205,7 @@ impl Metrics {
         self.clock_ahead_seconds.remove(&label);
         self.verdict.remove(&label);
         self.queue_bytes.remove(&label);
+        self.packet_bytes.remove(&label);
         for family in [
             &self.sent_bytes,
             &self.received_bytes,

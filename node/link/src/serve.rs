@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ConnectionError, ConnectionStats, RecvStream, SendStream};
 use tokio::time::{Instant, sleep_until};
+use weft_cluster::clock::ReadBacklog;
 use weft_cluster::link::{Because, Effect, End, Input, Liveness, Sight};
 use weft_host::Stage;
 use weft_host::instants::{SHARED_EVERY, shared};
 
 use super::clock::TELL_EVERY;
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
+use super::mtu::MtuWatch;
 use super::peers::{Link, Slot, code, told_dead};
 use super::{GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_STREAM, Lane, LinkStream, Verdict, lane};
 
@@ -121,6 +123,8 @@ struct Watch {
     /// Bytes that the link had carried at the last look, both ways.
     carried: u64,
     clock_at: Instant,
+    backlog: ReadBacklog,
+    mtu: MtuWatch,
 }
 
 #[derive(Default)]
@@ -147,6 +151,8 @@ impl Watch {
             counted: Counted::default(),
             carried: 0,
             clock_at: now,
+            backlog: ReadBacklog::default(),
+            mtu: MtuWatch::default(),
         }
     }
 
@@ -192,11 +198,14 @@ impl Watch {
         if now - self.counted_at >= METRICS_EVERY {
             self.counted_at = now;
             self.count_stats(inner, link, &stats);
+            self.mtu.report(inner, link, &stats.path);
         }
     }
 
     fn tell(&mut self, input: Input) {
-        self.liveness.handle(Instant::now().into_std(), input, &mut self.effects);
+        let now = Instant::now().into_std();
+        self.backlog.served(now, self.liveness.next_deadline());
+        self.liveness.handle(now, input, &mut self.effects);
     }
 
     /// Datagrams of unknown kinds are left alone: a newer node may send them.
@@ -207,7 +216,13 @@ impl Watch {
                 drop(link.connection.send_datagram(numbered(DATAGRAM_ANSWER, datagram.get_u64())));
             }
             DATAGRAM_ANSWER if datagram.len() == 8 => self.tell(Input::Answered(datagram.get_u64())),
-            DATAGRAM_CLOCK if datagram.len() == 8 => inner.clock_heard(link, datagram.get_u64()),
+            DATAGRAM_CLOCK if datagram.len() == 8 => {
+                let now = Instant::now().into_std();
+                self.backlog.served(now, self.liveness.next_deadline());
+                if !self.backlog.is_draining(now) {
+                    inner.clock_heard(link, datagram.get_u64());
+                }
+            }
             DATAGRAM_GOSSIP => inner.gossip_in(link, datagram),
             DATAGRAM_ASIDE if link.on_demand => slot.set_aside(link),
             _ => {}

@@ -1,118 +1,164 @@
-//! Which start of each node was met last: a node whose data folder is an older copy of itself is let in nowhere.
+//! Rejects peers that run on an old copy of their data directory, by the latest known start of each.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use weft_cluster::ids::{NodeId, Start};
+use weft_cluster::lineage::Lineage;
 
 use super::peers::{Refusal, code};
 use super::{Inner, Peer};
 use weft_host::BoxFuture;
 
-/// The newest start that was met of each node.
+/// The latest known start of each node.
 pub type Starts = BTreeMap<NodeId, Start>;
 
-/// Writes what is known to this node's own disk; resolves when it is there, or cannot be.
-pub type KeepStarts = Arc<dyn Fn(Starts) -> BoxFuture<'static, ()> + Send + Sync>;
+/// Durable storage for starts. Each future resolves when its write is durable or has failed.
+pub trait StartStore: Send + Sync + 'static {
+    /// Saves the starts of peers.
+    fn save(&self, starts: Starts) -> BoxFuture<'_, ()>;
+    /// Records that other nodes can learn of this node's current start.
+    fn announce(&self) -> BoxFuture<'_, ()>;
+}
 
-/// What this node knows of starts: from links, from the registry, and from its disk.
+/// What a data directory records about starts. The default records nothing.
+#[derive(Default)]
+pub struct StartHistory {
+    /// This node's own starts.
+    pub lineage: Lineage,
+    /// The starts of peers.
+    pub peers: Starts,
+    /// Where changes are saved.
+    pub store: Option<Arc<dyn StartStore>>,
+}
+
+/// The starts that this node knows from links, from the registry and from its disk.
 pub(super) struct Ledger {
-    known: Mutex<Starts>,
-    keep: Mutex<Option<KeepStarts>>,
-    /// What a peer says that has met a newer start of this node.
+    pub(super) lineage: Lineage,
+    known: Mutex<KnownStarts>,
+    store: Option<Arc<dyn StartStore>>,
+    /// Held while saving, so that an earlier state never overwrites a later one.
+    saving: tokio::sync::Mutex<()>,
+    is_announcing: AtomicBool,
+    announced: SetOnce<()>,
+    /// Why a peer rejected this node as an old copy.
     over: watch::Sender<Option<String>>,
 }
 
+struct KnownStarts {
+    latest: Starts,
+    /// The registry's starts. A start that only this node has seen may be that of an old copy.
+    registered: Starts,
+}
+
 impl Ledger {
-    pub(super) fn new() -> Ledger {
-        Ledger { known: Mutex::default(), keep: Mutex::default(), over: watch::Sender::new(None) }
+    pub(super) fn new(history: StartHistory) -> Ledger {
+        Ledger {
+            lineage: history.lineage,
+            known: Mutex::new(KnownStarts { latest: history.peers, registered: Starts::new() }),
+            store: history.store,
+            saving: tokio::sync::Mutex::default(),
+            is_announcing: AtomicBool::new(false),
+            announced: SetOnce::new(),
+            over: watch::Sender::new(None),
+        }
     }
 
-    /// A peer says that this node's start is over.
+    /// Records that a peer rejected this node as an old copy.
     pub(super) fn over(&self, reason: &str) {
         self.over.send_replace(Some(reason.to_owned()));
     }
 
-    /// Resolves when a peer has said so, with its words.
+    /// Resolves with the reason once a peer has rejected this node as an old copy.
     pub(super) async fn is_over(&self) -> String {
         let mut over = self.over.subscribe();
-        let said = over.wait_for(Option::is_some).await.expect("the sender is borrowed").clone();
-        said.unwrap_or_default()
+        let reason = over.wait_for(Option::is_some).await.expect("the sender is borrowed").clone();
+        reason.unwrap_or_default()
     }
 
-    fn writer(&self) -> Option<KeepStarts> {
-        self.keep.lock().clone()
+    async fn save(&self) {
+        let Some(store) = &self.store else { return };
+        let _turn = self.saving.lock().await;
+        let starts = self.known.lock().latest.clone();
+        store.save(starts).await;
     }
 }
 
 impl Inner {
-    /// Lets a peer in unless a newer start of it is known. What is new is on the disk before the peer is answered: it may
-    /// be that only this node can tell later.
+    /// Accepts a peer unless it contradicts a known start. A new start is saved before the peer gets a response, because this node
+    /// may be the only one to see it.
     pub(super) async fn admit(&self, peer: &Peer) -> Result<(), Refusal> {
-        let start = peer.begun();
-        let news = {
+        let is_new = {
             let mut known = self.ledger.known.lock();
-            match known.get(&peer.id) {
-                Some(met) if start.is_old(*met) => return Err(old(start, *met)),
-                Some(met) if *met == start => None,
-                _ => {
-                    known.insert(peer.id, start);
-                    Some(known.clone())
-                }
+            for seen in [&known.latest, &known.registered].into_iter().filter_map(|starts| starts.get(&peer.id)) {
+                check(peer, *seen)?;
             }
+            known.latest.insert(peer.id, peer.begun()) != Some(peer.begun())
         };
-        if let (Some(starts), Some(keep)) = (news, self.ledger.writer()) {
-            keep(starts).await;
+        if is_new {
+            self.ledger.save().await;
         }
         Ok(())
     }
 
-    /// Takes what the disk remembers, and from now on writes there what is new.
-    pub(super) fn remember(self: &Arc<Self>, starts: Starts, keep: KeepStarts) {
-        *self.ledger.keep.lock() = Some(keep);
-        self.met(starts);
+    /// Resolves once the data directory records that other nodes can learn of this start. Cancel-safe.
+    pub(super) async fn announce(self: &Arc<Self>) {
+        let Some(store) = self.ledger.store.clone() else { return };
+        if !self.ledger.is_announcing.swap(true, Ordering::AcqRel) {
+            let inner = self.clone();
+            self.tasks.spawn("link starts", async move {
+                store.announce().await;
+                let _ = inner.ledger.announced.set(());
+            });
+        }
+        self.ledger.announced.wait().await;
     }
 
-    /// Takes what others have met. Links to peers whose start is over end.
+    /// Adopts the starts that the registry records, and closes links to peers that contradict them. Called periodically.
     pub(super) fn met(self: &Arc<Self>, starts: impl IntoIterator<Item = (NodeId, Start)>) {
-        let (newer, all) = {
+        let mut has_changed = false;
+        for (node, start) in starts {
+            self.ledger.known.lock().registered.insert(node, start);
+            let mut rejected = None;
+            if let Some(link) = self.slot(node).and_then(|slot| slot.current())
+                && let Err(refusal) = check(&link.peer, start)
+            {
+                link.connection.close(code::OLD, refusal.reason().as_bytes());
+                rejected = Some(link.peer.begun());
+            }
+            // The start of a rejected copy must not lock out the original.
             let mut known = self.ledger.known.lock();
-            let mut newer = Vec::new();
-            for (node, start) in starts {
-                // Of one generation the start that was met first is the one.
-                if known.get(&node).is_none_or(|met| met.generation < start.generation) {
-                    known.insert(node, start);
-                    newer.push((node, start));
-                }
-            }
-            if newer.is_empty() {
-                return;
-            }
-            (newer, known.clone())
-        };
-        for (node, start) in newer {
-            let link = self.slot(node).and_then(|slot| slot.current());
-            if let Some(link) = link.filter(|link| link.peer.begun().is_old(start)) {
-                link.connection.close(code::OLD, old(link.peer.begun(), start).reason().as_bytes());
+            if known.latest.get(&node).is_none_or(|latest| latest.is_old(start) || Some(*latest) == rejected) {
+                known.latest.insert(node, start);
+                has_changed = true;
             }
         }
-        if let Some(keep) = self.ledger.writer() {
-            self.tasks.spawn("link starts", async move { keep(all).await });
+        if has_changed {
+            let inner = self.clone();
+            self.tasks.spawn("link starts", async move { inner.ledger.save().await });
         }
     }
 
-    /// A node that has left for good is not remembered.
+    /// Forgets a node that has left permanently.
     pub(super) fn forget_start(&self, node: NodeId) {
-        self.ledger.known.lock().remove(&node);
+        let mut known = self.ledger.known.lock();
+        known.latest.remove(&node);
+        known.registered.remove(&node);
     }
 }
 
-fn old(start: Start, met: Start) -> Refusal {
-    let (mine, known) = (start.generation, met.generation);
-    Refusal::Old(match mine == known {
-        true => format!("a different start with generation {mine} was seen before"),
-        false => format!("its generation {known} was seen before, but this is generation {mine}"),
-    })
+/// Checks that a peer's data directory has been through the start `seen`.
+fn check(peer: &Peer, seen: Start) -> Result<(), Refusal> {
+    let current = peer.generation;
+    let known = seen.generation;
+    if current < known {
+        return Err(Refusal::Old(format!("its generation {known} was seen before, but this is generation {current}")));
+    }
+    if peer.begun().is_old(seen) || peer.lineage.lacks(seen) {
+        return Err(Refusal::Old(format!("a different start with generation {known} was seen before")));
+    }
+    Ok(())
 }

@@ -4,6 +4,8 @@
 
 mod calls;
 mod on_demand;
+mod pause;
+mod starts;
 
 use std::time::Instant;
 
@@ -124,12 +126,16 @@ async fn started(ca: &Authority, me: Me, port: u16) -> io::Result<Node> {
 }
 
 async fn started_with(config: LinkConfig, ca: &Authority, me: Me, port: u16) -> io::Result<Node> {
+    resumed(config, ca, me, port, StartHistory::default()).await
+}
+
+async fn resumed(config: LinkConfig, ca: &Authority, me: Me, port: u16, history: StartHistory) -> io::Result<Node> {
     let host = host();
     let tasks = Tasks::new(host.clone());
     let credentials = credentials(ca, &me.name);
     let bind = ([127, 0, 0, 1], port).into();
     let config = LinkConfig { mtu: 6_000, ..config };
-    let links = Links::start(host, config, bind, me, credentials, &tasks).await?;
+    let links = Links::resume(host, config, bind, me, credentials, history, &tasks).await?;
     let (gossip, heard) = mpsc::unbounded_channel();
     links.serve(Arc::new(Echo { gossip }));
     Ok(Node { links, heard })
@@ -385,13 +391,9 @@ async fn an_old_copy_of_a_folder_is_refused_and_told() {
     let ca = authority();
     let of = |generation, start| Me { start, ..me(2, "n2", generation) };
     let (kept, mut keeping) = mpsc::unbounded_channel();
-    let keep: KeepStarts = Arc::new(move |starts| {
-        let kept = kept.clone();
-        Box::pin(async move { drop(kept.send(starts)) })
-    });
-    let a = node(&ca, 1, "n1").await;
-    a.links.remember([(NodeId(2), Start { generation: Generation(3), id: 30 })].into(), keep);
-    assert_eq!(keeping.recv().await.expect("kept")[&NodeId(2)].id, 30);
+    let peers = [(NodeId(2), Start { generation: Generation(3), id: 30 })].into();
+    let history = StartHistory { peers, store: Some(Arc::new(starts::SavedStarts(kept))), ..StartHistory::default() };
+    let a = resumed(LinkConfig::default(), &ca, me(1, "n1", 1), 0, history).await.expect("links start");
     let before = Raw::connect(&ca, "n2", of(2, 20), a.at()).await;
     assert!(before.refused().await.contains("its generation 3 was seen before, but this is generation 2"));
     let beside = Raw::connect(&ca, "n2", of(3, 31), a.at()).await;

@@ -17,7 +17,7 @@ use rustls::server::ParsedCertificate;
 use rustls::time_provider::TimeProvider;
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use super::{LinkConfig, Me};
+use super::{LinkConfig, Me, mtu};
 use weft_host::Host;
 use weft_tls::{Clients, Clock, Credentials};
 
@@ -99,7 +99,7 @@ fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &Me) -> io::Result<En
     let mut endpoint = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset.as_ref())));
     let ids = host.clone();
     endpoint.cid_generator(move || Box::new(Ids(ids.clone())));
-    endpoint.max_udp_payload_size(config.mtu).map_err(bad)?;
+    endpoint.max_udp_payload_size(mtu::ceiling(config)).map_err(bad)?;
     endpoint.rng_seed(Some(random(host)));
     Ok(endpoint)
 }
@@ -131,10 +131,6 @@ fn transport(config: &LinkConfig) -> io::Result<TransportConfig> {
         .ack_frequency_config(Some(acks))
         .max_idle_timeout(Some(IdleTimeout::try_from(config.idle_timeout).map_err(bad)?))
         .initial_rtt(config.initial_rtt)
-        // Pinned: discovery sees black holes where there are none, and fails silently above GSO's limit.
-        .initial_mtu(config.mtu)
-        .min_mtu(config.mtu)
-        .mtu_discovery_config(None)
         .enable_segmentation_offload(true)
         .stream_receive_window(window(config.stream_window)?)
         .receive_window(window(config.connection_window)?)
@@ -144,6 +140,7 @@ fn transport(config: &LinkConfig) -> io::Result<TransportConfig> {
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .allow_spin(false);
+    mtu::configure(&mut transport, config);
     Ok(transport)
 }
 

@@ -24,7 +24,7 @@ use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_registry::outgrown;
 
-use super::{Context, edges};
+use super::{Context, edges, old_copy};
 use crate::gossip::seeds::ADDRESSES_MAX;
 
 /// How long a node that is part of a cluster looks for another one of it before it goes on alone.
@@ -40,26 +40,35 @@ const NORMAL_FOR: Duration = Duration::from_secs(10);
 /// Voters of a new registry, at most.
 const VOTERS_MAX: u64 = 5;
 
-/// Makes this node a registered member, however long it takes, and ends it if another node has its name.
+/// Makes this node a registered member, however long it takes, and stops it if the cluster rejects it.
 pub(super) async fn run(context: Arc<Context>) {
-    let why = tokio::select! {
+    // The rejection is saved outside the `select!`, so that the other branches make no progress meanwhile.
+    let exit = tokio::select! {
         biased;
-        refused = become_member(&context) => refused.message,
+        reason = context.links.outdated() => Exit::OldCopy(reason),
+        refused = become_member(&context) => match old_copy::is_reported_by(&refused) {
+            true => Exit::OldCopy("the registry records a later start".into()),
+            false => Exit::Other(refused.message),
+        },
         never = take_part(&context) => match never {},
-        reason = left_behind(&context) => reason,
-        reason = astray(&context) => reason,
-        reason = context.links.doubled() => format!(
+        reason = left_behind(&context) => Exit::Other(reason),
+        reason = astray(&context) => Exit::Other(reason),
+        reason = context.links.doubled() => Exit::Other(format!(
             "another running node has the name or the data directory of `{}` ({reason}); stop one of the two, or give this one its own \
              node.name, a certificate for that name and an empty data directory",
             context.record.name
-        ),
-        reason = context.links.outdated() => format!(
-            "NODE_REFUSED: the data directory of `{}` is an old copy ({reason}) and lacks writes that the node has acknowledged. Start \
-             `{}` with an empty data directory; its replicas are rebuilt from other nodes under new IDs",
-            context.record.name, context.record.name
-        ),
+        )),
     };
-    context.tasks.give_up(why);
+    context.tasks.give_up(match exit {
+        Exit::OldCopy(reason) => old_copy::reject(&context, reason).await,
+        Exit::Other(error) => error,
+    });
+}
+
+/// Why the node cannot be a member.
+enum Exit {
+    OldCopy(String),
+    Other(String),
 }
 
 /// Has the replicas take part once each of their peers has accepted this start, or has had its time to refuse it. One that was away
@@ -132,6 +141,7 @@ async fn left_behind(context: &Context) -> String {
 
 /// Resolves only if the registry does not take this node as it was started. A node that is removed while it runs stops.
 async fn become_member(context: &Arc<Context>) -> v1::Error {
+    old_copy::announce_if_alone(context).await;
     let mut since = None;
     while let Err(problem) = begin(context).await {
         grumble(

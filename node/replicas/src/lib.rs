@@ -10,6 +10,7 @@ mod edges;
 mod failover;
 pub mod gossip;
 mod machines;
+mod old_copy;
 mod owners;
 mod peers;
 mod reconcile;
@@ -46,9 +47,13 @@ use weft_telemetry::decisions::{self, DecisionLog};
 
 pub use config::RaftConfig;
 use context::Context;
+pub use old_copy::old_copy_error;
 
 /// How long a control request of ours waits where nothing else is said.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a leadership transfer is retried while the leader changes.
+const TRANSFER_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long others may take to say what is free on their disks: a person waits for it.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -258,9 +263,29 @@ impl ReplicaManager {
     ///
     /// `NO_OWNER` if no leader is known, or `FAILED_PRECONDITION` if `to` has no voter or did not take over.
     pub async fn transfer(&self, caller: &Caller, group: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
+        let deadline = Instant::now() + TRANSFER_RETRY_TIMEOUT;
+        loop {
+            let previous = transfer::known_owner(&self.context, group);
+            let failure = match self.request_transfer(caller, group, to).await {
+                Ok(epoch) => return Ok(epoch),
+                Err(failure) => failure,
+            };
+            // The leader also transfers a shard to its preferred node by itself. If that wins, the request fails although `to` leads.
+            if let Some(epoch) = transfer::announced(&self.context, group, previous, to).await {
+                return Ok(epoch);
+            }
+            let has_moved = matches!(failure.code(), ErrorCode::NotOwner | ErrorCode::NoOwner);
+            if !has_moved || Instant::now() >= deadline {
+                return Err(failure);
+            }
+        }
+    }
+
+    /// Sends one transfer request to the last known leader.
+    async fn request_transfer(&self, caller: &Caller, group: RaftGroup, to: NodeId) -> Result<Epoch, v1::Error> {
         let owner = match group.shard() {
             None => self.context.registry.leader(),
-            Some(shard) => self.context.owners.subscribe().borrow().get(&shard).map(|owner| owner.node),
+            Some(_) => transfer::known_owner(&self.context, group).map(|owner| owner.node),
         };
         let owner = owner.ok_or_else(|| error(ErrorCode::NoOwner, format!("{group} has no known leader")))?;
         if owner == self.context.me {
@@ -292,7 +317,7 @@ impl ReplicaManager {
         let before = group.leadership().borrow().epoch;
         let handed = group.transfer(to).await;
         // This replica knows its successor only once the new term is on its disk, and a slow disk may be why it hands over.
-        let announced = id.shard().and_then(|shard| self.context.owners.subscribe().borrow().get(&shard).copied());
+        let announced = transfer::known_owner(&self.context, id);
         let successor = announced.filter(|owner| owner.node == to && owner.epoch > before);
         if let (Err(ProposeError::Unknown), Some(owner)) = (&handed, successor) {
             return Ok(owner.epoch);

@@ -4,17 +4,40 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
-use weft_cluster::ids::NodeId;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use weft_cluster::ids::{Epoch, NodeId, RaftGroup};
 use weft_cluster::reconcile::{Successions, Voter, next_to_ask, successor};
 use weft_cluster::registry::State;
-use weft_cluster::view::ClusterView;
+use weft_cluster::view::{ClusterView, Owner};
 use weft_raft::RaftReplica;
 
 use super::Context;
 
 /// Between two successors that are asked to take over.
 const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a new leader may take to announce itself.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the last announced leader of a shard's group.
+pub(super) fn known_owner(context: &Context, group: RaftGroup) -> Option<Owner> {
+    context.owners.subscribe().borrow().get(&group.shard()?).copied()
+}
+
+/// Waits briefly for `node` to announce that it has succeeded `previous` as the leader of a shard's group. Returns its epoch.
+pub(super) async fn announced(
+    context: &Context,
+    group: RaftGroup,
+    previous: Option<Owner>,
+    node: NodeId,
+) -> Option<Epoch> {
+    let shard = group.shard()?;
+    let has_succeeded = |owner: &Owner| owner.node == node && Some(*owner) != previous;
+    let mut owners = context.owners.subscribe();
+    let announced = owners.wait_for(|owners| owners.get(&shard).is_some_and(has_succeeded));
+    let owners = timeout(ANNOUNCE_TIMEOUT, announced).await.ok()?.ok()?;
+    owners.get(&shard).map(|owner| owner.epoch)
+}
 
 /// The group's voters on other nodes.
 fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Voter> {

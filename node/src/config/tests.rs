@@ -20,7 +20,7 @@ fn wrong_files_are_refused_with_file_key_and_what_would_be_right() {
         ("[link]\nmut = 1452", vec!["weft.toml: link.mut:", "did you mean `link.mtu`?"]),
         ("[lnk]\nmtu = 1452", vec!["weft.toml: lnk:", "did you mean `link`?"]),
         ("[link]\nmtu = 9000", vec!["link.mtu", "6500"]),
-        ("[link]\nmtu = \"big\"", vec!["weft.toml: link.mtu:", "`big`", "1452"]),
+        ("[link]\nmtu = \"big\"", vec!["weft.toml: link.mtu:", "`big`", "the default is 0"]),
         ("[link]\nmtu = 70000", vec!["weft.toml: link.mtu:", "70000"]),
         ("[link]\nsuspect_after = \"600 parsecs\"", vec!["weft.toml: link.suspect_after:", "600ms"]),
         ("[link]\nsocket_buffer = \"4 bananas\"", vec!["weft.toml: link.socket_buffer:", "4.0 MiB"]),
@@ -151,7 +151,7 @@ fn a_later_list_replaces_an_earlier_one_and_errors_name_the_source_that_applies(
     assert_eq!(load(&sources("1400")).unwrap().node.seeds, ["b:1"]);
     assert_eq!(
         refusal(&sources("huge")),
-        "WEFT_LINK__MTU: link.mtu: expected an integer from 0 to 65,535, found `huge`; the default is 1452"
+        "WEFT_LINK__MTU: link.mtu: expected an integer from 0 to 65,535, found `huge`; the default is 0"
     );
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use weft_auth::read_admin_token;
 use weft_host::{Host, Tasks};
 use weft_proto::internal::v1::{NodeRecord, TokenRecord};
@@ -67,6 +67,9 @@ impl Local {
             .await
             .with_context(|| format!("open the data directory {}", dir.display()))?;
         let identity = storage.identity();
+        if let Some(reason) = identity.lineage.rejection() {
+            bail!(weft_replicas::old_copy_error(&name, reason));
+        }
         let record = record(config, &name, &identity, &addresses);
         tracing::info!(node = %identity.node, name, version = VERSION, clients = addresses.client_address, "starting");
         // Who still holds replicas from another time has all links, until it is started without them.

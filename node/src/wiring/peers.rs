@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use weft_auth::AccessMode;
 use weft_cluster::view::ClusterView;
 use weft_host::BoxFuture;
-use weft_link::Links;
+use weft_link::{Links, StartHistory, StartStore, Starts};
 use weft_registry::RegistryHandle;
 use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
@@ -42,13 +42,17 @@ impl Peers {
         let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let Me { record, hello, credentials } = me;
         let bind = config.node.peer_listen;
-        let links = Links::start(host.clone(), config.link.clone(), bind, hello, credentials, tasks)
+        let history = StartHistory {
+            lineage: storage.identity().lineage,
+            peers: storage.starts().await,
+            store: Some(Arc::new(StoredStarts(storage.clone()))),
+        };
+        let links = Links::resume(host.clone(), config.link.clone(), bind, hello, credentials, history, tasks)
             .await
             .with_context(|| format!("open links on {bind}"))?;
         let decisions = DecisionLog::new(host.clone(), &config.decisions);
         links.tell_verdicts(decisions.on_verdict());
         tasks.spawn("certificate", links.clone().watch_certificate(config.tls.clone(), reload.clone()));
-        remember_starts(&links, storage).await;
         let seeds = config.node.seeds.clone();
         // Edge nodes take no part in gossip: the node that each follows tells it of the others.
         let met_at = if links.me().edge { Vec::new() } else { seeds.clone() };
@@ -82,12 +86,15 @@ impl Peers {
     }
 }
 
-/// Has the data folder remember the starts of peers, so that no older one of them is believed.
-async fn remember_starts(links: &Links, storage: &Storage) {
-    let keeping = storage.clone();
-    let keep = move |starts| -> BoxFuture<'static, ()> {
-        let storage = keeping.clone();
-        Box::pin(async move { storage.keep_starts(starts).await })
-    };
-    links.remember(storage.starts().await, Arc::new(keep));
+/// Saves the links' start records in the data directory.
+struct StoredStarts(Storage);
+
+impl StartStore for StoredStarts {
+    fn save(&self, starts: Starts) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.keep_starts(starts))
+    }
+
+    fn announce(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.announce_start())
+    }
 }

@@ -1,10 +1,14 @@
-//! FORMAT and FORMAT.copy: who a data folder belongs to. Made once, its generation raised at each open.
+//! FORMAT and FORMAT.copy: the identity of a data directory, and the starts that it has been through.
+//!
+//! The lineage follows the identity as a length-prefixed protobuf message. Releases before feature level 3 ignore it and drop it when
+//! they rewrite the file, so a lineage never omits a start of such a release.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_cluster::ids::{Generation, NodeId};
+use weft_cluster::ids::{Generation, NodeId, Start};
+use weft_cluster::lineage::Lineage;
 
 use super::envelope::{self, Magic};
 use weft_host::{Disk, Host};
@@ -34,6 +38,9 @@ pub struct Identity {
     /// Drawn at each open.
     #[serde(skip)]
     pub start: u64,
+    /// The starts so far, including the current one.
+    #[serde(skip)]
+    pub lineage: Lineage,
 }
 
 impl std::fmt::Debug for Identity {
@@ -56,7 +63,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
         if !disk.exists(&path) {
             continue;
         }
-        let read = envelope::read_file(disk, &path).and_then(|bytes| envelope::unseal(&path, MAGIC, VERSION, &bytes));
+        let read = envelope::read_file(disk, &path).and_then(|bytes| decode(&path, &bytes));
         match read {
             Ok(identity) => found.push(identity),
             Err(error) => failed = Some(error),
@@ -72,7 +79,10 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
             nodes.0, nodes.1
         )));
     }
-    if let Some(newest) = found.into_iter().max_by_key(|identity| (identity.generation, identity.cluster.is_some())) {
+    let progress = |Identity { generation, cluster, lineage, .. }: &Identity| {
+        (*generation, cluster.is_some(), lineage.is_announced(), lineage.rejection().is_some())
+    };
+    if let Some(newest) = found.into_iter().max_by_key(progress) {
         if let Some(error) = failed {
             tracing::error!(%error, "cannot read an identity file; rewriting it from its copy");
         }
@@ -93,6 +103,14 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
     Ok(None)
 }
 
+fn decode(path: &Path, bytes: &[u8]) -> io::Result<Identity> {
+    let Ok((identity, lineage)) = envelope::unseal::<(Identity, Vec<u8>)>(path, MAGIC, VERSION, bytes) else {
+        return envelope::unseal(path, MAGIC, VERSION, bytes);
+    };
+    let unreadable = |error| envelope::invalid(format!("{} cannot be read: {error}", path.display()));
+    Ok(Identity { lineage: Lineage::decode(&lineage).map_err(unreadable)?, ..identity })
+}
+
 /// The identity of this folder with its generation raised; made if the folder is new. Durable on return.
 pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<Identity> {
     if disk.exists(&dir.join(RECOVERING)) {
@@ -106,11 +124,13 @@ pub(super) fn open(host: &dyn Host, disk: &dyn Disk, dir: &Path) -> io::Result<I
         None => {
             let mut secret = [0; 32];
             host.entropy(&mut secret);
-            Identity { node: NodeId(host.random_id()), cluster: None, generation: Generation(0), secret, start: 0 }
+            let node = NodeId(host.random_id());
+            Identity { node, cluster: None, generation: Generation(0), secret, start: 0, lineage: Lineage::default() }
         }
     };
     identity.generation.0 += 1;
     identity.start = host.random_id();
+    identity.lineage.begin(Start { generation: identity.generation, id: identity.start });
     write(disk, dir, &identity)?;
     Ok(identity)
 }
@@ -129,7 +149,11 @@ pub(super) fn erase(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Writes FORMAT and its copy; durable on return.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> io::Result<()> {
-    let bytes = envelope::seal(MAGIC, VERSION, identity)?;
+    let lineage = identity.lineage.encode();
+    let bytes = match lineage.is_empty() {
+        true => envelope::seal(MAGIC, VERSION, identity)?,
+        false => envelope::seal(MAGIC, VERSION, &(identity, lineage))?,
+    };
     envelope::replace(disk, &dir.join(FILE), &bytes)?;
     envelope::replace(disk, &dir.join(COPY), &bytes)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use weft_cluster::ids::{NodeId, RaftGroup, Start};
+use weft_cluster::lineage::Lineage;
 
 use super::checkpoint::{self, Checkpoints};
 use super::files::Files;
@@ -146,12 +147,23 @@ impl Inner {
             }
             None => {}
         }
-        self.move_to_cluster(cluster).await
+        self.change_identity(|identity| identity.cluster = Some(cluster)).await
     }
 
     pub(super) async fn move_to_cluster(self: &Arc<Self>, cluster: u64) -> io::Result<()> {
+        // The operator has chosen this directory to found the recovered cluster, even if it is an old copy.
+        self.change_identity(|identity| {
+            identity.cluster = Some(cluster);
+            identity.lineage = Lineage::default();
+        })
+        .await
+    }
+
+    /// Changes the identity. The change is durable on return.
+    pub(super) async fn change_identity(self: &Arc<Self>, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let _alone = self.small.lock().await;
-        let identity = Identity { cluster: Some(cluster), ..self.identity.lock().clone() };
+        let mut identity = self.identity.lock().clone();
+        change(&mut identity);
         let inner = Arc::clone(self);
         let written = identity.clone();
         self.host.run_blocking(move || identity::write(&*inner.disk, &inner.dir, &written)).await?;
@@ -169,12 +181,7 @@ impl Inner {
         let inner = Arc::clone(self);
         let kept = self.host.run_blocking(move || {
             let mut all = starts::read(&*inner.disk, &inner.dir);
-            // Two of these may come in any order.
-            for (node, start) in newer {
-                if all.get(&node).is_none_or(|known| known.generation <= start.generation) {
-                    all.insert(node, start);
-                }
-            }
+            all.extend(newer);
             starts::write(&*inner.disk, &inner.dir, &all)
         });
         if let Err(error) = kept.await {

@@ -165,6 +165,20 @@ impl Storage {
         self.inner.keep_starts(starts).await;
     }
 
+    /// Records that other nodes can learn of this start. A failure is logged, because a node with a full disk must still connect.
+    pub async fn announce_start(&self) {
+        if let Err(error) = self.inner.change_identity(|identity| identity.lineage.announce()).await {
+            tracing::warn!(%error, "cannot record this start in the data directory");
+        }
+    }
+
+    /// Records permanently that the cluster rejected this directory as an old copy. A failure is logged.
+    pub async fn reject(&self, reason: String) {
+        if let Err(error) = self.inner.change_identity(|identity| identity.lineage.reject(reason)).await {
+            tracing::error!(%error, "cannot mark the data directory as an old copy");
+        }
+    }
+
     /// Writes the cluster id into FORMAT, once.
     ///
     /// # Errors

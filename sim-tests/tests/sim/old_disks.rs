@@ -30,6 +30,22 @@ fn an_old_copy_is_refused_also_by_a_node_that_is_alone_with_it() {
     }
 }
 
+/// The copy starts three times while it is cut off, which raises its generation above the original's.
+#[test]
+fn an_old_copy_is_rejected_after_starts_without_a_peer() {
+    for seed in seeds([78, 79]) {
+        let faults = vec![
+            (ms(1_000), Fault::OldDisk { node: 2, later: ms(4_000), away: ms(300), forged: false }),
+            (ms(2_000), Fault::Kill { node: 2, away: ms(300) }),
+            (ms(4_900), Fault::Partition { side: vec![2], clients: true, lasts: ms(3_500) }),
+            (ms(6_000), Fault::Kill { node: 2, away: ms(300) }),
+            (ms(7_000), Fault::Kill { node: 2, away: ms(300) }),
+        ];
+        let verdict = sound(plan(seed, ms(13_000), faults));
+        assert!(noted(&verdict, "n3 is given an empty folder").is_some(), "n3 reports that it is an old copy");
+    }
+}
+
 /// As it must: nobody can tell, and what n2 and n3 have confirmed is not there.
 #[test]
 fn p1_breaks_when_an_old_copy_cannot_be_told() {

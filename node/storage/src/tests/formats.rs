@@ -1,6 +1,7 @@
 //! What is on disks: it does not change by accident, and damage to it is an error.
 
 use weft_cluster::ids::{Generation, NodeId, Start};
+use weft_cluster::lineage::Lineage;
 use weft_fuzz::golden;
 
 use super::*;
@@ -51,8 +52,14 @@ fn the_files_of_a_checkpoint_do_not_change() {
 
 #[test]
 fn who_a_folder_belongs_to_is_written_as_ever() {
-    let identity =
-        Identity { node: NodeId(0xabc), cluster: Some(77), generation: Generation(4), secret: [9; 32], start: 1 };
+    let identity = Identity {
+        node: NodeId(0xabc),
+        cluster: Some(77),
+        generation: Generation(4),
+        secret: [9; 32],
+        start: 1,
+        lineage: Lineage::default(),
+    };
     let disk = MemoryDisk::default();
     may_block(|| {
         disk.create_dir_all(Path::new(DIR)).unwrap();
@@ -62,6 +69,34 @@ fn who_a_folder_belongs_to_is_written_as_ever() {
     });
     golden("folder-format", &disk.bytes(&Path::new(DIR).join("FORMAT")).unwrap());
     golden("folder-starts", &disk.bytes(&Path::new(DIR).join("STARTS")).unwrap());
+}
+
+#[test]
+fn a_lineage_keeps_its_bytes_and_is_ignored_by_earlier_releases() {
+    let mut lineage = Lineage::default();
+    lineage.begin(Start { generation: Generation(3), id: 30 });
+    lineage.announce();
+    lineage.begin(Start { generation: Generation(4), id: 40 });
+    lineage.reject("why".into());
+    let identity = Identity {
+        node: NodeId(0xabc),
+        cluster: Some(77),
+        generation: Generation(4),
+        secret: [9; 32],
+        start: 0,
+        lineage,
+    };
+    let disk = MemoryDisk::default();
+    let read = may_block(|| {
+        disk.create_dir_all(Path::new(DIR)).unwrap();
+        identity::write(&disk, Path::new(DIR), &identity).unwrap();
+        identity::read(&disk, Path::new(DIR)).unwrap()
+    });
+    assert_eq!(read.as_ref(), Some(&identity));
+    let bytes = disk.bytes(&Path::new(DIR).join("FORMAT")).unwrap();
+    golden("folder-format-lineage", &bytes);
+    let earlier: Identity = envelope::unseal(Path::new("FORMAT"), b"WEFTNODE", 1, &bytes).unwrap();
+    assert_eq!(earlier, Identity { lineage: Lineage::default(), ..identity });
 }
 
 /// What a journal file and a manifest hold is read back before anything else is known to be good.
