@@ -3,6 +3,7 @@
 //! One check per file: `check` returns figures for the report's JSON line, or says what went wrong. A new check is a
 //! file, a `mod` line and a row of `BESIDE` or `ALONE`.
 
+mod contradiction;
 mod damaged_folder;
 mod descriptors;
 mod expired_certificate;
@@ -12,6 +13,8 @@ mod full_connections;
 mod greedy_clients;
 mod half_open;
 pub(crate) mod http2;
+mod kubernetes_api;
+mod kubernetes_services;
 pub(crate) mod load;
 mod neighbours;
 mod old_folder;
@@ -19,14 +22,16 @@ mod recover;
 mod reload;
 mod several_addresses;
 mod silent_observers;
+mod small_mtu;
 mod successor;
 mod supervisor;
+mod transfers;
 mod voters;
 mod why;
 
 use std::fmt;
 use std::pin::{Pin, pin};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, stream};
@@ -46,6 +51,10 @@ const BESIDE: &[Check] = &[
     ("greedy-clients", || Box::pin(greedy_clients::check())),
     ("voters", || Box::pin(voters::check())),
     ("old-folder", || Box::pin(old_folder::check())),
+    ("small-mtu", || Box::pin(small_mtu::check())),
+    ("contradiction", || Box::pin(contradiction::check())),
+    ("kubernetes-services", || Box::pin(kubernetes_services::check())),
+    ("transfers", || Box::pin(transfers::check())),
     ("successor", || Box::pin(successor::check())),
     ("foreign-folder", || Box::pin(foreign_folder::check())),
     ("half-open", || Box::pin(half_open::check())),
@@ -81,6 +90,17 @@ struct Unsupported(&'static str);
 impl fmt::Display for Unsupported {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(self.0)
+    }
+}
+
+/// Repeats `attempt` until it succeeds. Returns its last error after two minutes.
+async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(200)).await,
+            result => return result,
+        }
     }
 }
 

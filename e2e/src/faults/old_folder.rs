@@ -1,5 +1,5 @@
-//! P1: a node that is started on an earlier copy of its folder has forgotten what it acknowledged. It is refused, also by
-//! a node that is alone with it, and comes back with an empty folder.
+//! P1: a node on an old copy of its data directory has forgotten what it acknowledged. It is rejected however often it starts, even
+//! by a single peer, and returns with an empty directory.
 
 use std::fs;
 use std::path::Path;
@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_e2e::cluster::Cluster;
 
+use super::eventually;
 use super::load::Load;
 
 /// How long the nodes may take to agree again.
@@ -31,25 +32,38 @@ pub(super) async fn check() -> Result<Value> {
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.terminate(2, STOP_MAX).await?;
     cluster.kill(1)?;
+    cluster.kill(0)?;
     fs::remove_dir_all(&folder)?;
     copy_folder(&copy, &folder)?;
-    // As many starts as the node had: of the same number, and still another.
-    for _ in 0..2 {
+    // Starts without a peer raise the copy's generation above the original's.
+    for _ in 0..3 {
         cluster.start_node(2)?;
-        let code = cluster.ended(2, REFUSED_MAX).await.context("an old folder is refused")?;
-        ensure!(code == 1, "a node with an old folder ended with code {code}");
-        fs::remove_dir_all(&folder)?;
-        copy_folder(&copy, &folder)?;
+        eventually(async || cluster.metric(2, "weft_link_open").await).await?;
+        cluster.kill(2)?;
     }
-    let log = cluster.log(2)?;
-    let said = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).context("the reason is logged")?;
-    ensure!(said.contains("old copy") && said.contains("with an empty"), "it says how to come back: {said}");
+    cluster.start_node(0)?;
+    is_rejected(&mut cluster).await.context("by a peer that has restarted")?;
+    cluster.kill(0)?;
+    is_rejected(&mut cluster).await.context("again, without a peer")?;
+    cluster.start_node(0)?;
     fs::remove_dir_all(&folder)?;
     cluster.start_node(2)?;
     cluster.start_node(1)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
     let published = load.finish().await?;
     Ok(json!({"events": published.events}))
+}
+
+/// Starts n3, which must exit and name the remedy.
+async fn is_rejected(cluster: &mut Cluster) -> Result<()> {
+    let logged = cluster.log(2)?.len();
+    cluster.start_node(2)?;
+    let code = cluster.ended(2, REFUSED_MAX).await.context("an old copy is rejected")?;
+    ensure!(code == 1, "a node on an old copy exited with code {code}");
+    let log = cluster.log(2)?.split_off(logged);
+    let error = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).context("the reason is logged")?;
+    ensure!(error.contains("old copy") && error.contains("with an empty"), "it names no remedy: {error}");
+    Ok(())
 }
 
 /// Copies a folder with all that is in it.

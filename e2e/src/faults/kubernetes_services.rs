@@ -1,0 +1,134 @@
+//! Service discovery against a mock Kubernetes API: a Service keeps its routes without ready pods, terminating pods serve while no
+//! other can, and a forbidden namespace does not affect the others.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+
+use super::kubernetes_api::{FORBIDDEN, MockApi};
+use super::{Unsupported, eventually, http2};
+
+/// Where a pod finds its service account.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+pub(super) async fn check() -> Result<Value> {
+    let account = TempDir::with_prefix("weft-e2e-account-")?;
+    let api = MockApi::start(account.path()).await?;
+    let mount = format!(
+        "mount -t tmpfs tmpfs /var/run && mkdir -p {ACCOUNT} && mount --bind '{}' {ACCOUNT} && exec \"$0\" \"$@\"",
+        account.path().display()
+    );
+    let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", &mount];
+    let probe = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
+    let is_supported = probe.is_ok_and(|output| output.status.success());
+    ensure!(is_supported, Unsupported("`unshare` cannot give a process its own /var/run on this machine"));
+
+    let ready = json!({"ready": true, "serving": true, "terminating": false});
+    let cart_port = pod("cart").await?;
+    let cart_pod = |conditions: &Value| api.change("endpointslices", "MODIFIED", slice("cart", cart_port, conditions));
+    api.change("services", "ADDED", service("site", "http:site", "/"));
+    api.change("endpointslices", "ADDED", slice("site", pod("site").await?, &ready));
+    api.change("services", "ADDED", service("cart", "http:cart", "/cart"));
+    api.change("services", "ADDED", service("stock", "shop.Stock", ""));
+
+    let port = api.port.to_string();
+    let namespaces = format!("{FORBIDDEN},shop");
+    let settings = [
+        ("KUBERNETES_SERVICE_HOST", "127.0.0.1"),
+        ("KUBERNETES_SERVICE_PORT", &port),
+        ("WEFT_KUBERNETES__SERVICES", "true"),
+        ("WEFT_KUBERNETES__NAMESPACES", &namespaces),
+        ("WEFT_RAFT__SHARDS", "1"),
+    ];
+    let mut cluster = Cluster::start_wrapped(1, &[&settings[..], &SMALL_FOLDERS].concat(), &wrapper).await?;
+    let node = &cluster.addresses()[0];
+    responds(node, "/", "200 site").await.context("beside a forbidden namespace")?;
+    responds(node, "/cart/1", "503").await.context("a Service that never had a pod")?;
+    ensure!(grpc_status(node, "/shop.Stock/Get").await? == "14", "a gRPC Service without pods is not UNAVAILABLE");
+
+    cart_pod(&ready);
+    responds(node, "/cart/1", "200 cart").await.context("a ready pod")?;
+    cart_pod(&json!({"ready": false, "serving": false, "terminating": false}));
+    responds(node, "/cart/1", "503").await.context("a pod that is not ready")?;
+    cart_pod(&json!({"ready": false, "serving": true, "terminating": true}));
+    responds(node, "/cart/1", "200 cart").await.context("a terminating pod that still serves")?;
+    cart_pod(&json!({"ready": false, "serving": false, "terminating": true}));
+    responds(node, "/cart/1", "503").await.context("a terminating pod that no longer serves")?;
+
+    cluster.terminate(0, Duration::from_secs(120)).await?;
+    cluster.start_node(0)?;
+    responds(node, "/", "200 site").await.context("after a restart")?;
+    responds(node, "/cart/1", "503").await.context("after a restart")?;
+
+    api.change("services", "MODIFIED", service("cart", "http:cart", "/basket"));
+    responds(node, "/basket/1", "503").await.context("a new path")?;
+    responds(node, "/cart/1", "200 site").await.context("a removed path")?;
+    api.change("services", "DELETED", service("cart", "http:cart", "/basket"));
+    responds(node, "/basket/1", "200 site").await.context("a deleted Service")?;
+    ensure!(cluster.metric(0, "weft_kubernetes_faults").await? == 1.0, "the forbidden namespace is not counted");
+    Ok(json!({}))
+}
+
+fn service(name: &str, service: &str, path: &str) -> Value {
+    json!({
+        "metadata": {"name": name, "annotations": {"weft.dev/service": service, "weft.dev/path": path}},
+        "spec": {"ports": [{"port": 80}]},
+    })
+}
+
+fn slice(service: &str, port: u16, conditions: &Value) -> Value {
+    json!({
+        "metadata": {"name": service, "labels": {"kubernetes.io/service-name": service}},
+        "addressType": "IPv4",
+        "ports": [{"port": port}],
+        "endpoints": [{"addresses": ["127.0.0.1"], "conditions": conditions}],
+    })
+}
+
+/// Starts an HTTP server that responds with `name`, and returns its port.
+async fn pod(name: &'static str) -> Result<u16> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let port = listener.local_addr()?.port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut stream = BufReader::new(stream);
+                while stream.read_line(&mut String::new()).await? > "\r\n".len() {}
+                let response =
+                    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{name}", name.len());
+                stream.write_all(response.as_bytes()).await
+            });
+        }
+    });
+    Ok(port)
+}
+
+/// Waits until the status and body of the response to a POST, separated by a space, begin with `expected`.
+async fn responds(node: &str, path: &str, expected: &str) -> Result<()> {
+    eventually(async || {
+        let mut stream = TcpStream::connect(node).await?;
+        let request = format!("POST {path} HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        let status = response.split(' ').nth(1).context("a status")?;
+        let body = response.split_once("\r\n\r\n").context("a body")?.1;
+        ensure!(format!("{status} {body}").starts_with(expected), "{path}: expected {expected}, got {status} {body}");
+        Ok(())
+    })
+    .await
+}
+
+/// Returns the status of a gRPC call that fails without a response message.
+async fn grpc_status(node: &str, path: &str) -> Result<String> {
+    let request = http::Request::post(format!("http://{node}{path}")).header("content-type", "application/grpc");
+    let mut client = http2::connect(node).await?.ready().await?;
+    let (response, _) = client.send_request(request.header("te", "trailers").body(())?, true)?;
+    Ok(response.await?.headers().get("grpc-status").context("a gRPC status")?.to_str()?.to_owned())
+}
