@@ -23,6 +23,9 @@ pub const BACKUPS: u32 = 3;
 /// forwarded Thrift calls. Older nodes would treat an undetected format as framed binary.
 pub const THRIFT_CLIENT_INFO: u32 = 3;
 
+/// The level from which service discovery can keep a service that has no instances.
+pub const DECLARED_SERVICES: u32 = 3;
+
 /// A command as it is proposed: with the level that knows it.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
@@ -73,6 +76,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SeatsTaken(_) => 1,
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
+        Command::DeclareService(_) => DECLARED_SERVICES,
         Command::DrainNode(_)
         | Command::EdgesLost(_)
         | Command::ConfigureTopic(_)
