@@ -10,6 +10,9 @@ use super::*;
 
 mod bounds;
 mod changes;
+mod json_schema;
+mod memory;
+mod protobuf;
 mod thrift;
 
 fn of_json(schema: &Value) -> Schema {

@@ -18,6 +18,8 @@ use weft_proto::v1::{
 use super::*;
 use crate::forward::testing::{TestNode, node};
 
+mod validation;
+
 /// What a client says. The first frame opens the session.
 #[derive(Debug, Serialize, Deserialize)]
 enum Ask {

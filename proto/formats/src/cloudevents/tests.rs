@@ -7,6 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod lossless;
+
 /// A request as text: headers, an empty line, the body.
 fn request(text: &str) -> (HeaderMap, Bytes) {
     let (head, body) = text.split_once("\n\n").unwrap_or((text, ""));

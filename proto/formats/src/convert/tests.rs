@@ -6,6 +6,8 @@ use prost_reflect::DescriptorPool;
 use super::value::Value;
 use super::*;
 
+mod lossless;
+
 fn accept(text: &str) -> Accept {
     Accept::parse(text).expect(text)
 }
