@@ -81,7 +81,7 @@ impl Packer {
         if bytes > self.limits.event_bytes {
             return Err(BatchError::EventTooLarge { bytes, max: self.limits.event_bytes });
         }
-        let fill_time = event.time_ms == 0 && now_ms != 0;
+        let fill_time = event.time_ms == 0 && now_ms != 0 && !event.headers.contains_key(crate::EXACT_TIME);
         if fill_time {
             bytes += prost::encoding::int64::encoded_len(TIME_FIELD, &now_ms);
         }

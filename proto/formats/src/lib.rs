@@ -6,6 +6,11 @@ pub mod cloudevents;
 pub mod convert;
 mod media;
 
+/// Removes the byte order mark that some editors write at the start of UTF-8 text.
+pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text)
+}
+
 /// Text of a client for an error: its beginning, on one line.
 pub(crate) fn shown(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;

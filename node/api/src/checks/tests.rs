@@ -29,7 +29,8 @@ fn events_are_checked_against_each_limit() {
         ),
         (Event { key: vec![0; 4097].into(), ..Default::default() }, Some((ErrorCode::TooLarge, "key has 4097 bytes"))),
         (Event { subject: "s".repeat(4097), ..Default::default() }, Some((ErrorCode::TooLarge, "subject has 4097"))),
-        (Event { time_ms: -1, ..Default::default() }, Some((ErrorCode::InvalidArgument, "time_ms is -1"))),
+        (Event { time_ms: -1, ..Default::default() }, None),
+        (Event { time_ms: i64::MIN, ..Default::default() }, Some((ErrorCode::InvalidArgument, "before the year 0"))),
     ];
     for (given, wanted) in cases {
         match (event(&given, limit), wanted) {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use jiff::Timestamp;
-use weft_batch::HEADERS_MAX;
+use weft_batch::{EXACT_TIME, HEADERS_BYTES_MAX, HEADERS_MAX};
 use weft_proto::v1::Event;
 
+use super::time::{self, EventTime};
 use super::{Delivered, Unreadable};
 use crate::shown;
 
@@ -21,6 +21,10 @@ pub const TTL: &str = "weftttl";
 pub const DELIVER_AT: &str = "weftdeliverat";
 /// The extension that holds the headers whose names no extension may have, `{"name": "value"}` as text.
 pub const HEADERS: &str = "weftheaders";
+/// The header that marks data published as `data_base64` without a content type, which would otherwise be taken for JSON or text.
+pub(super) const OPAQUE_DATA: &str = "weft-opaque-data";
+/// Bounds memory only. The publish enforces `HEADERS_MAX`, with the same error in every protocol.
+pub(super) const PARSED_HEADERS_MAX: usize = 4 * HEADERS_MAX;
 /// Extensions that say where an event was. They are made anew with each delivery.
 const PLACE: [&str; 4] = ["weftpartition", "weftoffset", "weftepoch", "weftattempt"];
 /// Names with a meaning of their own, beside all that begin with `weft`.
@@ -32,6 +36,7 @@ const TAKEN: [&str; 9] =
 pub(super) struct Draft {
     event: Event,
     specversion: bool,
+    exact_time: Option<String>,
 }
 
 /// What is wrong with an attribute.
@@ -63,8 +68,13 @@ impl Draft {
             "type" => event.r#type = value,
             "subject" => event.subject = value,
             "datacontenttype" => event.datacontenttype = value,
-            "time" => event.time_ms = milliseconds(name, &value)?,
-            DELIVER_AT => event.deliver_at_ms = milliseconds(name, &value)?,
+            "time" | DELIVER_AT if value.is_empty() => {}
+            "time" => {
+                let time = parse_time(name, &value)?;
+                event.time_ms = time.ms;
+                self.exact_time = time.exact;
+            }
+            DELIVER_AT => event.deliver_at_ms = parse_time(name, &value)?.ms.max(0),
             TTL => {
                 event.ttl_s = value.parse().map_err(|_| {
                     Wrong::new(name, format!("is {}: use whole seconds, 0 to {}", shown(&value), u32::MAX))
@@ -97,8 +107,11 @@ impl Draft {
         Ok(())
     }
 
-    fn header(&mut self, name: String, value: String) -> Result<(), Wrong> {
-        if self.event.headers.len() == HEADERS_MAX {
+    pub(super) fn header(&mut self, name: String, value: String) -> Result<(), Wrong> {
+        if self.event.headers.contains_key(&name) {
+            return Err(Wrong::new(&name, format!("appears twice: remove it from {HEADERS}")));
+        }
+        if self.event.headers.len() == PARSED_HEADERS_MAX {
             return Err(Wrong::new(&name, format!("exceeds the limit: an event has at most {HEADERS_MAX} extensions")));
         }
         self.event.headers.insert(name, value);
@@ -117,7 +130,16 @@ impl Draft {
     }
 
     /// The event, if nothing is missing that a CloudEvent has.
-    pub(super) fn finish(self, data: Bytes) -> Result<Event, Wrong> {
+    pub(super) fn finish(mut self, data: Bytes) -> Result<Event, Wrong> {
+        if let Some(time) = self.exact_time.take() {
+            let headers = &mut self.event.headers;
+            let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+            let fits = headers.len() < HEADERS_MAX && bytes + EXACT_TIME.len() + time.len() <= HEADERS_BYTES_MAX;
+            // An event at its header limits keeps milliseconds only. The epoch would become the arrival time, so it fails instead.
+            if fits || self.event.time_ms == 0 {
+                headers.insert(EXACT_TIME.to_owned(), time);
+            }
+        }
         let event = &self.event;
         let there = [
             ("specversion", self.specversion),
@@ -134,14 +156,9 @@ impl Draft {
     }
 }
 
-fn milliseconds(name: &str, value: &str) -> Result<i64, Wrong> {
-    if value.is_empty() {
-        return Ok(0);
-    }
-    let time = value.parse::<Timestamp>().ok().map(Timestamp::as_millisecond).filter(|ms| *ms >= 0);
-    time.ok_or_else(|| {
-        Wrong::new(name, format!("is {}: use a time since 1970, such as 2018-04-05T17:31:00Z", shown(value)))
-    })
+fn parse_time(name: &str, value: &str) -> Result<EventTime, Wrong> {
+    time::parse(value)
+        .ok_or_else(|| Wrong::new(name, format!("is {}: use a time such as 2018-04-05T17:31:00Z", shown(value))))
 }
 
 fn has_letters_and_digits(name: &str) -> bool {
@@ -167,30 +184,24 @@ pub(super) fn each(delivered: &Delivered, mut say: impl FnMut(&str, &str)) {
         }
     };
     some("subject", event.subject.as_str().into());
-    some("time", time(event.time_ms).into());
+    let exact_time = time::exact(event);
+    some("time", exact_time.map_or_else(|| time::format(event.time_ms).into(), Cow::Borrowed));
     match std::str::from_utf8(&event.key) {
         Ok(key) => some("partitionkey", key.into()),
         Err(_) => some(KEY_BASE64, STANDARD.encode(&event.key).into()),
     }
-    some(DELIVER_AT, time(event.deliver_at_ms).into());
+    some(DELIVER_AT, time::format(event.deliver_at_ms).into());
     if event.ttl_s > 0 {
         some(TTL, event.ttl_s.to_string().into());
     }
     for (name, value) in PLACE.iter().zip([Some(partition.into()), Some(offset), Some(epoch), attempt.map(u64::from)]) {
         some(name, value.map(|value| value.to_string()).unwrap_or_default().into());
     }
+    let is_internal = |name: &str| name == OPAQUE_DATA || name == EXACT_TIME && exact_time.is_some();
     let (extensions, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        event.headers.iter().partition(|(name, _)| is_extension(name));
+        event.headers.iter().filter(|(name, _)| !is_internal(name)).partition(|(name, _)| is_extension(name));
     if !others.is_empty() {
         some(HEADERS, serde_json::to_string(&others).unwrap_or_default().into());
     }
     extensions.into_iter().for_each(|(name, value)| say(name, value));
-}
-
-/// Nothing for 0, and for times past the year 9999, which RFC 3339 cannot say.
-fn time(ms: i64) -> String {
-    match Timestamp::from_millisecond(ms) {
-        Ok(time) if ms > 0 => time.to_string(),
-        _ => String::new(),
-    }
 }

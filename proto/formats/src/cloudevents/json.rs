@@ -12,22 +12,22 @@ use serde_json::value::RawValue;
 use weft_batch::HEADERS_MAX;
 use weft_proto::v1::Event;
 
-use super::attributes::{Draft, Wrong, each};
+use super::attributes::{Draft, OPAQUE_DATA, PARSED_HEADERS_MAX, Wrong, each};
 use super::{Delivered, EVENTS_MAX, Unreadable};
-use crate::{media, shown};
+use crate::{media, shown, strip_bom};
 
 /// Members of one event: its extensions, and what else has a name.
-const MEMBERS_MAX: usize = HEADERS_MAX + 20;
+const MEMBERS_MAX: usize = PARSED_HEADERS_MAX + 20;
 
 pub(super) fn read(body: &Bytes) -> Result<Event, Unreadable> {
-    let members = serde_json::from_slice(body)
+    let members = serde_json::from_slice(strip_bom(body))
         .map_err(|error| Unreadable::Document { expected: "a CloudEvent in JSON", wrong: error.to_string() })?;
     event(members, body).map_err(|wrong| wrong.of(None))
 }
 
 pub(super) fn read_batch(body: &Bytes) -> Result<Vec<Event>, Unreadable> {
     let wrong = |wrong| Unreadable::Document { expected: "an array of CloudEvents in JSON", wrong };
-    let Documents(documents) = serde_json::from_slice(body).map_err(|error| wrong(error.to_string()))?;
+    let Documents(documents) = serde_json::from_slice(strip_bom(body)).map_err(|error| wrong(error.to_string()))?;
     if documents.len() > EVENTS_MAX {
         return Err(Unreadable::TooMany);
     }
@@ -119,8 +119,12 @@ fn event(Members(members): Members, body: &Bytes) -> Result<Event, Wrong> {
         Some((_, value)) if value.get() == "null" => Bytes::new(),
         Some((name, value)) => {
             let text = string(value).ok_or_else(|| Wrong::new(&name, "is not a string: use base64"))?;
-            let bytes = STANDARD.decode(&*text);
-            bytes.map_err(|error| Wrong::new(&name, format!("is not base64: {error}")))?.into()
+            let bytes =
+                STANDARD.decode(&*text).map_err(|error| Wrong::new(&name, format!("is not base64: {error}")))?;
+            if draft.content_type().is_empty() && !bytes.is_empty() && std::str::from_utf8(&bytes).is_ok() {
+                draft.header(OPAQUE_DATA.to_owned(), "true".to_owned())?;
+            }
+            bytes.into()
         }
     };
     draft.finish(data)
@@ -167,7 +171,7 @@ fn plain(value: &RawValue, draft: &mut Draft, body: &Bytes) -> Result<Bytes, Wro
 /// content type is JSON if it can be, else `text/plain`, else bytes.
 pub fn write_json(delivered: &Delivered, document: &mut Vec<u8>) {
     let event = delivered.event;
-    let (content_type, data) = written(&event.datacontenttype, &event.data);
+    let (content_type, data) = written(event);
     let mut before = b'{';
     let mut member = |name: &str, value: &[u8]| {
         document.push(before);
@@ -242,12 +246,20 @@ fn depth(json: &[u8]) -> usize {
 }
 
 /// How data is written, and the content type that says so.
-fn written<'a>(content_type: &'a str, data: &'a [u8]) -> (&'a str, Data<'a>) {
+fn written(event: &Event) -> (&str, Data<'_>) {
+    let content_type = event.datacontenttype.as_str();
+    let data = &event.data[..];
     if data.is_empty() {
         return (content_type, Data::None);
     }
+    if content_type.is_empty() && event.headers.contains_key(OPAQUE_DATA) {
+        return (content_type, Data::Bytes);
+    }
+    // Without a content type, " 12 " is more likely text than a padded number.
+    let looks_like_json = |json: &str| json.len() == data.len() || json.starts_with(['{', '[']);
     if (content_type.is_empty() || media::is_json(content_type))
-        && let Ok(json) = serde_json::from_slice::<&RawValue>(data)
+        && let Ok(json) = serde_json::from_slice::<&RawValue>(strip_bom(data))
+        && (!content_type.is_empty() || looks_like_json(json.get()))
         && depth(data) <= DEPTH_MAX
     {
         return (content_type, Data::Json(json.get()));

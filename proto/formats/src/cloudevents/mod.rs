@@ -11,6 +11,7 @@ mod binary;
 mod json;
 #[cfg(test)]
 mod tests;
+mod time;
 
 use bytes::Bytes;
 use http::HeaderMap;

@@ -81,6 +81,7 @@ content-type: application/json\n\n\"I'm just a string\"",
         r#"{"specversion":"1.0","type":"com.example.someevent","source":"/mycontext","id":"D234-1234-1234",
             "data_base64":"eyAieHl6IjogMTIzIH0="}"#,
         "ce-specversion: 1.0\nce-type: com.example.someevent\nce-source: /mycontext\nce-id: D234-1234-1234
+ce-weftheaders: {%22weft-opaque-data%22:%22true%22}
 
 { \"xyz\": 123 }",
     ),
@@ -195,8 +196,7 @@ fn errors_say_what_is_wrong_where_and_what_would_be_right() {
         ),
         (format!("{BATCH}[{}]", vec!["0"; 1_001].join(",")), "more than 1000 events: send it in parts"),
         (format!("{ONE}{good}]"), "is not a CloudEvent in JSON: trailing characters at line 1"),
-        (with(r#""time":"yesterday""#), "`time` is yesterday: use a time since 1970, such as 2018-04-05T17:31:00Z"),
-        (with(r#""time":"1969-12-31T23:59:59Z""#), "`time` is 1969"),
+        (with(r#""time":"yesterday""#), "`time` is yesterday: use a time such as 2018-04-05T17:31:00Z"),
         (with(r#""id":"2""#), "`id` appears twice"),
         (with(r#""data":1,"data_base64":"""#), "`data` conflicts with other data"),
         (with(r#""data_base64":"?""#), "`data_base64` is not base64"),
@@ -223,7 +223,7 @@ fn errors_say_what_is_wrong_where_and_what_would_be_right() {
         let error = read_text(&text).expect_err(&text).to_string();
         assert!(error.contains(expected), "{text}\n{error}\nis not\n{expected}");
     }
-    let extensions: Vec<String> = (0..=weft_batch::HEADERS_MAX).map(|index| format!("\"x{index}\":0")).collect();
+    let extensions: Vec<String> = (0..=attributes::PARSED_HEADERS_MAX).map(|index| format!("\"x{index}\":0")).collect();
     let error = read_text(&with(&extensions.join(","))).expect_err("too many extensions").to_string();
     assert!(error.contains("at most 64 extensions"), "{error}");
 }
@@ -242,7 +242,7 @@ fn any_event() -> impl Strategy<Value = Event> {
     let headers = prop::collection::btree_map(header, any::<String>(), 0..5);
     let names = (any::<String>(), "\\PC{1,9}", "\\PC{1,9}", "\\PC{1,9}");
     let key = prop::collection::vec(any::<u8>(), 0..5);
-    let times = (0..253_402_207_200_000_i64, 0..253_402_207_200_000_i64, any::<u32>());
+    let times = (-62_167_219_200_000..253_402_207_200_000_i64, 0..253_402_207_200_000_i64, any::<u32>());
     (names, key, data, headers, times).prop_map(
         |((subject, id, source, kind), key, (content_type, data), headers, times)| Event {
             key: key.into(),

@@ -3,13 +3,23 @@
 use ciborium_ll::{Decoder, Error, Header};
 
 use super::value::{Value, ValueBudget};
-use super::{Output, Unconvertible};
+use super::{CONVERTED_BYTES_MAX, Output, Unconvertible};
 
 /// Text and bytes are read in pieces of this size, whatever length they claim.
 const PIECE_BYTES: usize = 4 << 10;
 
+/// Tags of string references. Source: <http://cbor.schmorp.de/stringref>.
+const STRING_NAMESPACE: u64 = 256;
+const STRING_REFERENCE: u64 = 25;
+
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
-    let mut reader = Reader { decoder: Decoder::from(data), room: ValueBudget::new(), piece: vec![0; PIECE_BYTES] };
+    let mut reader = Reader {
+        decoder: Decoder::from(data),
+        room: ValueBudget::new(),
+        piece: vec![0; PIECE_BYTES],
+        strings: None,
+        referenced_bytes: 0,
+    };
     let value = reader.value(0)?;
     match data.len() - reader.decoder.offset().min(data.len()) {
         0 => Ok(value),
@@ -25,6 +35,25 @@ struct Reader<'a> {
     decoder: Decoder<&'a [u8]>,
     room: ValueBudget,
     piece: Vec<u8>,
+    /// The strings that can be referenced, inside a string namespace.
+    strings: Option<Vec<Value>>,
+    /// Bytes copied for string references.
+    referenced_bytes: usize,
+}
+
+/// Returns whether a tag only labels its content, which is the value itself: times, encoding hints, URIs, UUIDs, sets and the like.
+///
+/// Source: the IANA registry of CBOR tags.
+fn is_label(tag: u64) -> bool {
+    matches!(tag, 0 | 1 | 21..=24 | 28 | 32..=37 | 64 | 100 | 258 | 259 | 1004 | 55799)
+}
+
+fn string_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(text) => text.len(),
+        Value::Bytes(bytes) => bytes.len(),
+        _ => 0,
+    }
 }
 
 fn broken(error: Error<std::io::Error>) -> Unconvertible {
@@ -51,9 +80,9 @@ impl Reader<'_> {
                 .map_err(|_| Unconvertible::new("a number does not fit into 64 bits"))?,
             Header::Float(number) => Value::Float(number),
             Header::Simple(value @ 20..=21) => Value::Bool(value == 21),
-            Header::Simple(22..=23) => Value::Null,
-            Header::Text(bytes) => Value::Text(self.text(bytes)?),
-            Header::Bytes(bytes) => Value::Bytes(self.bytes(bytes)?),
+            Header::Simple(22) => Value::Null,
+            Header::Text(len) => self.text(len).map(|text| self.index_string(Value::Text(text), len))?,
+            Header::Bytes(len) => self.bytes(len).map(|bytes| self.index_string(Value::Bytes(bytes), len))?,
             Header::Array(count) => {
                 let mut values = Vec::new();
                 while let Some(header) = self.next(values.len(), count)? {
@@ -71,10 +100,47 @@ impl Reader<'_> {
             Header::Tag(tag) if NUMBERS.contains(&tag) => {
                 return Err(Unconvertible::new("a number does not fit into 64 bits"));
             }
-            // A tag says how to take what follows, and no other format has one.
-            Header::Tag(_) => self.value(depth + 1)?,
+            Header::Tag(STRING_NAMESPACE) => {
+                let outer = self.strings.replace(Vec::new());
+                let value = self.value(depth + 1)?;
+                self.strings = outer;
+                value
+            }
+            Header::Tag(STRING_REFERENCE) => self.referenced_string()?,
+            Header::Tag(tag) if is_label(tag) => self.value(depth + 1)?,
+            Header::Tag(tag) => return Err(Unconvertible(format!("it has the tag {tag}, which other formats lack"))),
             Header::Simple(_) | Header::Break => return Err(Unconvertible::new("it has an unsupported value")),
         })
+    }
+
+    /// Gives a string the next index, if it has a definite length and is no shorter than a reference to it.
+    fn index_string(&mut self, string: Value, len: Option<usize>) -> Value {
+        if let (Some(strings), Some(len)) = (&mut self.strings, len) {
+            let reference_bytes = match strings.len() {
+                0..24 => 3,
+                24..256 => 4,
+                256..65_536 => 5,
+                _ => 7,
+            };
+            if len >= reference_bytes {
+                strings.push(string.clone());
+            }
+        }
+        string
+    }
+
+    fn referenced_string(&mut self) -> Result<Value, Unconvertible> {
+        let index = match self.decoder.pull().map_err(broken)? {
+            Header::Positive(index) => usize::try_from(index).ok(),
+            _ => None,
+        };
+        let string = self.strings.as_ref().zip(index).and_then(|(strings, index)| strings.get(index));
+        let string = string.ok_or_else(|| Unconvertible::new("a string reference has no target"))?;
+        self.referenced_bytes += string_bytes(string);
+        if self.referenced_bytes > CONVERTED_BYTES_MAX {
+            return Err(Unconvertible(format!("it would have more than {CONVERTED_BYTES_MAX} bytes")));
+        }
+        Ok(string.clone())
     }
 
     /// The header of the next of `count` items, or of those before a break.

@@ -6,27 +6,28 @@ use serde::de::DeserializeSeed;
 use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
+use super::number::fits_64_bits;
 use super::value::{Tree, Value, ValueBudget, name};
 use super::{Output, Unconvertible};
-use crate::shown;
+use crate::{shown, strip_bom};
 
 pub(super) fn is(data: &[u8]) -> bool {
-    serde_json::from_slice::<&RawValue>(data).is_ok()
+    serde_json::from_slice::<&RawValue>(strip_bom(data)).is_ok()
 }
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
-    let mut json = serde_json::Deserializer::from_slice(data);
+    let mut json = serde_json::Deserializer::from_slice(strip_bom(data));
     let room = ValueBudget::new();
     let value = Tree { room: &room, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
     json.end().map_err(Unconvertible::new)?;
-    match long_integer(data) {
+    match rounded_number(data) {
         Some(number) => Err(Unconvertible(format!("{} does not fit into 64 bits", shown(number)))),
         None => Ok(value),
     }
 }
 
-/// An integer that was read as a rounded float, since it has more than 64 bits. `json` is valid.
-fn long_integer(json: &[u8]) -> Option<&str> {
+/// Returns the first number of valid JSON that the parser had to round.
+fn rounded_number(json: &[u8]) -> Option<&str> {
     let mut rest = json;
     while let Some(at) = rest.iter().position(|byte| matches!(byte, b'"' | b'-' | b'0'..=b'9')) {
         rest = &rest[at..];
@@ -37,8 +38,7 @@ fn long_integer(json: &[u8]) -> Option<&str> {
         let is_number = |byte: &u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
         let (number, after) = rest.split_at(rest.iter().position(|byte| !is_number(byte)).unwrap_or(rest.len()));
         let text = std::str::from_utf8(number).unwrap_or_default();
-        let is_integer = !text.contains(['.', 'e', 'E']);
-        if is_integer && text.parse::<i64>().is_err() && text.parse::<u64>().is_err() {
+        if !fits_64_bits(text) {
             return Some(text);
         }
         rest = after;

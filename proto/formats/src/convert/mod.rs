@@ -7,6 +7,7 @@ mod accept;
 mod cbor;
 mod json;
 mod msgpack;
+mod number;
 mod protobuf;
 #[cfg(test)]
 mod tests;
@@ -127,6 +128,7 @@ fn into(
         Format::Xml => xml::read(data)?,
         Format::Protobuf => json::read(&protobuf::read(data, message)?)?,
     };
+    value.check_keys(matches!(to, Format::MessagePack | Format::Cbor))?;
     let mut output = Output(Vec::with_capacity(data.len()));
     match to {
         Format::Json => json::write(&value, &mut output)?,

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -27,6 +28,27 @@ pub(super) enum Value {
 impl From<i64> for Value {
     fn from(number: i64) -> Value {
         u64::try_from(number).map_or(Value::Signed(number), Value::Unsigned)
+    }
+}
+
+impl Value {
+    /// Rejects maps from which a reader would drop a member. Without `typed_keys`, keys become strings, so `1` and `"1"` collide.
+    pub(super) fn check_keys(&self, typed_keys: bool) -> Result<(), Unconvertible> {
+        match self {
+            Value::List(values) => values.iter().try_for_each(|value| value.check_keys(typed_keys)),
+            Value::Map(members) => {
+                let mut seen = BTreeSet::new();
+                for (key, value) in members {
+                    let is_distinct_type = typed_keys && !matches!(key, Value::Text(_));
+                    if name(key).is_ok_and(|name| !seen.insert((is_distinct_type, name))) {
+                        return Err(Unconvertible::new("a map has a duplicate key"));
+                    }
+                    value.check_keys(typed_keys)?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 }
 

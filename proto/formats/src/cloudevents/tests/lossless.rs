@@ -62,8 +62,7 @@ fn untyped_text_is_not_trimmed_to_a_json_scalar() {
 
 #[test]
 fn ignores_a_byte_order_mark_before_json() {
-    let (event, document) = round_trip("content-type: application/json\n\n\u{FEFF}{\"a\":1}");
-    assert_eq!((&event.data[..], &document["data"]), (&b"{\"a\":1}"[..], &json!({"a": 1})));
+    assert_eq!(round_trip("content-type: application/json\n\n\u{FEFF}{\"a\":1}").1["data"], json!({"a": 1}));
     assert_eq!(round_trip(&structured("\"data\":1").replace("\n\n", "\n\n\u{FEFF}")).1["data"], 1);
     assert_eq!(round_trip("content-type: text/plain\n\n\u{FEFF}a").1["data"], "\u{FEFF}a");
 }

@@ -8,6 +8,7 @@ use quick_xml::events::{BytesRef, BytesStart, Event};
 use quick_xml::{Reader, XmlVersion};
 
 use super::super::Unconvertible;
+use super::super::number::fits_64_bits;
 use super::super::value::{Value, ValueBudget};
 use super::{NAME, NAMESPACE, TYPE};
 use crate::shown;
@@ -118,9 +119,10 @@ impl Element {
     fn value(mut self) -> Result<Value, Unconvertible> {
         let wrong = |kind: &str, text: &str| Unconvertible(format!("{} is not a valid {kind}", shown(text)));
         let is_plain = self.members.is_empty();
+        let is_blank = self.text.trim_ascii().is_empty();
         Ok(match self.kind.as_deref() {
             None if is_plain => Value::Text(self.text),
-            None if self.text.trim().is_empty() => grouped(self.members),
+            None if is_blank => grouped(self.members),
             None if self.attributes == self.members.len() => {
                 self.members.push(("#text".to_owned(), Value::Text(self.text)));
                 grouped(self.members)
@@ -131,8 +133,10 @@ impl Element {
                     "element {name} has text between its elements, whose order would be lost"
                 )));
             }
-            Some("array") => Value::List(self.members.into_iter().map(|(_, value)| value).collect()),
-            Some("object") => grouped(self.members),
+            Some("array") if is_blank && self.attributes == 0 => {
+                Value::List(self.members.into_iter().map(|(_, value)| value).collect())
+            }
+            Some("object") if is_blank => grouped(self.members),
             Some("null") if is_plain => Value::Null,
             Some("boolean") if is_plain => Value::Bool(self.text.parse().map_err(|_| wrong("boolean", &self.text))?),
             Some("number") if is_plain => number(&self.text).ok_or_else(|| wrong("number", &self.text))?,
@@ -148,6 +152,10 @@ impl Element {
 }
 
 fn number(text: &str) -> Option<Value> {
+    // NaN and the infinities have no digits.
+    if text.contains(|letter: char| letter.is_ascii_digit()) && !fits_64_bits(text) {
+        return None;
+    }
     let integer = text.parse().map(Value::Unsigned).or_else(|_| text.parse::<i64>().map(Value::from));
     integer.or_else(|_| text.parse().map(Value::Float)).ok()
 }

@@ -1,6 +1,5 @@
 //! Values as elements.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 
 use base64::Engine;
@@ -41,17 +40,12 @@ fn element(tag: &str, attributes: &str, value: &Value, output: &mut Output) -> R
 }
 
 fn members(members: &[(Value, Value)], output: &mut Output) -> Result<(), Unconvertible> {
-    let mut known = BTreeSet::new();
     for (key, value) in members {
         let key = name(key)?;
         if is_element_name(&key) {
             element(&key, "", value, output)?;
         } else {
             element("member", &format!(" {NAME}=\"{}\"", escaped(&key)?), value, output)?;
-        }
-        // Elements of one name are a list.
-        if !known.insert(key) {
-            return Err(Unconvertible::new("a map has a duplicate key"));
         }
     }
     Ok(())
