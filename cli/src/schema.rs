@@ -1,10 +1,11 @@
 //! `weft schema`.
 
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use prost::Message;
 use prost_reflect::DescriptorPool;
+use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
 use serde_json::{Value, json};
 use weft_sdk::schema_definition::Kind;
 use weft_sdk::{Compatibility, Event, ProtobufSchema, Schema, SchemaDefinition, ThriftSchema};
@@ -14,6 +15,8 @@ use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
 use super::{encode, thrift};
+
+const BYTE_ORDER_MARK: char = '\u{FEFF}';
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -72,7 +75,9 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 fn read_text(file: &Path) -> Result<String, Failure> {
-    String::from_utf8(read(file)?).map_err(|_| Failure::invalid(format!("{} is not valid UTF-8", file.display())))
+    let text = String::from_utf8(read(file)?)
+        .map_err(|_| Failure::invalid(format!("{} is not valid UTF-8", file.display())))?;
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
 }
 
 fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
@@ -83,6 +88,9 @@ fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
             if is_proto(file, &text) {
                 let hint = "this looks like a .proto file: add --type protobuf --message NAME";
                 return Err(Failure::invalid(format!("{}: {hint}", file.display())));
+            }
+            for warning in weft_schemas::json_schema_warnings(text.as_bytes()) {
+                eprintln!("weft: warning: {warning}");
             }
             Kind::JsonSchema(text)
         }
@@ -115,12 +123,31 @@ pub(super) fn descriptors(file: &Path) -> Result<Vec<u8>, Failure> {
 /// The descriptors of a .proto file and of what it imports from beside it.
 fn compile(file: &Path) -> Result<Vec<u8>, Failure> {
     let beside = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let compiled = protox::Compiler::new([beside]).and_then(|mut compiler| {
-        compiler.include_imports(true).include_source_info(false).open_file(file)?;
-        Ok(compiler.file_descriptor_set())
-    });
+    let mut resolver = ChainFileResolver::new();
+    resolver.add(SourceDirectory(beside.to_owned()));
+    resolver.add(GoogleFileResolver::new());
+    let mut compiler = protox::Compiler::with_file_resolver(resolver);
+    compiler.include_imports(true).include_source_info(false);
+    let compiled = compiler.open_file(file).map(|compiler| compiler.file_descriptor_set());
     let compiled = compiled.map_err(|error| Failure::invalid(format!("{}: {error}", file.display())))?;
     Ok(compiled.encode_to_vec())
+}
+
+/// Resolves .proto files in a directory. Unlike protox, and like protoc, it accepts a byte order mark.
+struct SourceDirectory(PathBuf);
+
+impl FileResolver for SourceDirectory {
+    fn resolve_path(&self, path: &Path) -> Option<String> {
+        IncludeFileResolver::new(self.0.clone()).resolve_path(path)
+    }
+
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        let path = self.0.join(name);
+        match std::fs::read_to_string(&path).unwrap_or_default().strip_prefix(BYTE_ORDER_MARK) {
+            Some(source) => File::from_source(name, source),
+            None => File::open(name, &path),
+        }
+    }
 }
 
 fn compatibility(schema: &Schema) -> &'static str {
@@ -145,7 +172,8 @@ fn object(schema: &Schema) -> Value {
         Some(Kind::JsonSchema(text)) => {
             object["type"] = json!("json-schema");
             if !text.is_empty() {
-                object["schema"] = serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+                object["schema"] =
+                    serde_json::from_str(text.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_else(|_| json!(text));
             }
         }
         Some(Kind::Protobuf(schema)) => {
@@ -159,7 +187,8 @@ fn object(schema: &Schema) -> Value {
             object["type"] = json!("thrift");
             object["struct"] = json!(schema.name);
             if !schema.description.is_empty() {
-                object["description"] = serde_json::from_str(&schema.description).unwrap_or_default();
+                object["description"] =
+                    serde_json::from_str(schema.description.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_default();
             }
         }
         None => {}
@@ -218,6 +247,17 @@ fn outline(schema: &ProtobufSchema) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compiles_proto_files_with_a_byte_order_mark() {
+        let directory = tempfile::tempdir().unwrap();
+        let imports = "import \"item.proto\"; import \"google/protobuf/empty.proto\";";
+        for (name, body) in [("item.proto", "message Item {}"), ("order.proto", imports)] {
+            std::fs::write(directory.path().join(name), format!("\u{FEFF}syntax = \"proto3\"; {body}")).unwrap();
+        }
+        let Ok(descriptors) = compile(&directory.path().join("order.proto")) else { panic!("it does not compile") };
+        assert!(DescriptorPool::decode(&descriptors[..]).unwrap().get_message_by_name("Item").is_some());
+    }
 
     #[test]
     fn a_proto_file_is_no_json_schema() {

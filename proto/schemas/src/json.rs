@@ -1,15 +1,23 @@
 //! JSON Schema: events are checked, and versions compared, by the crate `jsonschema`.
 
 mod changes;
+mod patterns;
 mod shape;
 mod steps;
+mod warnings;
 
-use jsonschema::{PatternOptions, Regex, Validator};
+use std::sync::{Mutex, PoisonError};
+
+pub use changes::ALTERNATIVES_MAX;
+use jsonschema::{Keyword, ValidationError, Validator};
+pub use patterns::PATTERNS_BYTES_MAX;
+use patterns::{PatternCompiler, PatternKeyword, Patterns};
 use serde_json::Value;
-use shape::Shape;
+use shape::{SchemaGraph, Shape};
 use steps::{Counted, Node, Steps};
+pub use warnings::json_schema_warnings;
 
-use crate::{Compatibility, Fault, at, essence, fault, is_json, shown};
+use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, shown};
 
 /// Steps that the check of any event may take: a step looks at one value once.
 pub const STEPS_MIN: u64 = 100_000;
@@ -22,38 +30,81 @@ const ERRORS_BYTES_MAX: usize = 16 << 20;
 /// Memory of one error, without its path and what it quotes of the schema.
 const ERROR_BYTES: usize = 4 << 10;
 
-/// Bytes that a compiled pattern may take.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
-
 #[derive(Debug)]
 pub(crate) struct Json {
     source: Value,
     /// Bytes of the schema.
     bytes: usize,
     shape: Shape,
+    /// The keys of every `patternProperties`.
+    name_patterns: Patterns,
     validator: Validator<Counted>,
 }
 
-/// Patterns take time in proportion to the data: an event must not hold a node up.
-fn patterns() -> PatternOptions<Regex> {
-    PatternOptions::regex().size_limit(PATTERN_BYTES_MAX)
-}
-
 impl Json {
-    pub(crate) fn new(text: &[u8]) -> Result<Json, Fault> {
-        let source: Value =
+    pub(crate) fn new(text: &[u8], origin: Origin) -> Result<Json, Fault> {
+        let mut source: Value =
             serde_json::from_slice(text).map_err(|error| fault(format!("the schema is not valid JSON: {error}")))?;
-        // Before the library compiles what it could not use.
-        let shape = shape::measure(&source)?;
-        let options = jsonschema::options_for::<Counted>().offline().with_pattern_options(patterns());
+        let mut compiler = PatternCompiler::new(origin);
+        // The limits are checked first, because the library has none.
+        let mut graph = SchemaGraph::new(&source)?;
+        if let Some(portable) = compiler.portable(&source, &graph.subschemas)? {
+            source = portable;
+            graph = SchemaGraph::new(&source)?;
+        }
+        let name_patterns = compiler.name_patterns(&graph.subschemas)?;
+        let shape = graph.shape;
+
+        let compiler = Mutex::new(compiler);
+        let options = jsonschema::options_for::<Counted>().offline().with_pattern_options(patterns::library_options());
+        let options = options.with_keyword("pattern", move |_, value, _| {
+            let text = value.as_str().ok_or_else(|| ValidationError::custom("a pattern must be a string"))?;
+            let pattern = compiler.lock().unwrap_or_else(PoisonError::into_inner).compile(text);
+            let pattern = pattern.map_err(|error| ValidationError::custom(error.describe(text)))?;
+            Ok(Box::new(PatternKeyword { text: text.to_owned(), pattern }) as Box<dyn for<'i> Keyword<'i, Counted>>)
+        });
         let validator = options.build(&source).map_err(|error| {
             let path = error.instance_path().as_str().to_owned();
             at(path, format!("invalid JSON Schema: {}", shown(&error.to_string())))
         })?;
-        Ok(Json { source, bytes: text.len(), shape, validator })
+        Ok(Json { source, bytes: text.len(), shape, name_patterns, validator })
     }
 
-    pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
+    /// Validates data and deducts the steps from `allowance`. Returns `None` if that is not enough.
+    pub(crate) fn check(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), Fault>> {
+        let (value, extent) = match self.parse(content_type, data) {
+            Ok(parsed) => parsed,
+            Err(fault) => return Some(Err(fault)),
+        };
+        let steps_max = STEPS_MIN + STEPS_PER_BYTE * data.len() as u64;
+        let steps = self.steps(steps_max.min(*allowance), 0);
+        let is_valid = self.validator.is_valid(Node::new(&value, &steps));
+        steps.deduct_from(allowance)?;
+        if steps.are_used_up() {
+            return Some(Err(fault(format!(
+                "validation takes more than {steps_max} steps (schema_steps_max): the schema evaluates the same values \
+                 too often, or a pattern is too expensive for this text"
+            ))));
+        }
+        if is_valid {
+            return Some(Ok(()));
+        }
+
+        // To explain a failure, the library collects the errors of all alternatives.
+        let errors_max = ERRORS_BYTES_MAX / (ERROR_BYTES + self.bytes + extent.path_bytes);
+        let steps = self.steps(steps_max.min(*allowance), steps_max / (1 + errors_max as u64));
+        let explained = self.validator.validate(Node::new(&value, &steps));
+        steps.deduct_from(allowance)?;
+        Some(Err(match explained {
+            // The data itself stays out of messages and logs.
+            Err(error) if !steps.are_used_up() => {
+                at(error.instance_path().as_str(), shown(&error.masked().to_string()))
+            }
+            _ => fault("it violates the schema in too many places to list"),
+        }))
+    }
+
+    fn parse(&self, content_type: &str, data: &[u8]) -> Result<(Value, Extent), Fault> {
         let essence = essence(content_type);
         if !essence.is_empty() && !is_json(&essence) {
             let reason = format!("its datacontenttype is {}: use application/json, or none", shown(&essence));
@@ -66,37 +117,16 @@ impl Json {
             let most = CALLS_MAX / self.shape.levels;
             return Err(fault(format!("it has {} levels, and this schema allows at most {most}", extent.levels)));
         }
-        let steps_max = STEPS_MIN + STEPS_PER_BYTE * data.len() as u64;
-        let each_value = 1 + u64::from(self.shape.subschemas) / 8;
-        let steps = Steps::new(steps_max, each_value, 0);
-        let fits = self.validator.is_valid(Node::new(&value, &steps));
-        if steps.are_used_up() {
-            return Err(fault(format!(
-                "validation takes more than {steps_max} steps (schema_steps_max): the schema evaluates the same values \
-             too often"
-            )));
-        }
-        if fits {
-            return Ok(());
-        }
-        let errors_max = ERRORS_BYTES_MAX / (ERROR_BYTES + self.bytes + extent.path_bytes);
-        self.explain(&value, &Steps::new(steps_max, each_value, steps_max / (1 + errors_max as u64)))
+        Ok((value, extent))
     }
 
-    /// What is wrong with data that does not fit. The library gathers errors of all alternatives for that, and theirs.
-    fn explain(&self, value: &Value, steps: &Steps) -> Result<(), Fault> {
-        let found = self.validator.validate(Node::new(value, steps));
-        match found {
-            // The data itself stays out of messages and logs.
-            Err(error) if !steps.are_used_up() => {
-                Err(at(error.instance_path().as_str(), shown(&error.masked().to_string())))
-            }
-            _ => Err(fault("it violates the schema in too many places to list")),
-        }
+    fn steps(&self, steps_max: u64, steps_per_error: u64) -> Steps<'_> {
+        let steps_per_value = 1 + u64::from(self.shape.subschemas) / 8;
+        Steps::new(steps_max, steps_per_value, steps_per_error).matching_names(&self.name_patterns)
     }
 
     pub(crate) fn may_follow(&self, old: &Json, rule: Compatibility) -> Result<(), Fault> {
-        changes::check(&self.source, &old.source, rule)
+        changes::check(self, old, rule)
     }
 }
 

@@ -11,13 +11,16 @@ mod tests;
 mod thrift;
 
 pub use descriptors::pool;
-pub use json::{STEPS_MIN, STEPS_PER_BYTE};
+pub use json::{ALTERNATIVES_MAX, PATTERNS_BYTES_MAX, STEPS_MIN, STEPS_PER_BYTE, json_schema_warnings};
 pub use prost_reflect::MessageDescriptor;
+pub use protobuf::NAME_BYTES_MAX;
 use serde::de::IgnoredAny;
 pub use weft_transcode::Fault;
 
 /// The largest data that is checked: 1 MiB. In memory it takes many times that while it is.
 pub const DATA_BYTES_MAX: usize = 1 << 20;
+/// Messages and fields that one comparison of protobuf or Thrift versions may visit (`schema_comparison_steps_max`).
+pub const COMPARISON_STEPS_MAX: usize = 100_000;
 /// Characters of a message that come from a schema or from data.
 const SHOWN_CHARS_MAX: usize = 300;
 
@@ -32,13 +35,22 @@ enum Kind {
     Thrift(thrift::Thrift),
 }
 
+/// Whether a definition is subject to the limits on new schemas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A client wants to register it.
+    New,
+    /// It is in the registry, possibly from a release without these limits.
+    Registered,
+}
+
 impl Schema {
     /// A JSON Schema, of any draft from 4 on; 2020-12 if it names none.
     ///
     /// # Errors
     /// It is no JSON, no schema, refers to another document, or has a pattern or references that could take long.
-    pub fn json(text: &[u8]) -> Result<Schema, Fault> {
-        json::Json::new(text).map(|schema| Schema(Kind::Json(schema)))
+    pub fn json(text: &[u8], origin: Origin) -> Result<Schema, Fault> {
+        json::Json::new(strip_bom(text), origin).map(|schema| Schema(Kind::Json(schema)))
     }
 
     /// A protobuf message. `descriptors`: an encoded `google.protobuf.FileDescriptorSet` with all imports; `message`: its full
@@ -46,8 +58,8 @@ impl Schema {
     ///
     /// # Errors
     /// They are no descriptors, an import is missing, or there is no such message.
-    pub fn protobuf(descriptors: &[u8], message: &str) -> Result<Schema, Fault> {
-        protobuf::Protobuf::new(descriptors, message).map(|schema| Schema(Kind::Protobuf(schema)))
+    pub fn protobuf(descriptors: &[u8], message: &str, origin: Origin) -> Result<Schema, Fault> {
+        protobuf::Protobuf::new(descriptors, message, origin).map(|schema| Schema(Kind::Protobuf(schema)))
     }
 
     /// A Thrift struct. `description`: what `thrift --gen json:merge` writes of an IDL; `name`: that of the struct there.
@@ -61,8 +73,10 @@ impl Schema {
     /// The content type of data that came without one, if it is what the schema is of. It may be older than the schema.
     pub fn content_type_of(&self, data: &[u8]) -> Option<&'static str> {
         match &self.0 {
-            Kind::Json(_) => serde_json::from_slice::<IgnoredAny>(data).is_ok().then_some("application/json"),
-            Kind::Protobuf(_) => self.check("", data).is_ok().then_some("application/protobuf"),
+            Kind::Json(_) => json_content_type(data),
+            Kind::Protobuf(schema) => {
+                (data.len() <= DATA_BYTES_MAX && schema.recognizes(data)).then_some("application/protobuf")
+            }
             Kind::Thrift(schema) => schema.content_type_of(data),
         }
     }
@@ -82,16 +96,27 @@ impl Schema {
     /// The first fault with its path: a JSON pointer (`/items/0/price`), or a field (`items[0].price`). Also where a JSON Schema
     /// would take more than [`STEPS_MIN`] steps and [`STEPS_PER_BYTE`] for each byte.
     pub fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
+        let mut unlimited = u64::MAX;
+        self.check_within(content_type, data, &mut unlimited).expect("validation has its own, lower limit")
+    }
+
+    /// Like [`Schema::check`], but deducts its work from `allowance` and returns `None` if that is not enough. A step takes
+    /// roughly ten nanoseconds.
+    pub fn check_within(&self, content_type: &str, data: &[u8], allowance: &mut u64) -> Option<Result<(), Fault>> {
         if data.len() > DATA_BYTES_MAX {
-            return Err(fault(format!(
-                "validation is limited to {DATA_BYTES_MAX} bytes, and the data has {}",
-                data.len()
-            )));
+            let reason = format!("validation is limited to {DATA_BYTES_MAX} bytes, and the data has {}", data.len());
+            return Some(Err(fault(reason)));
         }
+        let steps_per_byte = match &self.0 {
+            Kind::Json(_) => 1,
+            Kind::Protobuf(schema) => schema.steps_per_byte(),
+            Kind::Thrift(_) => 2,
+        };
+        *allowance = allowance.checked_sub(steps_per_byte * (1 + data.len() as u64))?;
         match &self.0 {
-            Kind::Json(schema) => schema.check(content_type, data),
-            Kind::Protobuf(schema) => schema.check(content_type, data),
-            Kind::Thrift(schema) => schema.check(content_type, data),
+            Kind::Json(schema) => schema.check(content_type, strip_bom(data), allowance),
+            Kind::Protobuf(schema) => Some(schema.check(content_type, data)),
+            Kind::Thrift(schema) => Some(schema.check(content_type, data)),
         }
     }
 
@@ -106,6 +131,50 @@ impl Schema {
             (Kind::Thrift(new), Kind::Thrift(old)) => new.may_follow(old, rule),
             _ => Err(fault("the versions are not of the same kind (JSON Schema, protobuf or Thrift)")),
         }
+    }
+
+    /// Checks this schema against a version before `latest`, whose events may still be stored.
+    ///
+    /// Only protobuf needs this: a field can be removed in one version and its name or number reused in a later one. Violations
+    /// that `latest` has too were forced earlier, and are ignored.
+    ///
+    /// # Errors
+    /// As for [`Schema::may_follow`].
+    pub fn may_follow_older(&self, older: &Schema, latest: &Schema, rule: Compatibility) -> Result<(), Fault> {
+        match (&self.0, &older.0, &latest.0) {
+            (Kind::Protobuf(new), Kind::Protobuf(older), Kind::Protobuf(latest)) => {
+                new.may_follow_older(older, latest, rule)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns `application/json` if `data` is JSON.
+pub fn json_content_type(data: &[u8]) -> Option<&'static str> {
+    serde_json::from_slice::<IgnoredAny>(strip_bom(data)).is_ok().then_some("application/json")
+}
+
+/// Removes the byte order mark that some editors write at the start of UTF-8 text.
+fn strip_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text)
+}
+
+/// The remaining steps of a comparison. Two recursive schemas can pair each type of one with each type of the other.
+struct ComparisonBudget(usize);
+
+impl ComparisonBudget {
+    fn new() -> ComparisonBudget {
+        ComparisonBudget(COMPARISON_STEPS_MAX)
+    }
+
+    fn take(&mut self, steps: usize) -> Result<(), Fault> {
+        self.0 = self.0.checked_sub(steps).ok_or_else(|| {
+            fault(format!(
+                "comparing the versions takes more than {COMPARISON_STEPS_MAX} steps (schema_comparison_steps_max)"
+            ))
+        })?;
+        Ok(())
     }
 }
 

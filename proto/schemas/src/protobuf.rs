@@ -1,12 +1,19 @@
 //! Protobuf: messages in their binary form, or as JSON.
 
 mod changes;
+mod fields;
+mod names;
+mod reserved;
+
+use std::collections::BTreeSet;
 
 use prost::Message;
 use prost_reflect::prost_types::FileDescriptorSet;
-use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage, Value};
+use prost_reflect::{DynamicMessage, MessageDescriptor};
 
-use crate::{Compatibility, Fault, at, essence, fault, is_json, joined, pool, shown};
+use self::fields::{FieldRules, Required};
+pub use self::names::NAME_BYTES_MAX;
+use crate::{Compatibility, Fault, Origin, at, essence, fault, is_json, pool, shown, strip_bom};
 
 /// Said of data that came without a content type: most often it is JSON.
 const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON, set application/json, as with \
@@ -15,10 +22,13 @@ const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf m
 #[derive(Debug)]
 pub(crate) struct Protobuf {
     message: MessageDescriptor,
+    rules: FieldRules,
+    /// The worst-case cost of decoding, in steps.
+    steps_per_byte: u64,
 }
 
 impl Protobuf {
-    pub(crate) fn new(descriptors: &[u8], message: &str) -> Result<Protobuf, Fault> {
+    pub(crate) fn new(descriptors: &[u8], message: &str, origin: Origin) -> Result<Protobuf, Fault> {
         let unusable = |reason: String| {
             let reason = shown(&reason);
             fault(format!(
@@ -26,6 +36,9 @@ impl Protobuf {
             ))
         };
         let files = FileDescriptorSet::decode(descriptors).map_err(|error| unusable(error.to_string()))?;
+        if origin == Origin::New {
+            names::check(&files.file)?;
+        }
         let pool = pool(files.file).map_err(unusable)?;
         let found = pool.get_message_by_name(message).ok_or_else(|| {
             let names: Vec<_> = pool.all_messages().map(|message| message.full_name().to_owned()).collect();
@@ -36,19 +49,35 @@ impl Protobuf {
             };
             fault(format!("{name}: the descriptors have {}", shown(&names.join(", "))))
         })?;
-        Ok(Protobuf { message: found })
+        // Decoding one field of a oneof clears each of the others.
+        let oneofs = pool.all_messages().filter_map(|message| message.oneofs().map(|it| it.fields().len()).max());
+        let steps_per_byte = 2 + oneofs.max().unwrap_or(0) as u64 / 8;
+        Ok(Protobuf { message: found, rules: FieldRules::new(&pool), steps_per_byte })
     }
 
     pub(crate) fn message(&self) -> &MessageDescriptor {
         &self.message
     }
 
+    pub(crate) fn steps_per_byte(&self) -> u64 {
+        self.steps_per_byte
+    }
+
+    /// Returns whether `data` is this message in binary form. A stored event may predate the check of `required` fields.
+    pub(crate) fn recognizes(&self, data: &[u8]) -> bool {
+        self.check_binary(data, Required::Ignore).is_ok()
+    }
+
     pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), Fault> {
         match essence(content_type).as_str() {
-            json if is_json(json) => weft_transcode::read(&self.message, data).map(drop),
-            "" => self.check_binary(data).map_err(|wrong| at(wrong.path, format!("{} ({UNTYPED})", wrong.reason))),
+            json if is_json(json) => {
+                self.rules.check(&weft_transcode::read(&self.message, strip_bom(data))?, Required::Enforce)
+            }
+            "" => self
+                .check_binary(data, Required::Enforce)
+                .map_err(|wrong| at(wrong.path, format!("{} ({UNTYPED})", wrong.reason))),
             "application/protobuf" | "application/x-protobuf" | "application/vnd.google.protobuf" => {
-                self.check_binary(data)
+                self.check_binary(data, Required::Enforce)
             }
             other => {
                 let reason = "use application/protobuf, application/json, or none for protobuf's binary form";
@@ -57,44 +86,30 @@ impl Protobuf {
         }
     }
 
-    fn check_binary(&self, data: &[u8]) -> Result<(), Fault> {
+    fn check_binary(&self, data: &[u8], required: Required) -> Result<(), Fault> {
         let name = self.message.full_name();
         let message = DynamicMessage::decode(self.message.clone(), data)
             .map_err(|error| fault(format!("it is not a valid {name}: {}", shown(&error.to_string()))))?;
-        nothing_unknown(&message, "")
+        self.rules.check(&message, required)
     }
 
     pub(crate) fn may_follow(&self, old: &Protobuf, rule: Compatibility) -> Result<(), Fault> {
-        changes::check(&self.message, &old.message, rule)
+        changes::violations(&self.message, &old.message, rule)?.into_iter().next().map_or(Ok(()), Err)
     }
-}
 
-/// Any message can be read as almost any other: what tells them apart is fields that one does not have.
-fn nothing_unknown(message: &DynamicMessage, path: &str) -> Result<(), Fault> {
-    let descriptor = message.descriptor();
-    let reserved = |number| descriptor.reserved_ranges().any(|range| range.contains(&number));
-    if let Some(field) = message.unknown_fields().find(|field| !reserved(field.number())) {
-        let name = descriptor.full_name();
-        return Err(at(path, format!("{name} has no field of number {}, and has not reserved it", field.number())));
-    }
-    for (field, value) in message.fields() {
-        let path = joined(path, field.name());
-        match value {
-            Value::Message(message) => nothing_unknown(message, &path)?,
-            Value::List(values) => {
-                for (place, value) in values.iter().enumerate() {
-                    let Value::Message(message) = value else { break };
-                    nothing_unknown(message, &format!("{path}[{place}]"))?;
-                }
-            }
-            Value::Map(values) => {
-                for value in values.values() {
-                    let Value::Message(message) = value else { break };
-                    nothing_unknown(message, &path)?;
-                }
-            }
-            _ => {}
+    pub(crate) fn may_follow_older(
+        &self,
+        older: &Protobuf,
+        latest: &Protobuf,
+        rule: Compatibility,
+    ) -> Result<(), Fault> {
+        let violations = changes::violations(&self.message, &older.message, rule)?;
+        if violations.is_empty() {
+            return Ok(());
         }
+        let inherited = changes::violations(&latest.message, &older.message, rule)?;
+        let inherited: BTreeSet<_> = inherited.iter().map(|fault| (&fault.path, &fault.reason)).collect();
+        let introduced = violations.iter().find(|fault| !inherited.contains(&(&fault.path, &fault.reason)));
+        introduced.cloned().map_or(Ok(()), Err)
     }
-    Ok(())
 }

@@ -16,7 +16,7 @@ mod protobuf;
 mod thrift;
 
 fn of_json(schema: &Value) -> Schema {
-    Schema::json(schema.to_string().as_bytes()).expect("it is a schema")
+    Schema::json(schema.to_string().as_bytes(), Origin::New).expect("it is a schema")
 }
 
 fn descriptors(source: &str) -> Vec<u8> {
@@ -42,7 +42,7 @@ fn order(fields: &str) -> Schema {
          message Item {{ string name = 1; reserved 2; }}
          enum State {{ OPEN = 0; PAID = 1; }}"
     );
-    Schema::protobuf(&descriptors(&source), "shop.Order").expect("it is a schema")
+    Schema::protobuf(&descriptors(&source), "shop.Order", Origin::New).expect("it is a schema")
 }
 
 fn message(schema: &Schema) -> MessageDescriptor {
@@ -71,15 +71,16 @@ fn json_must_be_valid() {
 #[test]
 fn what_is_no_schema_is_refused() {
     let refused = |text: &str, part: &str| {
-        let fault = Schema::json(text.as_bytes()).expect_err("it is refused").to_string();
+        let fault = Schema::json(text.as_bytes(), Origin::New).expect_err("it is refused").to_string();
         assert!(fault.contains(part), "{fault}");
     };
     refused("{", "not valid JSON");
     refused(r#"{"properties": {"a": {"type": "text"}}}"#, "/properties/a/type");
     refused(r#"{"$ref": "https://example.com/order.json"}"#, "example.com");
     refused(r#"{"pattern": "(?=a)b"}"#, "/pattern");
-    let refused =
-        |descriptors: &[u8], name: &str| Schema::protobuf(descriptors, name).expect_err("it is refused").to_string();
+    let refused = |descriptors: &[u8], name: &str| {
+        Schema::protobuf(descriptors, name, Origin::New).expect_err("it is refused").to_string()
+    };
     assert!(refused(b"no", "shop.Order").contains("--include_imports"));
     let newer = FileDescriptorProto { syntax: Some("editions".into()), ..FileDescriptorProto::default() };
     let newer = FileDescriptorSet { file: vec![newer] }.encode_to_vec();
@@ -184,7 +185,7 @@ fn protobuf_messages_change_by_the_rules_of_the_wire() {
 fn required_fields_and_values_of_enums_stay() {
     let schema = |fields: &str| {
         let source = format!("syntax = \"proto2\"; message M {{ {fields} }}");
-        Schema::protobuf(&descriptors(&source), "M").expect("it is a schema")
+        Schema::protobuf(&descriptors(&source), "M", Origin::New).expect("it is a schema")
     };
     let follows = |old: &str, new: &str, rule| schema(new).may_follow(&schema(old), rule).is_ok();
     let (open, closed) = ("enum E { A = 0; B = 1; } optional E e = 1;", "enum E { A = 0; } optional E e = 1;");
@@ -312,17 +313,17 @@ fn fuzz_schemas() {
         "not": {"multipleOf": 3}, "if": {"minimum": 1}, "then": {"maximum": 9.5}
     });
     let json = json.to_string().into_bytes();
-    let first = Schema::json(&json).expect("it is a schema");
+    let first = Schema::json(&json, Origin::New).expect("it is a schema");
     weft_fuzz::run(&[json], |input| {
-        let Ok(schema) = Schema::json(input) else { return };
+        let Ok(schema) = Schema::json(input, Origin::New) else { return };
         drop(schema.check("", br#"{"next": {"name": "aaa", "next": null}, "more": [1, 2.5]}"#));
         drop(schema.may_follow(&first, Compatibility::Full));
     });
     let protobuf =
         descriptors("syntax = \"proto3\"; package shop; message Order { Order next = 1; map<int32, string> a = 2; }");
-    let first = Schema::protobuf(&protobuf, "shop.Order").expect("it is a schema");
+    let first = Schema::protobuf(&protobuf, "shop.Order", Origin::New).expect("it is a schema");
     weft_fuzz::run(&[protobuf], |input| {
-        let Ok(schema) = Schema::protobuf(input, "shop.Order") else { return };
+        let Ok(schema) = Schema::protobuf(input, "shop.Order", Origin::New) else { return };
         drop(schema.check("", &[10, 4, 18, 2, 8, 1]));
         drop(schema.may_follow(&first, Compatibility::Full));
     });

@@ -9,7 +9,7 @@ use serde_json::Value;
 use weft_thrift_wire::{Limits, Protocol, Tree};
 
 use self::description::{Description, Struct, Type};
-use crate::{Compatibility, Fault, at, essence, fault, is_json, shown};
+use crate::{Compatibility, Fault, at, essence, fault, is_json, shown, strip_bom};
 
 /// The protocols that data may be in, each with its media type.
 const FORMS: [(Protocol, &str); 2] = [
@@ -26,7 +26,7 @@ pub(crate) struct Thrift {
 
 impl Thrift {
     pub(crate) fn new(description: &[u8], name: &str) -> Result<Thrift, Fault> {
-        let description = Description::read(description)?;
+        let description = Description::read(strip_bom(description))?;
         if description.find(name).is_none() {
             let names: Vec<&str> = description.names().collect();
             return Err(fault(format!("there is no struct {}: there are {}", shown(name), shown(&names.join(", ")))));
@@ -46,8 +46,8 @@ impl Thrift {
         }
         match essence.as_str() {
             json if is_json(json) => {
-                let json: Value =
-                    serde_json::from_slice(data).map_err(|wrong| fault(format!("it is not valid JSON: {wrong}")))?;
+                let json: Value = serde_json::from_slice(strip_bom(data))
+                    .map_err(|wrong| fault(format!("it is not valid JSON: {wrong}")))?;
                 self.check_json(&Type::Struct(self.name.clone()), &json).map_err(whole)
             }
             "" | "application/x-thrift" => {

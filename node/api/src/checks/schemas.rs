@@ -3,15 +3,19 @@
 use weft_proto::internal::v1::SchemaVersion;
 use weft_proto::v1::schema_definition::Kind;
 use weft_proto::v1::{Compatibility, Error, ErrorCode, Event, ProtobufSchema, SchemaDefinition, ThriftSchema};
-use weft_schemas::{Fault, Schema};
+use weft_schemas::{Fault, Origin, Schema};
 
 use super::{error, invalid};
 
-/// Compiles a schema definition for validating events.
+/// Compiles a registered schema definition for validating events.
 pub fn schema(definition: &SchemaDefinition) -> Result<Schema, Fault> {
+    compile(definition, Origin::Registered)
+}
+
+fn compile(definition: &SchemaDefinition, origin: Origin) -> Result<Schema, Fault> {
     match &definition.kind {
-        Some(Kind::JsonSchema(text)) => Schema::json(text.as_bytes()),
-        Some(Kind::Protobuf(ProtobufSchema { descriptors, message })) => Schema::protobuf(descriptors, message),
+        Some(Kind::JsonSchema(text)) => Schema::json(text.as_bytes(), origin),
+        Some(Kind::Protobuf(ProtobufSchema { descriptors, message })) => Schema::protobuf(descriptors, message, origin),
         Some(Kind::Thrift(ThriftSchema { description, name })) => Schema::thrift(description.as_bytes(), name),
         None => {
             let reason = "it has no JSON Schema, protobuf message or Thrift struct".to_owned();
@@ -22,30 +26,84 @@ pub fn schema(definition: &SchemaDefinition) -> Result<Schema, Fault> {
 
 /// Validates an event against its topic's schema.
 pub fn fits(schema: &Schema, version: u32, event: &Event) -> Result<(), Error> {
-    schema.check(&event.datacontenttype, &event.data).map_err(|fault| {
-        let message = format!("the event does not match its topic's schema (version {version}): {fault}");
-        error(ErrorCode::SchemaMismatch, message)
-    })
+    schema.check(&event.datacontenttype, &event.data).map_err(|fault| mismatch(version, &fault))
 }
 
-/// Checks a new schema, and its compatibility with the topic's `newest` one if there is one. `rule` is never `UNSPECIFIED`.
+/// Returns the error for an event that violates its topic's schema.
+pub fn mismatch(version: u32, fault: &Fault) -> Error {
+    error(
+        ErrorCode::SchemaMismatch,
+        format!("the event does not match its topic's schema (version {version}): {fault}"),
+    )
+}
+
+/// Checks a new schema, and its compatibility with the topic's `versions`, oldest first. `rule` is never `UNSPECIFIED`.
 pub fn next_schema(
     definition: &SchemaDefinition,
-    newest: Option<&SchemaVersion>,
+    versions: &[SchemaVersion],
     rule: Compatibility,
 ) -> Result<(), Error> {
+    if versions.last().is_some_and(|latest| latest.definition.as_ref() == Some(definition)) {
+        return Ok(());
+    }
     let unusable = |fault: Fault| invalid(format!("the schema cannot be used: {fault}"));
-    let new = schema(definition).map_err(unusable)?;
+    let new = compile(definition, Origin::New).map_err(unusable)?;
     let (rule, name) = match rule {
         Compatibility::Backward => (weft_schemas::Compatibility::Backward, "backward compatible"),
         Compatibility::Forward => (weft_schemas::Compatibility::Forward, "forward compatible"),
         Compatibility::Full => (weft_schemas::Compatibility::Full, "compatible both ways"),
         Compatibility::None | Compatibility::Unspecified => return Ok(()),
     };
-    let Some(newest) = newest.filter(|newest| newest.definition.as_ref() != Some(definition)) else { return Ok(()) };
-    let old = schema(&newest.definition.clone().unwrap_or_default()).map_err(unusable)?;
-    new.may_follow(&old, rule).map_err(|fault| {
-        let message = format!("the schema is not {name} with version {}: {fault}", newest.version);
-        error(ErrorCode::SchemaMismatch, message)
-    })
+    let Some((latest_version, older_versions)) = versions.split_last() else { return Ok(()) };
+    let stored = |version: &SchemaVersion| schema(&version.definition.clone().unwrap_or_default()).map_err(unusable);
+    let incompatible = |version: &SchemaVersion, fault: Fault| {
+        error(ErrorCode::SchemaMismatch, format!("the schema is not {name} with version {}: {fault}", version.version))
+    };
+
+    let latest = stored(latest_version)?;
+    new.may_follow(&latest, rule).map_err(|fault| incompatible(latest_version, fault))?;
+
+    let is_protobuf = |version: &&SchemaVersion| {
+        matches!(version.definition, Some(SchemaDefinition { kind: Some(Kind::Protobuf(_)) }))
+    };
+    for version in older_versions.iter().rev().take_while(is_protobuf) {
+        new.may_follow_older(&stored(version)?, &latest, rule).map_err(|fault| incompatible(version, fault))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use prost_reflect::prost_types::field_descriptor_proto::Type;
+    use prost_reflect::prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+
+    use super::*;
+
+    /// A message whose only field, if any, has the number 1.
+    fn message(field_type: Option<Type>) -> SchemaDefinition {
+        let field = field_type.map(|field_type| FieldDescriptorProto {
+            name: Some("a".into()),
+            number: Some(1),
+            r#type: Some(field_type.into()),
+            ..FieldDescriptorProto::default()
+        });
+        let message = DescriptorProto { name: Some("M".into()), field: Vec::from_iter(field), ..Default::default() };
+        let file =
+            FileDescriptorProto { name: Some("m.proto".into()), message_type: vec![message], ..Default::default() };
+        let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec().into();
+        SchemaDefinition { kind: Some(Kind::Protobuf(ProtobufSchema { descriptors, message: "M".into() })) }
+    }
+
+    #[test]
+    fn rejects_a_schema_that_misreads_an_older_version() {
+        let versions = [(1, Some(Type::Int32)), (2, None)].map(|(version, field_type)| SchemaVersion {
+            version,
+            definition: Some(message(field_type)),
+            ..SchemaVersion::default()
+        });
+        let next = |field_type| next_schema(&message(Some(field_type)), &versions, Compatibility::Backward);
+        assert_eq!(next(Type::Int32), Ok(()));
+        assert!(next(Type::Sint32).unwrap_err().message.contains("with version 1"));
+    }
 }

@@ -25,7 +25,7 @@ use super::{MetadataStore, unexpected};
 pub struct SchemaAdmin {
     store: MetadataStore,
     host: Arc<dyn Host>,
-    /// Held while two schemas are compared.
+    /// Held while a schema is compiled or compared, so that these requests occupy one thread at most.
     comparing: Arc<Mutex<()>>,
 }
 
@@ -38,16 +38,16 @@ impl SchemaAdmin {
     /// Sets a topic's schema, or adds a version.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with the previous version.
+    /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version.
     /// `FAILED_PRECONDITION` if another version was added concurrently.
     pub async fn set(&self, caller: &Caller, request: v1::SetSchemaRequest) -> Result<v1::Schema, v1::Error> {
         let v1::SetSchemaRequest { topic, namespace, definition, compatibility } = request;
         let (topic, record) = self.find(&namespace, &topic).await?;
         let definition = definition.unwrap_or_default();
         let rule = rule(compatibility, record.as_ref())?;
-        let newest = newest(record);
-        let after = newest.as_ref().map_or(0, |newest| newest.id);
-        self.judge(definition.clone(), newest, rule).await?;
+        let versions = record.unwrap_or_default().versions;
+        let after = versions.last().map_or(0, |newest| newest.id);
+        self.judge(definition.clone(), versions, rule).await?;
         let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
         let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
             return Err(unexpected());
@@ -112,13 +112,15 @@ impl SchemaAdmin {
         let v1::CheckSchemaRequest { topic, namespace, what, compatibility } = request;
         let (_, record) = self.find(&namespace, &topic).await?;
         let rule = rule(compatibility, record.as_ref())?;
-        let newest = newest(record);
-        let version = newest.as_ref().map_or(0, |newest| newest.version);
+        let mut versions = record.unwrap_or_default().versions;
+        let version = versions.last().map_or(0, |newest| newest.version);
         match what {
-            Some(What::Definition(definition)) => self.judge(definition, newest, rule).await?,
+            Some(What::Definition(definition)) => self.judge(definition, versions, rule).await?,
             Some(What::Event(event)) => {
-                let Some(newest) = newest else { return Ok(0) };
+                let Some(newest) = versions.pop() else { return Ok(0) };
+                let turn = self.comparing.clone().lock_owned().await;
                 let checked = move || {
+                    let _turn = turn;
                     let schema = checks::schema(&newest.definition.unwrap_or_default());
                     let schema = schema.map_err(|fault| error(ErrorCode::FailedPrecondition, fault.to_string()))?;
                     checks::fits(&schema, version, &event)
@@ -135,18 +137,17 @@ impl SchemaAdmin {
         Ok(version)
     }
 
-    /// Large schemas with many alternatives take seconds to compare: one pair at a time, so that the node's other work goes on, also
-    /// when the client has given up.
+    /// Checks a new definition against the stored versions. The thread holds the lock, because it runs on if the client leaves.
     async fn judge(
         &self,
         definition: SchemaDefinition,
-        newest: Option<SchemaVersion>,
+        versions: Vec<SchemaVersion>,
         rule: Compatibility,
     ) -> Result<(), v1::Error> {
         let turn = self.comparing.clone().lock_owned().await;
         let judged = move || {
             let _turn = turn;
-            checks::next_schema(&definition, newest.as_ref(), rule)
+            checks::next_schema(&definition, &versions, rule)
         };
         self.host.run_blocking(judged).await
     }
@@ -171,10 +172,6 @@ fn rule(asked: i32, record: Option<&SchemaRecord>) -> Result<Compatibility, v1::
             Err(error(ErrorCode::InvalidArgument, message))
         }
     }
-}
-
-fn newest(record: Option<SchemaRecord>) -> Option<SchemaVersion> {
-    record?.versions.pop()
 }
 
 fn none(topic: &TopicRecord) -> v1::Error {

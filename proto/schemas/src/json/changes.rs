@@ -1,30 +1,58 @@
 //! Whether one version of a JSON Schema may come after another: each is a set of values, and one must hold the other.
 
 mod example;
+mod expansion;
+mod structure;
 mod words;
 
 use jsonschema::canonical::{self, CanonicalSchema, CanonicalizationError, Containment, PreparedDocument};
 use serde_json::Value;
 
-use super::patterns;
+pub use self::expansion::ALTERNATIVES_MAX;
+use super::shape::SchemaGraph;
+use super::{Json, patterns};
 use crate::{Compatibility, Fault, at, fault, shown};
 
 /// Places that are looked at for the one where two versions differ.
 const PLACES_MAX: usize = 50;
+/// The difference of two versions only improves the error message, and costs far more than comparing them.
+const SUBTRACTION_COST_MAX: u64 = ALTERNATIVES_MAX / 20;
 
 /// Whether `new` may come after `old`.
-pub(super) fn check(new: &Value, old: &Value, rule: Compatibility) -> Result<(), Fault> {
-    if new == old {
+pub(super) fn check(new: &Json, old: &Json, rule: Compatibility) -> Result<(), Fault> {
+    if new.source == old.source {
         return Ok(());
     }
-    let (new, old) = (Version::new(new)?, Version::new(old)?);
     if rule.backward() {
-        Pair { reader: &new, writer: &old, reader_is_new: true }.check()?;
+        check_reader(new, old, true)?;
     }
     if rule.forward() {
-        Pair { reader: &old, writer: &new, reader_is_new: false }.check()?;
+        check_reader(old, new, false)?;
     }
     Ok(())
+}
+
+/// Checks that `reader` accepts every value that `writer` accepts.
+fn check_reader(reader: &Json, writer: &Json, reader_is_new: bool) -> Result<(), Fault> {
+    let reader_graph = SchemaGraph::new(&reader.source)?;
+    let writer_graph = SchemaGraph::new(&writer.source)?;
+    if structure::covers(&reader_graph, &writer_graph, &reader.name_patterns) {
+        return Ok(());
+    }
+    let cost = expansion::cost(&reader_graph).max(expansion::cost(&writer_graph));
+    if cost > ALTERNATIVES_MAX {
+        return Err(fault(format!(
+            "cannot determine whether the versions are compatible: their alternatives multiply to more than \
+             {ALTERNATIVES_MAX} (schema_alternatives_max)"
+        )));
+    }
+    Pair {
+        reader: &Version::new(&reader.source)?,
+        writer: &Version::new(&writer.source)?,
+        reader_is_new,
+        subtracts: cost <= SUBTRACTION_COST_MAX,
+    }
+    .check()
 }
 
 struct Version<'a> {
@@ -34,7 +62,7 @@ struct Version<'a> {
 
 impl Version<'_> {
     fn new(source: &Value) -> Result<Version<'_>, Fault> {
-        let options = canonical::options().offline().with_pattern_options(patterns());
+        let options = canonical::options().offline().with_pattern_options(patterns::library_options());
         let prepared = options.prepare(source).map_err(|error| fault(unjudged(&error)))?;
         Ok(Version { source, prepared })
     }
@@ -49,6 +77,8 @@ struct Pair<'a> {
     reader: &'a Version<'a>,
     writer: &'a Version<'a>,
     reader_is_new: bool,
+    /// Whether to compute the values that only the writer accepts.
+    subtracts: bool,
 }
 
 /// How the versions differ at one place.
@@ -92,7 +122,7 @@ impl Pair<'_> {
         let (reader, writer) = (at(self.reader).map_err(unjudged)?, at(self.writer).map_err(unjudged)?);
         match reader.covers(&writer).map_err(unjudged)? {
             Containment::Yes => Ok(()),
-            Containment::No => Err(Difference::LeftOver(left_over(&reader, &writer))),
+            Containment::No => Err(Difference::LeftOver(self.subtracts.then(|| left_over(&reader, &writer)).flatten())),
             Containment::Unknown => {
                 Err(Difference::Unjudged("cannot determine whether the versions are compatible here".to_owned()))
             }

@@ -20,28 +20,65 @@ pub(super) struct Shape {
     pub(super) levels: u32,
 }
 
-/// The largest shape of any part of a schema.
-///
-/// # Errors
-/// A part refers back to itself for the same value, or is too large, or refers to what is not there.
-pub(super) fn measure(schema: &Value) -> Result<Shape, Fault> {
-    const BASE: &str = "json-schema:///";
-    let draft = Draft::default().detect(schema);
-    let unresolved = |error: &dyn std::fmt::Display| fault(format!("its references cannot be used: {error}"));
-    let registry = Registry::new().draft(draft).add(BASE, draft.create_resource_ref(schema));
-    let registry = registry.and_then(|registry| registry.prepare()).map_err(|error| unresolved(&error))?;
-    let base = referencing::uri::from_str(BASE).map_err(|error| unresolved(&error))?;
-    let mut walk = Walk::default();
-    let mut largest = Shape::default();
-    walk.todo.push(Part { schema, resolver: registry.resolver(base), draft });
-    while let Some(part) = walk.todo.pop() {
-        let shape = walk.shape(&part, 0)?;
-        largest.subschemas = largest.subschemas.max(shape.subschemas);
-        largest.levels = largest.levels.max(shape.levels);
-    }
-    Ok(largest)
+/// The subschemas of a schema and the references between them.
+pub(super) struct SchemaGraph<'a> {
+    pub(super) root: &'a Value,
+    pub(super) draft: Draft,
+    /// Whether a subschema selects another draft than the root, or the root selects an unknown one.
+    pub(super) mixes_drafts: bool,
+    /// The largest shape of any subschema.
+    pub(super) shape: Shape,
+    /// Every subschema that is an object.
+    pub(super) subschemas: Vec<&'a Value>,
+    /// The target of each subschema's `$ref`, unless it is in a metaschema.
+    targets: BTreeMap<*const Value, &'a Value>,
 }
 
+impl<'a> SchemaGraph<'a> {
+    /// # Errors
+    /// A subschema refers back to itself for the same value, is too large, or has a reference without a target.
+    pub(super) fn new(root: &'a Value) -> Result<SchemaGraph<'a>, Fault> {
+        const BASE: &str = "json-schema:///";
+        let draft = Draft::default().detect(root);
+        let unresolved = |error: &dyn std::fmt::Display| fault(format!("its references cannot be used: {error}"));
+        let registry = Registry::new().draft(draft).add(BASE, draft.create_resource_ref(root));
+        let registry = registry.and_then(|registry| registry.prepare()).map_err(|error| unresolved(&error))?;
+        let base = referencing::uri::from_str(BASE).map_err(|error| unresolved(&error))?;
+
+        let mut walk = Walk::default();
+        let mut shape = Shape::default();
+        let mut mixes_drafts = draft == Draft::Unknown;
+        walk.todo.push(Part { schema: root, resolver: registry.resolver(base), draft }.child(root)?);
+        while let Some(part) = walk.todo.pop() {
+            let inner = walk.shape(&part, 0)?;
+            shape.subschemas = shape.subschemas.max(inner.subschemas);
+            shape.levels = shape.levels.max(inner.levels);
+        }
+
+        // The walk's references borrow from the registry, so the same values are looked up in the document by address.
+        let mut values = BTreeMap::new();
+        let mut subschemas = Vec::new();
+        let mut pending = vec![root];
+        while let Some(value) = pending.pop() {
+            values.insert(std::ptr::from_ref(value), value);
+            if walk.seen.contains_key(&std::ptr::from_ref(value)) {
+                mixes_drafts |= draft.detect(value) != draft;
+                subschemas.push(value);
+            }
+            pending.extend(value.as_array().into_iter().flatten());
+            pending.extend(value.as_object().into_iter().flat_map(Map::values));
+        }
+        let targets = walk.targets.iter().filter_map(|(from, to)| Some((*from, *values.get(to)?))).collect();
+        Ok(SchemaGraph { root, draft, mixes_drafts, shape, subschemas, targets })
+    }
+
+    /// Returns the target of a subschema's `$ref`.
+    pub(super) fn target(&self, schema: &Value) -> Option<&'a Value> {
+        self.targets.get(&std::ptr::from_ref(schema)).copied()
+    }
+}
+
+/// A subschema, with the base URI and draft that apply inside it.
 #[derive(Clone)]
 struct Part<'a> {
     schema: &'a Value,
@@ -55,6 +92,7 @@ struct Walk<'a> {
     /// None while a part is looked at.
     seen: BTreeMap<*const Value, Option<Shape>>,
     todo: Vec<Part<'a>>,
+    targets: BTreeMap<*const Value, *const Value>,
 }
 
 impl<'a> Walk<'a> {
@@ -70,10 +108,17 @@ impl<'a> Walk<'a> {
             }
             None => self.seen.insert(part.schema, None),
         };
-        let part = part.entered()?;
-        self.todo.extend(part.draft.subresources_of(part.schema).map(|inner| part.with(inner)));
+        for inner in part.draft.subresources_of(part.schema) {
+            self.todo.push(part.child(inner)?);
+        }
+        let mut applied = part.of_the_same_value(keywords)?;
+        if let Some(Value::String(reference)) = keywords.get("$ref") {
+            let target = part.referred(reference)?;
+            self.targets.insert(part.schema, target.schema);
+            applied.push(target);
+        }
         let mut shape = Shape { subschemas: 1, levels: 0 };
-        for inner in part.of_the_same_value(keywords)? {
+        for inner in applied {
             let inner = self.shape(&inner, level + 1)?;
             shape.subschemas = shape.subschemas.saturating_add(inner.subschemas);
             shape.levels = shape.levels.max(inner.levels);
@@ -91,40 +136,34 @@ impl<'a> Walk<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// The part with what its own `$schema` and `$id` say.
-    fn entered(&self) -> Result<Part<'a>, Fault> {
-        let draft = self.draft.detect(self.schema);
-        let resolver = self.resolver.in_subresource(draft.create_resource_ref(self.schema));
+    /// Enters a subschema, applying its `$schema` and `$id`.
+    fn child(&self, schema: &'a Value) -> Result<Part<'a>, Fault> {
+        let draft = self.draft.detect(schema);
+        let resolver = self.resolver.in_subresource(draft.create_resource_ref(schema));
         let resolver =
             resolver.map_err(|error| fault(format!("its $id cannot be used: {}", shown(&error.to_string()))))?;
-        Ok(Part { schema: self.schema, resolver, draft })
+        Ok(Part { schema, resolver, draft })
     }
 
-    fn with(&self, schema: &'a Value) -> Part<'a> {
-        Part { schema, ..self.clone() }
-    }
-
-    /// The subschemas that look at the value that this one looks at, not at what is in it.
+    /// Returns the inline subschemas that apply to the same value as this one.
     fn of_the_same_value(&self, keywords: &'a Map<String, Value>) -> Result<Vec<Part<'a>>, Fault> {
-        let mut all = Vec::new();
+        let mut all: Vec<&Value> = Vec::new();
         for (keyword, value) in keywords {
             match (keyword.as_str(), value) {
-                ("allOf" | "anyOf" | "oneOf", Value::Array(inner)) => all.extend(inner.iter().map(|it| self.with(it))),
-                ("not" | "if" | "then" | "else", inner) => all.push(self.with(inner)),
-                ("dependentSchemas" | "dependencies", Value::Object(inner)) => {
-                    all.extend(inner.values().map(|it| self.with(it)));
-                }
-                ("$ref", Value::String(reference)) => all.push(self.referred(reference)?),
-                // Where they lead depends on how a validator came to them.
+                ("allOf" | "anyOf" | "oneOf", Value::Array(inner)) => all.extend(inner),
+                ("not" | "if" | "then" | "else", inner) => all.push(inner),
+                ("dependentSchemas" | "dependencies", Value::Object(inner)) => all.extend(inner.values()),
+                // Their targets depend on the path that the validator took.
                 ("$dynamicRef" | "$recursiveRef", Value::String(_)) => {
                     return Err(fault(format!("{keyword} is not supported: use $ref")));
                 }
                 _ => {}
             }
         }
-        Ok(all)
+        all.into_iter().map(|inner| self.child(inner)).collect()
     }
 
+    /// Follows a reference. The lookup has already applied the target's `$id`.
     fn referred(&self, reference: &str) -> Result<Part<'a>, Fault> {
         let found = self.resolver.lookup(reference).map_err(|error| {
             fault(format!(
@@ -134,6 +173,6 @@ impl<'a> Part<'a> {
             ))
         })?;
         let (schema, resolver, draft) = found.into_inner();
-        Ok(Part { schema, resolver, draft })
+        Ok(Part { schema, resolver, draft: draft.detect(schema) })
     }
 }

@@ -2,25 +2,52 @@
 //! its own: a small event can take it hours where a schema refers back to itself in several ways.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 
 use jsonschema::JsonType;
 use jsonschema::json::{self, Json, NodeIdentity, SerdeJson};
 use serde_json::{Map, Value};
 
-/// What is left of the steps of one check.
-pub(super) struct Steps {
+use super::patterns::{MatchScratch, Patterns};
+
+/// The step budget of one validation.
+pub(super) struct Steps<'a> {
+    granted: u64,
     left: Cell<u64>,
-    /// What each value inside another one costs: that much of the schema can look at it without a step.
+    /// The cost of each nested value, which covers the subschemas that can apply to it without reading it.
     value: u64,
-    /// What each error costs that is noted.
+    /// The cost of each collected error.
     error: u64,
+    /// The patterns that the validator may match against each member name.
+    name_patterns: Option<&'a Patterns>,
+    pub(super) scratch: RefCell<MatchScratch>,
 }
 
-impl Steps {
-    pub(super) fn new(steps: u64, value: u64, error: u64) -> Steps {
-        Steps { left: Cell::new(steps), value, error }
+impl<'a> Steps<'a> {
+    pub(super) fn new(steps: u64, value: u64, error: u64) -> Steps<'a> {
+        Steps { granted: steps, left: Cell::new(steps), value, error, name_patterns: None, scratch: RefCell::default() }
+    }
+
+    pub(super) fn matching_names(self, patterns: &'a Patterns) -> Steps<'a> {
+        Steps { name_patterns: Some(patterns), ..self }
+    }
+
+    /// Deducts the steps taken so far. Returns `None` if they have exhausted `allowance`.
+    pub(super) fn deduct_from(&self, allowance: &mut u64) -> Option<()> {
+        *allowance -= self.granted - self.left.get();
+        (*allowance > 0).then_some(())
+    }
+
+    /// Charges for a member. The validator's own matching of its name cannot be interrupted, so it is rehearsed here.
+    fn take_member(&self, name: &str) -> bool {
+        for pattern in self.name_patterns.into_iter().flat_map(Patterns::values) {
+            pattern.is_match(name, self);
+            if self.are_used_up() {
+                return false;
+            }
+        }
+        self.take(self.value + name.len() as u64 / 8)
     }
 
     /// Whether all were taken. What a validator has said since means nothing.
@@ -29,7 +56,7 @@ impl Steps {
     }
 
     /// Takes some steps; false if there are none.
-    fn take(&self, steps: u64) -> bool {
+    pub(super) fn take(&self, steps: u64) -> bool {
         self.left.set(self.left.get().saturating_sub(steps));
         !self.are_used_up()
     }
@@ -42,12 +69,21 @@ pub(super) struct Counted;
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
     value: &'a Value,
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
 }
 
 impl<'a> Node<'a> {
-    pub(super) fn new(value: &'a Value, steps: &'a Steps) -> Node<'a> {
+    pub(super) fn new(value: &'a Value, steps: &'a Steps<'a>) -> Node<'a> {
         Node { value, steps }
+    }
+
+    /// Returns the value if it is a string. The caller charges for reading it.
+    pub(super) fn text(&self) -> Option<&'a str> {
+        self.seen(1)?.as_str()
+    }
+
+    pub(super) fn steps(&self) -> &'a Steps<'a> {
+        self.steps
     }
 
     /// The value for `steps`.
@@ -139,7 +175,7 @@ impl<'a> json::Node<'a, Counted> for Node<'a> {
 /// The members of an object.
 pub(super) struct Members<'a> {
     members: &'a Map<String, Value>,
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
 }
 
 impl<'a> json::Object<'a, Counted> for Members<'a> {
@@ -176,7 +212,7 @@ impl<'a> json::Object<'a, Counted> for Members<'a> {
 
 pub(super) struct MembersIter<'a> {
     members: serde_json::map::Iter<'a>,
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
 }
 
 impl<'a> Iterator for MembersIter<'a> {
@@ -184,15 +220,14 @@ impl<'a> Iterator for MembersIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (name, value) = self.members.next()?;
-        let steps = self.steps.value + name.len() as u64 / 8;
-        self.steps.take(steps).then_some((name, Node { value, steps: self.steps }))
+        self.steps.take_member(name).then_some((name, Node { value, steps: self.steps }))
     }
 }
 
 /// The items of an array.
 pub(super) struct Items<'a> {
     items: &'a [Value],
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
 }
 
 impl<'a> json::Array<'a, Counted> for Items<'a> {
@@ -215,7 +250,7 @@ impl<'a> json::Array<'a, Counted> for Items<'a> {
 
 pub(super) struct ItemsIter<'a> {
     items: std::slice::Iter<'a, Value>,
-    steps: &'a Steps,
+    steps: &'a Steps<'a>,
 }
 
 impl<'a> Iterator for ItemsIter<'a> {

@@ -55,7 +55,7 @@ fn the_steps_of_an_event_have_a_limit_with_a_name() {
 #[test]
 fn schemas_that_could_take_long_are_refused() {
     let refused = |schema: Value, part: &str| {
-        let fault = Schema::json(schema.to_string().as_bytes()).expect_err("it is refused").to_string();
+        let fault = Schema::json(schema.to_string().as_bytes(), Origin::New).expect_err("it is refused").to_string();
         assert!(fault.contains(part), "{fault}");
     };
     refused(json!({"$ref": "#"}), "refers back to itself");
@@ -144,7 +144,7 @@ proptest! {
     /// Counting changes no verdict, and deep data ends, too.
     #[test]
     fn hostile_schemas_are_refused_or_checked_in_few_steps(source in hostile()) {
-        if let Ok(schema) = Schema::json(source.to_string().as_bytes()) {
+        if let Ok(schema) = Schema::json(source.to_string().as_bytes(), Origin::New) {
             let library = jsonschema::validator_for(&source).expect("it was built before");
             for levels in 0..4 {
                 let data = nested(levels);

@@ -37,8 +37,9 @@ fn accepts_patterns_that_javascript_accepts() {
     for draft in ["https://json-schema.org/draft/2020-12/schema", "http://json-schema.org/draft-07/schema#"] {
         for (pattern, good, bad) in cases {
             let values = of_json(&json!({"$schema": draft, "pattern": pattern}));
-            let names =
-                of_json(&json!({"$schema": draft, "patternProperties": {pattern: true}, "additionalProperties": false}));
+            let names = of_json(
+                &json!({"$schema": draft, "patternProperties": {pattern: true}, "additionalProperties": false}),
+            );
             for (text, is_valid) in [(good, true), (bad, false)] {
                 let is_accepted = |schema: &Schema, data: Value| schema.check("", data.to_string().as_bytes()).is_ok();
                 assert_eq!(is_accepted(&values, json!(text)), is_valid, "{pattern} on {text:?}");
@@ -81,7 +82,7 @@ fn allows_an_optional_property_in_a_recursive_object() {
 
 #[test]
 fn ignores_a_byte_order_mark() {
-    let schema = Schema::json("\u{FEFF}{\"type\":\"object\"}".as_bytes()).expect("the mark is ignored");
+    let schema = Schema::json("\u{FEFF}{\"type\":\"object\"}".as_bytes(), Origin::New).expect("the mark is ignored");
     assert_eq!(schema.check("", "\u{FEFF}{}".as_bytes()), Ok(()));
     assert_eq!(order("int32 a = 1;").check("application/json", "\u{FEFF}{\"a\":1}".as_bytes()), Ok(()));
     let description = "\u{FEFF}{\"structs\":[{\"name\":\"A\",\"fields\":[]}]}";

@@ -14,7 +14,7 @@ fn within<T>(bytes_max: u64, work: impl FnOnce() -> T) -> T {
 }
 
 /// An object with one property for each pattern.
-pub(super) fn with_patterns(patterns: impl Iterator<Item = String>) -> Value {
+fn with_patterns(patterns: impl Iterator<Item = String>) -> Value {
     let properties = patterns.enumerate().map(|(index, pattern)| (format!("p{index}"), json!({"pattern": pattern})));
     json!({"properties": properties.collect::<serde_json::Map<_, _>>()})
 }
@@ -49,7 +49,7 @@ fn patterns_of_a_schema_share_a_memory_limit() {
         json!({"pattern": r"\s".repeat(20_000)}),
     ];
     for schema in schemas {
-        let fault = within(32 * MIB, || Schema::json(schema.to_string().as_bytes()).map(drop));
+        let fault = within(32 * MIB, || Schema::json(schema.to_string().as_bytes(), Origin::New).map(drop));
         assert!(told(fault).contains("schema_patterns_bytes_max"));
     }
     let repeated = with_patterns((0..1_000).map(|_| "(a{1000}){20}b".to_owned()));
@@ -76,7 +76,9 @@ fn comparing_products_of_alternatives_is_bounded() {
 fn examples_in_errors_stay_small() {
     let nested = |kind: &str| {
         let array = |items| json!({"type": "array", "minItems": 40, "items": items});
-        of_json(&json!({"required": ["a"], "properties": {"a": array(array(array(json!({"const": "x".repeat(1_000)}))))}, "type": kind}))
+        of_json(
+            &json!({"required": ["a"], "properties": {"a": array(array(array(json!({"const": "x".repeat(1_000)}))))}, "type": kind}),
+        )
     };
     let old = nested("object");
     let new = nested("string");
@@ -90,7 +92,8 @@ fn comparing_cycles_of_different_lengths_is_bounded() {
             let next = json!({"class": format!("S{}", (index + 1) % length)});
             json!({"name": format!("S{index}"), "fields": [{"key": 1, "name": "next", "typeId": "struct", "type": next}]})
         });
-        Schema::thrift(json!({"structs": structs.collect::<Vec<_>>()}).to_string().as_bytes(), "S0").expect("it is valid")
+        Schema::thrift(json!({"structs": structs.collect::<Vec<_>>()}).to_string().as_bytes(), "S0")
+            .expect("it is valid")
     };
     let fault = within(64 * MIB, || thrift(230).may_follow(&thrift(231), Compatibility::Backward));
     assert!(told(fault).contains("schema_comparison_steps_max"));
@@ -98,7 +101,8 @@ fn comparing_cycles_of_different_lengths_is_bounded() {
     let protobuf = |length: usize| {
         let messages: String =
             (0..length).map(|index| format!("message M{index} {{ M{} next = 1; }}", (index + 1) % length)).collect();
-        Schema::protobuf(&descriptors(&format!("syntax = \"proto3\"; {messages}")), "M0").expect("it is valid")
+        Schema::protobuf(&descriptors(&format!("syntax = \"proto3\"; {messages}")), "M0", Origin::New)
+            .expect("it is valid")
     };
     let fault = within(64 * MIB, || protobuf(230).may_follow(&protobuf(231), Compatibility::Backward));
     assert!(told(fault).contains("schema_comparison_steps_max"));
@@ -106,7 +110,8 @@ fn comparing_cycles_of_different_lengths_is_bounded() {
 
 #[test]
 fn long_protobuf_names_are_rejected() {
-    let message = |index| prost_reflect::prost_types::DescriptorProto { name: Some(format!("M{index}")), ..Default::default() };
+    let message =
+        |index| prost_reflect::prost_types::DescriptorProto { name: Some(format!("M{index}")), ..Default::default() };
     let package = "p".repeat(20_000);
     let file = FileDescriptorProto {
         name: Some("a.proto".into()),
@@ -115,6 +120,25 @@ fn long_protobuf_names_are_rejected() {
         ..FileDescriptorProto::default()
     };
     let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec();
-    let fault = within(16 * MIB, || Schema::protobuf(&descriptors, &format!("{package}.M0")).map(drop));
+    let fault = within(16 * MIB, || Schema::protobuf(&descriptors, &format!("{package}.M0"), Origin::New).map(drop));
     assert!(told(fault).contains("schema_name_bytes_max"));
+}
+
+#[test]
+fn registered_schemas_are_exempt_from_the_pattern_limit() {
+    let source = with_patterns((0..40).map(|index| format!("^{}{index}$", r"\s?".repeat(110)))).to_string();
+    assert!(told(Schema::json(source.as_bytes(), Origin::New).map(drop)).contains("schema_patterns_bytes_max"));
+    let schema = Schema::json(source.as_bytes(), Origin::Registered).expect("it keeps working");
+    assert_eq!(schema.check("", br#"{"p39": " 39"}"#), Ok(()));
+    assert!(schema.check("", br#"{"p39": "40"}"#).is_err());
+}
+
+#[test]
+fn an_allowance_never_changes_the_result() {
+    let schema = of_json(&json!({"items": {"pattern": "^a+$"}}));
+    for data in [&br#"["aaa", "aaaa"]"#[..], br#"["aaa", "aaab"]"#] {
+        let results: Vec<_> = (0..300).map(|mut allowance| schema.check_within("", data, &mut allowance)).collect();
+        assert!(results[data.len() + 5].is_none() && results[299].is_some());
+        assert!(results.into_iter().flatten().all(|result| result == schema.check("", data)));
+    }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Compiles the message `M`, which may use the well-known types.
-pub(super) fn message_m(syntax: &str, body: &str) -> Schema {
+fn message_m(syntax: &str, body: &str) -> Schema {
     let source = format!(
         "syntax = \"{syntax}\"; import \"google/protobuf/timestamp.proto\"; import \"google/protobuf/duration.proto\";
          import \"google/protobuf/wrappers.proto\"; message M {{ {body} }}"
@@ -14,7 +14,7 @@ pub(super) fn message_m(syntax: &str, body: &str) -> Schema {
     resolver.add(Only(file));
     let mut compiler = protox::Compiler::with_file_resolver(resolver);
     compiler.include_imports(true).open_file("shop.proto").expect("it compiles");
-    Schema::protobuf(&compiler.encode_file_descriptor_set(), "M").expect("it is a schema")
+    Schema::protobuf(&compiler.encode_file_descriptor_set(), "M", Origin::New).expect("it is a schema")
 }
 
 #[test]
@@ -72,4 +72,19 @@ fn rejects_changes_that_misread_binary_or_json() {
     let old = message_m("proto2", "optional int32 a = 1 [default = 5]; reserved 2, 3;");
     let new = message_m("proto2", "optional int64 a = 1 [default = 5]; reserved 2 to 4;");
     assert_eq!(new.may_follow(&old, Compatibility::Backward), Ok(()));
+}
+
+#[test]
+fn checks_versions_before_the_latest() {
+    let follows = |older: &str, latest: &str, new: &str| {
+        let [older, latest, new] = [older, latest, new].map(|body| message_m("proto3", body));
+        assert_eq!(new.may_follow(&latest, Compatibility::Backward), Ok(()));
+        new.may_follow_older(&older, &latest, Compatibility::Backward)
+    };
+    assert!(told(follows("int32 a = 1;", "reserved 1;", "reserved 1; string a = 2;")).contains("name"));
+    assert!(told(follows("int32 a = 1;", "", "sint32 a = 1;")).contains("sint32"));
+    assert!(told(follows("int32 a = 1;", "", "int32 b = 1;")).contains("renamed"));
+    // A change that was forced earlier does not block later versions.
+    assert_eq!(follows("int32 a = 1;", "string a = 1;", "string a = 1; bool b = 2;"), Ok(()));
+    assert_eq!(follows("int32 a = 1;", "", "bool b = 2;"), Ok(()));
 }

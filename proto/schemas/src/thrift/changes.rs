@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 
 use super::description::{Description, Field, Struct, Type};
-use crate::{Compatibility, Fault, at, joined};
+use crate::{ComparisonBudget, Compatibility, Fault, at, joined, shown};
 
 /// Whether a struct may come after another one, each with what it is described in.
 pub(super) fn check(new: (&Description, &str), old: (&Description, &str), rule: Compatibility) -> Result<(), Fault> {
     let first = Pair { new: new.1.to_owned(), old: old.1.to_owned(), path: String::new() };
     let mut changes = Changes { rule, seen: BTreeSet::new(), waiting: vec![first] };
+    let mut budget = ComparisonBudget::new();
     while let Some(Pair { new: is, old: was, path }) = changes.waiting.pop() {
-        // Structs may hold themselves.
+        budget.take(1 + (is.len() + was.len()) / 256)?;
+        // Structs can be recursive.
         if changes.seen.insert((is.clone(), was.clone()))
             && let (Some(is), Some(was)) = (new.0.find(&is), old.0.find(&was))
         {
+            budget.take(is.fields.len() + was.fields.len())?;
             changes.structs(is, was, &path)?;
         }
     }
@@ -39,7 +42,7 @@ impl Changes {
             return Err(at(path, "it is a union in only one version"));
         }
         for (id, was) in &old.fields {
-            let path = joined(path, &was.name);
+            let path = shown(&joined(path, &was.name));
             match new.fields.get(id) {
                 Some(is) => self.field(is, was, &path)?,
                 None => {

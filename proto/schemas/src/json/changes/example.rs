@@ -1,20 +1,30 @@
 //! A document that fits a schema: what the library says two versions differ in, as something that people read at once.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
+
+use crate::{Origin, Schema};
 
 /// Lists, objects and alternatives within each other that are tried.
 const DEPTH_MAX: u32 = 5;
 /// Characters of a text that has a least length.
 const CHARS_MAX: u64 = 40;
+/// Bytes of an array whose items are repeated to reach `minItems`.
+const ARRAY_BYTES_MAX: u64 = 256;
 
 /// A short document that fits the writer's schema and not the reader's, if one is easily found. `left`: what the library has found to
 /// fit the one alone.
 pub(super) fn between(reader: &Value, writer: &Value, left: Option<&Value>) -> Option<Value> {
-    let options = jsonschema::options().offline().with_pattern_options(crate::json::patterns());
-    let (reads, writes) = (options.build(reader).ok()?, options.build(writer).ok()?);
+    let compile = |schema: &Value| Schema::json(schema.to_string().as_bytes(), Origin::Registered).ok();
+    let reader_schema = compile(reader)?;
+    let writer_schema = compile(writer)?;
     let left = left.and_then(|left| guess(left, false, DEPTH_MAX));
     let mut guesses = left.into_iter().chain([false, true].into_iter().filter_map(|all| guess(writer, all, DEPTH_MAX)));
-    guesses.find(|data| writes.is_valid(data) && !reads.is_valid(data))
+    guesses.find(|data| {
+        let text = data.to_string();
+        writer_schema.check("", text.as_bytes()).is_ok() && reader_schema.check("", text.as_bytes()).is_err()
+    })
 }
 
 /// Looks at few keywords: the validators see to the others. `all`: with the properties that need not be there.
@@ -47,7 +57,11 @@ fn guess(schema: &Value, all: bool, depth: u32) -> Option<Value> {
         "array" => {
             let count = schema.get("minItems").and_then(Value::as_u64).unwrap_or(0);
             let item = schema.get("items").map_or(Some(json!(1)), |items| guess(items, all, depth));
-            if count == 0 { json!([]) } else { Value::Array(vec![item?; usize::try_from(count.min(CHARS_MAX)).ok()?]) }
+            if count == 0 {
+                return Some(json!([]));
+            }
+            let item = item.filter(|item| count.saturating_mul(item.to_string().len() as u64) <= ARRAY_BYTES_MAX)?;
+            Value::Array(vec![item; usize::try_from(count).ok()?])
         }
         _ => object(schema, all, depth)?,
     })
@@ -79,7 +93,7 @@ fn object(schema: &Value, all: bool, depth: u32) -> Option<Value> {
     let required = schema.get("required").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
     let optional = properties.filter(|_| all).into_iter().flat_map(|all| all.keys().map(String::as_str));
     let mut members = Map::new();
-    for name in required.chain(optional) {
+    for name in required.chain(optional).collect::<BTreeSet<_>>() {
         let value = properties.and_then(|properties| properties.get(name)).filter(|value| **value != true);
         members.insert(name.to_owned(), value.map_or(Some(json!(1)), |value| guess(value, all, depth))?);
     }
