@@ -103,6 +103,7 @@ async fn observe(
 ) -> Result<(), Failure> {
     let mut stop = pin!(told_to_stop());
     let mut printed = 0;
+    let mut skipped = 0;
     while printed < count {
         let observed = tokio::select! {
             biased;
@@ -110,6 +111,10 @@ async fn observe(
             observed = owners.wait(observer.next()) => observed??,
             () = tokio::time::sleep(QUIET), if output.is_dirty() => { output.flush()?; continue; }
         };
+        if observer.skipped() > skipped {
+            eprintln!("weft: skipped stored records that are not valid events: {}", observer.skipped() - skipped);
+            skipped = observer.skipped();
+        }
         let Some(observed) = observed else { break };
         let event = observed.event()?;
         let (partition, offset, epoch) = (observed.partition, observed.offset, observed.epoch);

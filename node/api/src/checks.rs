@@ -17,7 +17,7 @@ use weft_proto::v1::{
 };
 
 pub use schedules::{plan, schedule};
-pub use schemas::{fits, next_schema, schema};
+pub use schemas::{fits, mismatch, next_schema, schema};
 pub use services::check_kind;
 pub use services::{configure_service, deregister_instance, register_instance, service};
 pub use thrift::{thrift, thrift_text};
@@ -26,6 +26,12 @@ use super::{error, over};
 
 /// Maximum number of events in one publish request, or in one piece of a publish stream's frame.
 pub const PUBLISH_EVENTS_MAX: usize = 1_000;
+
+/// Maximum number of values in a request to the JSON API. A publish with every event and header has under 80,000.
+pub const JSON_VALUES_MAX: usize = 1 << 19;
+
+/// The start of the year 0, the earliest time that RFC 3339 can express.
+const TIME_MS_MIN: i64 = -62_167_219_200_000;
 
 /// Maximum number of offset ranges in one ack, nack or extension.
 pub const ACK_RANGES_MAX: usize = 4_096;
@@ -114,8 +120,9 @@ pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
             return Err(too_long(what, value.len(), ATTRIBUTE_BYTES_MAX));
         }
     }
-    if event.time_ms < 0 {
-        return Err(invalid(format!("time_ms is {}; use milliseconds since 1970, or 0 for now", event.time_ms)));
+    if event.time_ms < TIME_MS_MIN {
+        let ms = event.time_ms;
+        return Err(invalid(format!("time_ms is {ms}, before the year 0; use milliseconds since 1970, or 0 for now")));
     }
     if event.deliver_at_ms < 0 {
         let ms = event.deliver_at_ms;

@@ -9,8 +9,8 @@ use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GR
 use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, RESULT_BYTES_MAX};
 
 use super::checks::{
-    ACK_RANGES_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, PUBLISH_EVENTS_MAX, REPLIES_BYTES_MAX, REQUEST_BYTES_MAX,
-    SHARED_CONSUMERS_MAX, SUBSCRIPTION_RANGES_MAX, SUBSCRIPTIONS_MAX,
+    ACK_RANGES_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, JSON_VALUES_MAX, PUBLISH_EVENTS_MAX, REPLIES_BYTES_MAX,
+    REQUEST_BYTES_MAX, SHARED_CONSUMERS_MAX, SUBSCRIPTION_RANGES_MAX, SUBSCRIPTIONS_MAX,
 };
 
 /// The name, value and subject of each limit that errors name.
@@ -60,6 +60,19 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
         weft_schemas::STEPS_MIN,
         "Steps to validate an event against a JSON Schema, plus 64 per byte of data",
     ),
+    ("schema_patterns_bytes_max", weft_schemas::PATTERNS_BYTES_MAX as u64, "The compiled patterns of a JSON Schema"),
+    (
+        "schema_alternatives_max",
+        weft_schemas::ALTERNATIVES_MAX,
+        "Alternatives multiplied by their size, when two versions of a JSON Schema are compared",
+    ),
+    (
+        "schema_comparison_steps_max",
+        weft_schemas::COMPARISON_STEPS_MAX as u64,
+        "Types and fields visited when two versions of a protobuf or Thrift schema are compared",
+    ),
+    ("schema_name_bytes_max", weft_schemas::NAME_BYTES_MAX as u64, "A full name in a protobuf schema"),
+    ("json_values_max", JSON_VALUES_MAX as u64, "Values in a request to the JSON API"),
     ("result_bytes_max", RESULT_BYTES_MAX as u64, "The result that a consumer attaches to an ack"),
     ("awaited_max", AWAITED_MAX as u64, "Events per shard whose publishers wait for `HANDLED`, counted once per group"),
     (

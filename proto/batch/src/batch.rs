@@ -119,6 +119,13 @@ impl Batch {
         Ok(Records { bytes: self.plain()?.bytes, envelopes: self.envelopes(), index: 0, at })
     }
 
+    /// Borrows the records, in order. Returns `None` if they are compressed.
+    pub fn record_slices(&self) -> Option<impl Iterator<Item = &[u8]>> {
+        let mut rest = &self.bytes[HEADER_BYTES + self.header.table_bytes()..];
+        let records = self.envelopes().map_while(move |envelope| rest.split_off(..envelope.len as usize));
+        (self.header.compression == Compression::None).then_some(records)
+    }
+
     /// Decodes one event. Costs a walk over the envelopes before it, and decompresses the batch if need be: of several events,
     /// take the `records`.
     ///

@@ -22,6 +22,7 @@ pub mod hashing;
 mod header;
 mod packer;
 pub mod parked;
+mod record;
 mod reply;
 pub mod rng;
 
@@ -35,6 +36,7 @@ pub use event::check_event;
 pub use handler::{handler_name, is_webhook, service_and_method};
 pub use header::{HEADER_BYTES, Header, Producer, Stamp, VERSION};
 pub use packer::{Limits, Packer};
+pub use record::{RecordScan, is_event, scan_record};
 pub use reply::{CORRELATION_ID, REPLY_TO, reply_to};
 pub use weft_proto::v1::Compression;
 
@@ -52,6 +54,9 @@ pub const BATCH_EVENTS_MAX: usize = 65_536;
 
 /// The type of an event that says that its key is gone, in a compacted topic. It has a key and no data.
 pub const TOMBSTONE: &str = "weft.tombstone";
+
+/// The header that holds an event's time in RFC 3339 form, where `time_ms` cannot. With it, a `time_ms` of 0 is the Unix epoch.
+pub const EXACT_TIME: &str = "weft-exact-time";
 
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;

@@ -98,6 +98,27 @@ async fn a_copy_that_is_begun_again_stores_nothing_twice() {
 }
 
 #[tokio::test]
+async fn an_observer_skips_a_record_that_is_not_an_event() {
+    let fake = Fake::start(fake::Log::default(), Fault::None).await;
+    let client = client(&[&fake]).await;
+    let mut packer = weft_batch::Packer::new(weft_batch::Limits::default());
+    packer.push(&event("k", "a"), 1).unwrap();
+    packer.push_record(weft_batch::Envelope::default(), &[0xff; 3], 1).unwrap();
+    packer.push(&event("k", "b"), 1).unwrap();
+    let batch = weft_batch::Batch::parse(packer.finish(None, None).unwrap()).unwrap();
+    let producer = client.producer(TOPIC).open().await.unwrap();
+    producer.copy(0, 0, &batch).await.unwrap();
+    producer.close().await.unwrap();
+
+    let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await.unwrap();
+    let mut offsets = Vec::new();
+    while let Some(observed) = observer.next().await.unwrap() {
+        offsets.push(observed.offset);
+    }
+    assert_eq!((offsets, observer.skipped()), (vec![0, 2], 1));
+}
+
+#[tokio::test]
 async fn a_receipt_names_the_place_of_each_event() {
     let fake = Fake::start(fake::Log::default(), Fault::None).await;
     let producer = client(&[&fake]).await.producer(TOPIC).open().await.unwrap();

@@ -38,6 +38,8 @@ pub struct SessionMetrics {
     pub errors: Counter,
     /// Events rejected for violating their topic's schema.
     pub misfits: Counter,
+    /// Stored records that polling observers skipped because they are not events.
+    pub unreadable: Counter,
     /// HANDLED batches acknowledged with the groups' results.
     pub handled: Counter,
     /// HANDLED batches that timed out.
@@ -135,6 +137,11 @@ impl SessionMetrics {
             "weft_events_misfits",
             "Number of events rejected for violating their topic's schema",
             self.misfits.clone(),
+        );
+        registry.register(
+            "weft_events_unreadable",
+            "Number of times an HTTP or Thrift observer skipped a stored record that is not a valid event",
+            self.unreadable.clone(),
         );
         registry.register(
             "weft_events_handled",

@@ -16,6 +16,7 @@ pub mod polled;
 mod publish;
 mod publisher;
 mod quota;
+mod records;
 mod request;
 mod schemas;
 mod storage_quota;
@@ -24,6 +25,7 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 mod traces;
+mod validation;
 
 use std::sync::Arc;
 use std::time::Duration;

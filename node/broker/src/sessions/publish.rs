@@ -60,14 +60,14 @@ pub(super) async fn publish(
     }
     let turn = events.inner.turn.fetch_add(1, Ordering::Relaxed);
     let name = topic.name.clone();
-    let schema = events.schema_of(TopicId(topic.id));
+    let mut violations = events.validate_events(TopicId(topic.id), &request.events).finish().await;
     let mut packing = Packing::new(topic, BATCH_BYTES_MAX, events.compression(), turn);
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let mut publisher = events.inner.forward.publisher(caller).waits_for(groups);
     let mut results: Vec<Option<Result<Receipt, Error>>> = vec![None; request.events.len()];
     let now = events.inner.host.wall();
     for (index, event) in request.events.iter().enumerate() {
-        if let Some(Err(error)) = schema.as_ref().map(|schema| schema.check(event)) {
+        if let Some(error) = violations.remove(&index) {
             results[index] = Some(Err(error));
             continue;
         }

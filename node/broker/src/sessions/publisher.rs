@@ -32,7 +32,8 @@ use super::handled::{Waited, Waits};
 use super::packing::{Packed, Packing};
 use super::publish::each;
 use super::quota::{batch_makes_room, makes_room};
-use super::{SessionManager, first_frame, named, traces};
+use super::validation::{Validation, Violations};
+use super::{SessionManager, first_frame, named, records, traces};
 use crate::forward::BatchPublisher;
 
 /// Batches of one partition under way, before single events wait to be packed together.
@@ -43,6 +44,8 @@ const FRAMES_PER_TURN: usize = 64;
 const EVENTS_PER_TURN: usize = 2_000;
 /// What a batch that its producer has packed counts as there: after as many as a turn has frames, others have theirs.
 const EVENTS_PER_BATCH: usize = EVENTS_PER_TURN / FRAMES_PER_TURN;
+/// Validation steps that count as one event towards a turn.
+const STEPS_PER_EVENT: u64 = 100;
 /// Answers in one message.
 const ANSWERS_MAX: usize = 4096;
 
@@ -79,7 +82,7 @@ pub(super) async fn serve<E: ProtocolError>(
         if !reading && waiting.is_none() && stream.is_idle() {
             return if leaving { Err(E::of(events.leaving())) } else { Ok(()) };
         }
-        let may_read = reading && waiting.is_none() && stream.reserved.bytes() < stream.bytes_max;
+        let may_read = reading && waiting.is_none() && stream.has_capacity();
         tokio::select! {
             biased;
             answers = Stage::Forward.of(stream.publisher.answers()) => stream.answered(answers),
@@ -96,11 +99,17 @@ pub(super) async fn serve<E: ProtocolError>(
                     Err(refusal) => stream.refuse(frame, &refusal),
                 }
             }
+            violations = async { stream.validating.as_mut().expect("checked below").1.as_mut().await },
+                if stream.validating.is_some() =>
+            {
+                let (frame, _) = stream.validating.take().expect("it was just polled");
+                stream.take_validated(frame, violations).map_err(E::of)?;
+            }
             first = requests.next(), if may_read => {
                 reading = read_turn(first.transpose(), &mut requests, |message| {
                     waiting = stream.admit(message).map_err(E::of)?;
                     let goes_on = waiting.is_none() && stream.packed < EVENTS_PER_TURN;
-                    Ok(goes_on && stream.reserved.bytes() < stream.bytes_max)
+                    Ok(goes_on && stream.has_capacity())
                 })?;
             }
             () = &mut gone => return Ok(()),
@@ -186,6 +195,8 @@ struct Publishing<'a> {
     /// Committed; groups are waited for.
     under_way: FuturesUnordered<BoxFuture<'static, (PendingBatch, Waited)>>,
     packing: Packing<Name>,
+    /// The frame that another thread is validating. Later frames wait, which preserves their order.
+    validating: Option<(Frame, BoxFuture<'static, Violations>)>,
     reserved: Reservation,
     bytes_max: usize,
     /// Single events since others had their turn.
@@ -215,6 +226,7 @@ impl<'a> Publishing<'a> {
             under_way: FuturesUnordered::new(),
             packing: Packing::new(topic.clone(), bytes(config.batch_bytes_max), events.compression(), 0),
             reserved: events.inner.budget.reservation(),
+            validating: None,
             bytes_max: bytes(config.stream_bytes_max),
             packed: 0,
             answers: Vec::new(),
@@ -223,8 +235,13 @@ impl<'a> Publishing<'a> {
         })
     }
 
+    fn has_capacity(&self) -> bool {
+        self.validating.is_none() && self.reserved.bytes() < self.bytes_max
+    }
+
     fn is_idle(&self) -> bool {
         self.publisher.is_idle()
+            && self.validating.is_none()
             && self.under_way.is_empty()
             && self.answers.is_empty()
             && self.packing.partitions().is_empty()
@@ -297,21 +314,47 @@ impl<'a> Publishing<'a> {
     fn take(&mut self, frame: Frame) -> Result<(), Error> {
         let TopicRecord { namespace, name, .. } = &self.topic;
         self.events.check(&self.caller, Permission::Publish, On::Topic(namespace, name))?;
-        match frame {
-            Frame::Batch(batch) => self.take_batch(batch),
-            Frame::Events(frame) => self.take_events(frame)?,
+        let topic = TopicId(self.topic.id);
+        let validation = match &frame {
+            Frame::Batch(batch) => match self.check(batch) {
+                Ok(plain) => self.events.validate_batch(topic, &plain),
+                Err(error) => {
+                    self.reject_batch(batch, error);
+                    return Ok(());
+                }
+            },
+            Frame::Events(frame) => self.events.validate_events(topic, &frame.events),
             Frame::Open(_) => return Err(invalid("`open` may be sent only once")),
+        };
+        match validation {
+            Validation::Done { violations, steps } => {
+                self.packed += (steps / STEPS_PER_EVENT) as usize;
+                self.take_validated(frame, violations)?;
+            }
+            Validation::Pending(pending) => self.validating = Some((frame, pending)),
         }
         Ok(())
     }
 
+    fn take_validated(&mut self, frame: Frame, mut violations: Violations) -> Result<(), Error> {
+        match frame {
+            Frame::Batch(batch) => match violations.pop_first() {
+                Some((index, error)) => self.reject_batch(&batch, records::in_batch(index, error)),
+                None => self.take_batch(batch),
+            },
+            Frame::Events(frame) => self.take_events(frame, violations)?,
+            Frame::Open(_) => {}
+        }
+        Ok(())
+    }
+
+    fn reject_batch(&mut self, batch: &PublishBatch, error: Error) {
+        self.reserved.release(EVENT_BYTES + batch.packed.len());
+        self.answer(batch.request_id, Err(error));
+    }
+
     fn take_batch(&mut self, batch: PublishBatch) {
         let bytes = EVENT_BYTES + batch.packed.len();
-        if let Err(error) = self.check(&batch) {
-            self.reserved.release(bytes);
-            self.answer(batch.request_id, Err(error));
-            return;
-        }
         let partition = PartitionId { topic: TopicId(self.topic.id), index: batch.partition };
         // What came before goes before.
         self.send_packed(partition);
@@ -321,9 +364,8 @@ impl<'a> Publishing<'a> {
         self.publisher.push(partition, batch.packed, self.ack, deadline, asked);
     }
 
-    /// The owner checks the batch itself; here what decides where it goes, whether it can be decompressed, and whether its events
-    /// fit the topic's schema: owners do not know that.
-    fn check(&mut self, batch: &PublishBatch) -> Result<(), Error> {
+    /// Checks a batch's partition and records, and returns it without compression. The shard leader checks the rest.
+    fn check(&mut self, batch: &PublishBatch) -> Result<Batch, Error> {
         let (partitions, bytes) = (self.topic.partitions, batch.packed.len());
         if batch.partition >= partitions {
             let message =
@@ -334,24 +376,17 @@ impl<'a> Publishing<'a> {
             let message = format!("the batch has {bytes} bytes; the limit is {BATCH_BYTES_MAX}");
             return Err(weft_api::over(ErrorCode::TooLarge, "batch_bytes_max", BATCH_BYTES_MAX as u64, message));
         }
-        let schema = self.events.schema_of(TopicId(self.topic.id));
-        let is_compressed = Header::read(&batch.packed).is_ok_and(|header| header.compression != Compression::None);
-        if is_compressed {
+        let batch = Batch::parse(batch.packed.clone()).map_err(bad_batch)?;
+        if batch.header().compression != Compression::None {
             self.events.inner.forward.view().registry.knows(COMPRESSION)?;
-        }
-        if is_compressed || schema.is_some() {
-            // That takes as long as many small frames do: others have their turn after it.
+            // Decompression takes as long as many small frames, so it ends the turn.
             self.packed = EVENTS_PER_TURN;
-            // Once it is stored, all who read the partition must be able to: owners do not decompress it to see whether they can.
-            let plain = Batch::parse(batch.packed.clone()).and_then(|batch| batch.plain()).map_err(bad_batch)?;
-            schema.map_or(Ok(()), |schema| schema.check_batch(&plain))?;
         }
-        Ok(())
+        records::check(&batch)
     }
 
-    fn take_events(&mut self, mut frame: PublishEvents) -> Result<(), Error> {
+    fn take_events(&mut self, mut frame: PublishEvents, mut violations: Violations) -> Result<(), Error> {
         let now = self.events.inner.host.wall();
-        let schema = self.events.schema_of(TopicId(self.topic.id));
         self.packed += frame.events.len().max(1);
         let span =
             traces::begin_events(self.events.inner.forward.tracer(), &self.topic.name, &frame.events).map(Arc::new);
@@ -362,9 +397,9 @@ impl<'a> Publishing<'a> {
             if let Some(span) = &span {
                 traces::go_on(span.trace(), event);
             }
-            let packed = match schema.as_ref().map_or(Ok(()), |schema| schema.check(event)) {
-                Ok(()) => self.packing.push(event, now, name),
-                Err(error) => Err((name, error)),
+            let packed = match violations.remove(&place) {
+                None => self.packing.push(event, now, name),
+                Some(error) => Err((name, error)),
             };
             match packed {
                 Ok(Some(full)) => self.push(full),

@@ -58,7 +58,7 @@ impl ScheduleAdmin {
         let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
         let interval = i64::try_from(self.interval_min.as_millis()).unwrap_or(i64::MAX);
         checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
-        self.sessions.fits(TopicId(topic.0), &schedule.event.clone().unwrap_or_default())?;
+        self.sessions.fits(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
         let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };
         match self.store.change(caller, Command::CreateSchedule(command)).await? {
             Outcome::Schedule(record) => Ok(record.schedule.unwrap_or_default()),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_batch::{Batch, Envelope};
+use weft_batch::{Batch, Envelope, is_event};
 use weft_cluster::delivery::Outline;
 use weft_cluster::filter::Filter;
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
@@ -96,8 +96,17 @@ impl Events {
         Ok((base, all))
     }
 
-    /// The event at an offset that is committed. `None`: the topic has let it go.
+    /// Returns the event at a committed offset. Returns `None` if it was deleted, or if the record is not a valid event.
     pub(super) async fn event(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
+        let record = self.record(partition, offset).await?;
+        if record.as_ref().is_some_and(|record| !is_event(&record.bytes)) {
+            tracing::warn!(topic = %self.topic, partition, offset, "a group skipped a stored record that is not a valid event");
+            return Ok(None);
+        }
+        Ok(record)
+    }
+
+    async fn record(&mut self, partition: u32, offset: u64) -> io::Result<Option<Known>> {
         if let Some(event) = self.at_hand(partition, offset) {
             return Ok(Some(event));
         }

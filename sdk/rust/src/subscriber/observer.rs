@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use weft_batch::{Batch, COMPRESSIONS};
+use weft_batch::{Batch, COMPRESSIONS, is_event};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
@@ -61,6 +61,7 @@ pub struct Observer {
     /// Where each partition ended when it opened, as far as known.
     ended: BTreeMap<u32, u64>,
     current: Option<Current>,
+    skipped: u64,
     tries: u32,
 }
 
@@ -151,6 +152,7 @@ impl Observer {
             rest_until: None,
             next_feed: 0,
             current: None,
+            skipped: 0,
             tries: 0,
         };
         observer.subscribe(template).await?;
@@ -169,6 +171,11 @@ impl Observer {
         &self.ended
     }
 
+    /// Returns how many stored records [`Observer::next`] has skipped because they are not valid events.
+    pub fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
     /// With `until_end`: the offset at which a partition is over, as far as known.
     fn last(&self, partition: u32) -> Option<u64> {
         self.ended.get(&partition).copied().filter(|_| self.template.until_end)
@@ -176,18 +183,30 @@ impl Observer {
 
     /// Waits for the next event. With [`SubscriberBuilder::until_end`], returns `None` at the end.
     ///
+    /// A stored record that is not a valid event is logged, counted in [`Observer::skipped`], and skipped.
+    ///
     /// This method is cancel safe: dropping the future does not skip events.
     ///
     /// # Errors
     ///
-    /// A non-retryable error, such as `UnknownTopic`, `OffsetTrimmed`, or `Corrupt` for a record that cannot be
-    /// decoded.
+    /// A non-retryable error, such as `UnknownTopic`, `OffsetTrimmed`, or `Corrupt` for a damaged batch.
     pub async fn next(&mut self) -> Result<Option<Observed>, Error> {
         loop {
             if let Some(current) = &mut self.current
                 && let Some((index, record)) = current.records.next()
             {
                 let offset = current.base + u64::from(index);
+                if !is_event(&record) {
+                    self.skipped += 1;
+                    let partition = current.partition;
+                    tracing::warn!(
+                        topic = self.topic.name,
+                        partition,
+                        offset,
+                        "skipped a stored record that is not a valid event"
+                    );
+                    continue;
+                }
                 return Ok(Some(Observed { partition: current.partition, offset, epoch: current.epoch, record }));
             }
             let Some(batch) = self.next_batch().await? else { return Ok(None) };

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_batch::{Batch, COMPRESSIONS};
+use weft_batch::{Batch, COMPRESSIONS, is_event};
 use weft_cluster::caller::Caller;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
@@ -18,6 +19,8 @@ use super::frames::SessionFrames;
 /// An observer of a topic.
 pub struct PolledObserver {
     frames: SessionFrames,
+    topic: String,
+    unreadable: Counter,
     filter: String,
     /// Where the client is, by partition.
     offsets: BTreeMap<u32, u64>,
@@ -50,11 +53,21 @@ impl PolledObserver {
         caller: Caller,
         open: SubscribeOpen,
     ) -> Result<PolledObserver, Error> {
+        let topic = open.topic.clone();
+        let unreadable = opener.sessions.metrics().unreadable.clone();
         let filter = open.filter.clone();
         // What waits for the client stays as it is stored: so it takes less, and all observers share it.
         let open = SubscribeOpen { compressions: COMPRESSIONS.map(i32::from).to_vec(), ..open };
         let (frames, opened) = SessionFrames::open(opener, caller, open).await?;
-        Ok(PolledObserver { frames, filter, offsets: opened.offsets, waiting: VecDeque::new(), over: false })
+        Ok(PolledObserver {
+            frames,
+            topic,
+            unreadable,
+            filter,
+            offsets: opened.offsets,
+            waiting: VecDeque::new(),
+            over: false,
+        })
     }
 
     /// Returns whether this observer can serve a client that resumes at `offsets`.
@@ -134,9 +147,25 @@ impl PolledObserver {
             first + u64::from(place) >= from_offset && (places.is_empty() || places.binary_search(&place).is_ok())
         };
         let before = self.waiting.len();
+        let mut skipped = Vec::new();
         for (place, record) in batch.records().map_err(wrong)?.filter(|(place, _)| wanted(*place)) {
             let offset = first + u64::from(place);
+            if !is_event(&record) {
+                skipped.push(offset);
+                continue;
+            }
             self.waiting.push_back(ObservedEvent { partition, offset, epoch, stored_ms, next: offset + 1, record });
+        }
+        if let Some(offset) = skipped.first() {
+            let count = skipped.len();
+            self.unreadable.inc_by(count as u64);
+            tracing::warn!(
+                topic = self.topic,
+                partition,
+                offset,
+                count,
+                "skipped stored records that are not valid events"
+            );
         }
         // What the filter passes over behind the last is passed with it.
         if let Some(last) = self.waiting.iter_mut().skip(before).next_back() {

@@ -11,6 +11,7 @@ use weft_proto::v1::{Ack, Compatibility, PublishBatch, SchemaDefinition, publish
 
 use super::*;
 use crate::sessions::polled::{PolledObserver, SubscriptionOpener};
+use crate::sessions::validation::Validation;
 
 const NOT_AN_EVENT: &[u8] = &[0xff; 200];
 const WAIT: Duration = Duration::from_secs(60);
@@ -47,7 +48,8 @@ fn pack(records: &[&[u8]], compression: Compression) -> Bytes {
 /// Sends frames on one publish stream, and returns the offset or error of each request ID, in order.
 async fn publish_frames(sessions: &SessionManager, frames: Vec<Frame>) -> Vec<Result<u64, Error>> {
     let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
-    let frames = [open].into_iter().chain(frames).map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
+    let frames =
+        [open].into_iter().chain(frames).map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
     let (responses, mut received) = mpsc::channel(64);
     sessions.publish_stream(Caller::anonymous(), stream::iter(frames), &responses).await.expect("the stream ends");
     let mut answers = Vec::new();
@@ -73,7 +75,11 @@ async fn rejects_packed_records_that_are_not_legal_events() {
     let cases = [
         (NOT_AN_EVENT.to_vec(), ErrorCode::InvalidArgument, ""),
         (vec![0x1a, 1, 0xff], ErrorCode::InvalidArgument, ""),
-        (Event { key: vec![1; 4_097].into(), ..Event::default() }.encode_to_vec(), ErrorCode::TooLarge, "key_bytes_max"),
+        (
+            Event { key: vec![1; 4_097].into(), ..Event::default() }.encode_to_vec(),
+            ErrorCode::TooLarge,
+            "key_bytes_max",
+        ),
         (headers(65, 1), ErrorCode::TooLarge, "headers_max"),
         (headers(1_000, 1), ErrorCode::TooLarge, "headers_max"),
         (headers(1, 17_000), ErrorCode::TooLarge, "headers_bytes_max"),
@@ -133,11 +139,12 @@ async fn readers_skip_a_stored_record_that_is_not_an_event() {
         received = tokio::time::timeout(WAIT, receive) => received.expect("the last event is delivered"),
     }
     assert_eq!((observed, delivered), (vec![0, 2, 4], vec![0, 2, 4]));
+    assert_eq!(sessions.metrics().unreadable.get(), 2);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn slow_validation_keeps_results_and_order() {
+async fn slow_validation_leaves_the_task_and_keeps_results_in_order() {
     let (node, sessions, topic) = start().await;
     let kind = schema_definition::Kind::JsonSchema(r#"{"items": {"type": "integer"}}"#.into());
     let definition = Some(SchemaDefinition { kind: Some(kind) });
@@ -159,6 +166,9 @@ async fn slow_validation_keeps_results_and_order() {
     let results: Vec<_> = results.into_iter().map(|result| result.map_err(|error| error.code())).collect();
     let mismatch = Err(ErrorCode::SchemaMismatch);
     assert_eq!(results, [Ok(0), mismatch, Ok(1), mismatch, mismatch, Ok(2)]);
+
+    assert!(matches!(sessions.validate_events(topic, &events[..1]), Validation::Done { .. }));
+    assert!(matches!(sessions.validate_events(topic, &events), Validation::Pending(_)));
 
     let request = PublishRequest { topic: "t".into(), events, ..PublishRequest::default() };
     let response = sessions.publish(Caller::anonymous(), request, None).await.expect("each event has a result");

@@ -7,6 +7,7 @@ mod errors;
 mod grpc_web;
 mod invoke;
 mod response;
+mod value_limit;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -87,7 +88,7 @@ fn check_json(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let media = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     if body.is_empty() || media == "application/json" || media.ends_with("+json") {
-        return Ok(());
+        return Ok(value_limit::check(body)?);
     }
     let kind = if kind.is_empty() { "missing".into() } else { shown(kind) };
     let message = format!("the content type is {kind}: send application/json (curl does so with --json)");
