@@ -29,6 +29,8 @@ pub(super) struct Checked {
     accepted: bool,
     /// Published with HANDLED: whose work is waited for; empty: that of all.
     awaited: Option<Vec<GroupId>>,
+    /// Whether the ID is deduplicated even if the batch is delayed. Never set below feature level 3.
+    dedup_delayed: bool,
 }
 
 pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError> {
@@ -36,7 +38,7 @@ pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError
         let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
         let batch = read(append.packed).map_err(|error| ApplyError { index, partition, error })?;
         let awaited = append.awaited.map(|awaited| awaited.groups.into_iter().map(GroupId).collect());
-        Ok(Checked { partition, batch, accepted: append.accepted, awaited })
+        Ok(Checked { partition, batch, accepted: append.accepted, awaited, dedup_delayed: append.dedup_delayed })
     };
     appends.into_iter().enumerate().map(read).collect()
 }
@@ -88,19 +90,25 @@ impl State {
         self.admit(id, batch)?;
         // A batch that names a log time waits until then.
         let due = Millis(batch.header().log_time_ms);
-        if due > self.log_time {
-            return self.delay(at, id, batch, due);
-        }
         let log_time = self.log_time;
+        let is_delayed = due > log_time;
         let window_ms = self.partition_mut(id).dedup_window_ms;
         // A shard's producer brings parked events: each is the copy of another, and has its id.
-        let key = (window_ms > 0 && !producer.is_some_and(is_shard)).then(|| seen::key_of(batch)).flatten();
+        let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
+        let key = deduplicates.then(|| seen::key_of(batch)).flatten();
         if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
             if let Some(producer) = producer {
                 // Its number is taken: the producer goes on behind it, and gets the same answer if it asks again.
-                self.partition_mut(id).producers.stored(producer, 1, first.offset, first.epoch, log_time);
+                let producers = &mut self.partition_mut(id).producers;
+                producers.stored(producer, 1, first.offset, first.epoch, log_time);
+                if let Some(ticket) = first.ticket {
+                    producers.delayed(producer, ticket);
+                }
             }
-            return Ok(duplicate((first.offset, 1, first.epoch), None));
+            return Ok(duplicate((first.offset, 1, first.epoch), first.ticket));
+        }
+        if is_delayed {
+            return self.delay(at, id, batch, due, key);
         }
         let awaited = append.awaited.as_ref().map(|groups| self.awaited_groups(id, groups)).transpose()?;
         if let Some(groups) = &awaited {
@@ -138,8 +146,15 @@ impl State {
         Some(Stored { begins_segment, ..stored(at, id, base_offset, log_time, batch) })
     }
 
-    /// Lets a batch wait for its time. For its producer it is stored.
-    fn delay(&mut self, at: LogPosition, id: PartitionId, batch: &Batch, due: Millis) -> Result<AppendResult, Refusal> {
+    /// Holds a batch until it is due. For its producer, and for the ID that `key` stands for, it counts as stored.
+    fn delay(
+        &mut self,
+        at: LogPosition,
+        id: PartitionId,
+        batch: &Batch,
+        due: Millis,
+        key: Option<u128>,
+    ) -> Result<AppendResult, Refusal> {
         self.delayed.check(batch.count())?;
         let (ticket, bucket) = self.delayed.add(id, batch, due);
         let log_time = self.log_time;
@@ -147,6 +162,14 @@ impl State {
             let partition = self.partition_mut(id);
             partition.producers.stored(producer, batch.count(), partition.end(), Epoch(at.term), log_time);
             partition.producers.delayed(producer, ticket);
+        }
+        if let Some(key) = key {
+            let offset = self.partition_mut(id).end();
+            self.seen.remember(
+                id,
+                key,
+                seen::Seen { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
+            );
         }
         let stored = stored(at, bucket, Offset(ticket), log_time, batch);
         Ok(AppendResult::Delayed { partition: id, ticket, stored })

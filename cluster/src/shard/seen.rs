@@ -17,15 +17,27 @@ pub(super) struct SeenIds {
     /// By the hash of (source, id): what is kept does not depend on how long they are.
     first: BTreeMap<(PartitionId, u128), Seen>,
     /// The same, by age.
-    by_age: BTreeMap<(Millis, PartitionId, Offset), u128>,
+    by_age: BTreeMap<Age, u128>,
 }
+
+/// Orders IDs by time. The position makes it unique: delayed events share an offset, but not a ticket.
+type Age = (Millis, PartitionId, Offset, Option<u64>);
 
 /// Where an event was stored first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
+    /// For a delayed event, the partition's end when it was published.
     pub(super) offset: Offset,
     pub(super) epoch: Epoch,
-    at: Millis,
+    /// The ticket of a delayed event.
+    pub(super) ticket: Option<u64>,
+    pub(super) at: Millis,
+}
+
+impl Seen {
+    fn age(&self, id: PartitionId) -> Age {
+        (self.at, id, self.offset, self.ticket)
+    }
 }
 
 /// What a batch's id is known by: that of its only event, if it has one. Events with ids are packed one by one, and not compressed:
@@ -50,9 +62,14 @@ impl SeenIds {
     }
 
     pub(super) fn note(&mut self, id: PartitionId, key: u128, offset: Offset, epoch: Epoch, at: Millis) {
-        self.put(id, key, Seen { offset, epoch, at });
+        self.remember(id, key, Seen { offset, epoch, ticket: None, at });
+    }
+
+    /// Records an ID, and evicts the oldest ones beyond the limit.
+    pub(super) fn remember(&mut self, id: PartitionId, key: u128, seen: Seen) {
+        self.put(id, key, seen);
         while self.first.len() > SEEN_IDS_MAX
-            && let Some(((_, id, _), key)) = self.by_age.pop_first()
+            && let Some(((_, id, ..), key)) = self.by_age.pop_first()
         {
             self.first.remove(&(id, key));
         }
@@ -61,20 +78,20 @@ impl SeenIds {
 
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         self.first.retain(|(id, _), _| id.topic != topic);
-        self.by_age.retain(|(_, id, _), _| id.topic != topic);
+        self.by_age.retain(|(_, id, ..), _| id.topic != topic);
     }
 
     /// An id that comes again after its window begins anew.
     fn put(&mut self, id: PartitionId, key: u128, seen: Seen) {
         if let Some(before) = self.first.insert((id, key), seen) {
-            self.by_age.remove(&(before.at, id, before.offset));
+            self.by_age.remove(&before.age(id));
         }
-        self.by_age.insert((seen.at, id, seen.offset), key);
+        self.by_age.insert(seen.age(id), key);
     }
 
     /// The oldest first.
     pub(super) fn to_proto(&self) -> Vec<SeenId> {
-        let known = |((at, id, offset), key): (&(Millis, PartitionId, Offset), &u128)| SeenId {
+        let known = |((at, id, offset, ticket), key): (&Age, &u128)| SeenId {
             topic: id.topic.0,
             partition: id.index,
             hash_high: (key >> 64) as u64,
@@ -82,6 +99,7 @@ impl SeenIds {
             offset: offset.0,
             term: self.first.get(&(*id, *key)).map_or(0, |seen| seen.epoch.0),
             seen_ms: at.0,
+            ticket: *ticket,
         };
         self.by_age.iter().map(known).collect()
     }
@@ -91,7 +109,8 @@ impl SeenIds {
         for id in ids {
             let partition = PartitionId { topic: TopicId(id.topic), index: id.partition };
             let key = u128::from(id.hash_high) << 64 | u128::from(id.hash_low);
-            let first = Seen { offset: Offset(id.offset), epoch: Epoch(id.term), at: Millis(id.seen_ms) };
+            let first =
+                Seen { offset: Offset(id.offset), epoch: Epoch(id.term), ticket: id.ticket, at: Millis(id.seen_ms) };
             seen.put(partition, key, first);
         }
         seen

@@ -16,6 +16,7 @@ use weft_proto::v1::{Event, GroupSettings, StartAt};
 use super::*;
 use crate::ids::Offset;
 
+mod delayed_ids;
 mod producers;
 mod retries;
 mod timed;

@@ -20,6 +20,8 @@ use super::replica::ShardReplica;
 
 /// The feature level that knows what HANDLED leaves in a shard.
 const HANDLED_SINCE: u32 = 2;
+/// The feature level at which replicas deduplicate delayed events.
+const DEDUP_DELAYED_SINCE: u32 = 3;
 
 /// Checks a batch and queues it; resolves to its receipt. Whatever can be said at once is an error at once.
 pub(super) fn append(
@@ -47,7 +49,9 @@ pub(super) fn append(
     let (reply, outcome) = oneshot::channel();
     let reply = (!accepted).then_some(reply);
     let plain_bytes = batch.plain_len() as u64;
-    let work = Work::Append(Append { partition, packed: append.packed, plain_bytes, awaited, reply, permit: None });
+    let dedup_delayed = batch.header().log_time_ms != 0 && view.registry.level() >= DEDUP_DELAYED_SINCE;
+    let packed = append.packed;
+    let work = Work::Append(Append { partition, packed, plain_bytes, awaited, dedup_delayed, reply, permit: None });
     // Its place is that of this call, whoever is polled first; the room is waited for there.
     let place = replica.queue.enter(work);
     let stored = async move {
@@ -110,7 +114,7 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     check_times(view, replica, &batch)?;
     check_ids(topic, &batch)?;
     check_keys(topic, &batch)?;
-    check_later(topic, append, &batch)?;
+    check_delay(view, replica, topic, append, &batch)?;
     Ok((partition, batch))
 }
 
@@ -127,19 +131,25 @@ fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Res
     Ok(())
 }
 
-/// What waits for its time has no place yet that its id, or a publisher that waits for groups, could be answered with.
-fn check_later(topic: &TopicRecord, append: &ForwardAppend, batch: &Batch) -> Result<(), Error> {
-    if batch.header().log_time_ms == 0 {
+/// Rejects the features that a delayed batch cannot use. A delivery time in the past is no delay.
+fn check_delay(
+    view: &ClusterView,
+    replica: &ShardReplica,
+    topic: &TopicRecord,
+    append: &ForwardAppend,
+    batch: &Batch,
+) -> Result<(), Error> {
+    let due = batch.header().log_time_ms;
+    if due == 0 || due <= replica.log_time(Millis(0)).0 {
         return Ok(());
     }
     if append.ack() == Ack::Handled {
-        return Err(invalid("a publish with HANDLED cannot have deliver_at_ms: publish it with COMMITTED"));
+        return Err(invalid(
+            "a publish with HANDLED cannot have deliver_at_ms in the future: publish it with COMMITTED",
+        ));
     }
     if topic.dedup_window_ms > 0 && first_named(batch)?.is_some() {
-        let name = &topic.name;
-        return Err(invalid(format!(
-            "topic {name} deduplicates events, so an event cannot have both an ID and deliver_at_ms; omit one of them"
-        )));
+        view.registry.knows(DEDUP_DELAYED_SINCE)?;
     }
     Ok(())
 }

@@ -196,6 +196,7 @@ impl Owner {
                         packed: append.packed.clone(),
                         accepted: append.reply.is_none(),
                         awaited: append.awaited.clone(),
+                        dedup_delayed: append.dedup_delayed,
                     });
                 }
                 Work::Ack(ack) => entry.acks.push(ack.command.clone()),

@@ -52,6 +52,8 @@ pub(super) struct Append {
     pub(super) plain_bytes: u64,
     /// With HANDLED: the groups that are waited for.
     pub(super) awaited: Option<Awaited>,
+    /// Whether replicas deduplicate the event even if it is delayed.
+    pub(super) dedup_delayed: bool,
     /// `None` with ACCEPTED: answered already.
     pub(super) reply: Option<oneshot::Sender<Result<Receipt, Error>>>,
     /// `None` until there is room.
@@ -385,7 +387,15 @@ mod tests {
     fn append(bytes: usize) -> Work {
         let partition = PartitionId { topic: TopicId(1), index: 0 };
         let packed = vec![0; bytes].into();
-        Work::Append(Append { partition, packed, plain_bytes: 0, awaited: None, reply: None, permit: None })
+        Work::Append(Append {
+            partition,
+            packed,
+            plain_bytes: 0,
+            awaited: None,
+            dedup_delayed: false,
+            reply: None,
+            permit: None,
+        })
     }
 
     fn sizes(works: &[Work]) -> Vec<usize> {

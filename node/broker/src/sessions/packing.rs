@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use weft_api::checks;
+use weft_batch::hashing::required_partition;
 use weft_batch::{BatchError, Compression, Limits, Packer};
-use weft_cluster::hashing::partition_of;
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
 use weft_cluster::rejections::{bad_batch, keyless};
 use weft_proto::internal::v1::TopicRecord;
@@ -88,8 +88,8 @@ impl<T> Packing<T> {
     }
 
     fn partition(&mut self, event: &Event) -> u32 {
-        if !event.key.is_empty() {
-            return partition_of(&event.key, self.topic.partitions);
+        if let Some(partition) = required_partition(event, self.topic.partitions, self.limits.ids_alone) {
+            return partition;
         }
         self.turn = self.turn.wrapping_add(1);
         self.turn % self.topic.partitions
@@ -99,6 +99,7 @@ impl<T> Packing<T> {
 #[cfg(test)]
 mod tests {
     use weft_batch::Batch;
+    use weft_batch::hashing::partition_of;
     use weft_proto::v1::{ErrorCode, Retention};
 
     use super::*;

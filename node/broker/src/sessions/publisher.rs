@@ -133,6 +133,11 @@ fn invalid(message: &str) -> Error {
     weft_api::error(ErrorCode::InvalidArgument, message)
 }
 
+fn packing(events: &SessionManager, topic: &TopicRecord) -> Packing<Name> {
+    let batch_bytes = usize::try_from(events.inner.config.batch_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    Packing::new(topic.clone(), batch_bytes, events.compression(), 0)
+}
+
 /// What an event takes while it has no answer.
 fn bytes_of(event: &Event) -> usize {
     EVENT_BYTES + event.encoded_len()
@@ -202,8 +207,6 @@ impl<'a> Publishing<'a> {
         events.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
         let waits = events.waits(&caller, &topic, ack, (&open.groups, open.handled_timeout_ms)).await?;
         let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
-        let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
-        let config = &events.inner.config;
         // A stream outlives the request that has opened it: its events have traces of their own.
         let publisher = events.inner.forward.publisher(caller.traced(Trace::default())).traced_by(PendingBatch::trace);
         Ok(Publishing {
@@ -213,9 +216,9 @@ impl<'a> Publishing<'a> {
             caller,
             waits,
             under_way: FuturesUnordered::new(),
-            packing: Packing::new(topic.clone(), bytes(config.batch_bytes_max), events.compression(), 0),
+            packing: packing(events, &topic),
             reserved: events.inner.budget.reservation(),
-            bytes_max: bytes(config.stream_bytes_max),
+            bytes_max: usize::try_from(events.inner.config.stream_bytes_max.as_u64()).unwrap_or(usize::MAX),
             packed: 0,
             answers: Vec::new(),
             refused: BTreeMap::new(),
@@ -349,7 +352,22 @@ impl<'a> Publishing<'a> {
         Ok(())
     }
 
+    /// Applies the topic's current settings to single events. A stream can outlive a change, such as a new deduplication window.
+    fn follow_settings(&mut self) {
+        let view = self.events.inner.forward.view();
+        let Some(topic) = view.registry.topic_by_id(TopicId(self.topic.id)).filter(|topic| **topic != self.topic)
+        else {
+            return;
+        };
+        for partition in self.packing.partitions() {
+            self.send_packed(partition);
+        }
+        self.topic = topic.clone();
+        self.packing = packing(self.events, topic);
+    }
+
     fn take_events(&mut self, mut frame: PublishEvents) -> Result<(), Error> {
+        self.follow_settings();
         let now = self.events.inner.host.wall();
         let schema = self.events.schema_of(TopicId(self.topic.id));
         self.packed += frame.events.len().max(1);

@@ -330,7 +330,7 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// - `TooLarge` or `Invalid` if the event exceeds a limit.
+    /// - `TooLarge` if the event or one of its attributes exceeds a limit, or `Invalid` if a header has no name.
     /// - `Closed` if the producer is closed, or the error that terminated it.
     pub async fn send(&self, event: Event) -> Result<Pending, Error> {
         let (reply, receipt) = oneshot::channel();

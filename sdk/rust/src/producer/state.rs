@@ -30,6 +30,8 @@ pub(crate) struct State {
     next_request: u64,
     /// Where events without a key go until a batch is full.
     keyless: usize,
+    /// Whether the topic has a deduplication window.
+    deduplicates: bool,
     /// Bytes taken and not answered.
     bytes: usize,
     /// The present flush; and how many batches of each are unanswered.
@@ -65,6 +67,7 @@ impl State {
         let lanes: Vec<Lane> = (0..topic.partitions).map(lane).collect();
         State {
             keyless: usize::try_from(keyless % lanes.len() as u64).expect("below the number of lanes"),
+            deduplicates: ids_alone,
             lanes,
             active: BTreeSet::new(),
             out: BTreeMap::new(),
@@ -97,17 +100,13 @@ impl State {
         if self.closing {
             return Err(Error::Closed);
         }
-        let keyless = event.key.is_empty();
-        let index = if keyless {
-            self.keyless
-        } else {
-            let partitions = u32::try_from(self.lanes.len()).expect("made from a u32");
-            hashing::partition_of(&event.key, partitions) as usize
-        };
+        let partitions = u32::try_from(self.lanes.len()).expect("made from a u32");
+        let required = hashing::required_partition(event, partitions, self.deduplicates);
+        let index = required.map_or(self.keyless, |partition| partition as usize);
         let pushed =
             self.lanes[index].push(event, reply, now_ms, self.generation).map_err(|error| unpackable(&error))?;
         self.note_sealed(usize::from(pushed.sealed));
-        if keyless && pushed.sealed {
+        if required.is_none() && pushed.sealed {
             self.keyless = (index + 1) % self.lanes.len();
         }
         self.bytes += pushed.bytes;
@@ -378,7 +377,9 @@ fn gave_up(error: &Error) -> bool {
 /// An event that can never be packed.
 fn unpackable(error: &BatchError) -> Error {
     match error {
-        BatchError::EventTooLarge { .. } => Error::refused(ErrorCode::TooLarge, error.to_string()),
+        BatchError::EventTooLarge { .. } | BatchError::Attribute { .. } => {
+            Error::refused(ErrorCode::TooLarge, error.to_string())
+        }
         _ => Error::invalid(error.to_string()),
     }
 }
