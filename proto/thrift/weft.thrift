@@ -565,7 +565,8 @@ service Weft {
 
   /**
    * Fetches events for a consumer group, and makes this connection a consumer of the group. When the connection
-   * closes, its unacked events are immediately redelivered to other consumers. */
+   * closes, its unacked events are immediately redelivered to other consumers. They count as failed deliveries unless
+   * leave was called first. */
   list<Delivery> poll(1: PollRequest poll) throws (1: WeftError error),
   /**
    * Acks events so that they are not redelivered, and returns when that is committed. Throws FAILED_PRECONDITION if

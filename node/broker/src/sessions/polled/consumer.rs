@@ -1,6 +1,6 @@
 //! A polling consumer in a group. Acks return once they are committed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster::caller::Caller;
+use weft_cluster::ids::{PartitionId, TopicId};
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{
@@ -16,11 +17,18 @@ use weft_proto::v1::{
 };
 
 use super::frames::SessionFrames;
+use super::prefetched::Prefetched;
 use super::tokens::{self, DeliveryPosition, place};
 use super::{ANSWER_BYTES_MAX, SubscriptionOpener};
 
 /// How long an answer that has room waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
+/// How long a response waits for released events to come back.
+const RETURN_TIME: Duration = Duration::from_millis(25);
+/// How long prefetched events are kept for the client's next poll before other consumers get them.
+const HOLD_TIME: Duration = Duration::from_millis(250);
+/// The feature level at which shard leaders do not count a released delivery as an attempt.
+const FREE_RELEASE_SINCE: u32 = 3;
 /// How long an ack waits to be committed, failover included.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,12 +37,15 @@ pub struct PolledConsumer {
     /// The topic's ID.
     pub topic: u32,
     frames: SessionFrames,
-    /// Delivered, and not fetched yet: with when they came.
-    waiting: VecDeque<(Instant, Delivery)>,
-    /// Events that may still come unasked.
+    waiting: Prefetched,
+    /// How long `waiting` is kept after a poll.
+    hold_time: Duration,
+    /// When the last poll ended.
+    polled_at: Instant,
+    /// Events that the session may still send.
     credit: u64,
-    /// The most that the client has polled for: so many are let come ahead. With fewer, owners that have no more credit would
-    /// wait for those that have some left, and no events.
+    /// The prefetch limit: the most that the client has polled for, and at least one event per shard. With less, the session would
+    /// hold events back where they cannot be released from here.
     ahead: u64,
     ack_deadline: Duration,
     /// Fetched by the client and not settled, with their deadlines.
@@ -55,43 +66,87 @@ impl PolledConsumer {
         open: SubscribeOpen,
         events_max: usize,
     ) -> Result<PolledConsumer, Error> {
-        let credit = events_max as u64;
+        let topic = opener.sessions.topic(&open.namespace, &open.topic).await?;
+        let view = opener.sessions.inner.forward.view();
+        let shard_of = |index| view.shard_of(PartitionId { topic: TopicId(topic.id), index });
+        let shards: BTreeSet<_> = (0..topic.partitions).filter_map(shard_of).collect();
+        let credit = events_max.max(shards.len()) as u64;
+        let is_release_free = view.registry.level() >= FREE_RELEASE_SINCE;
+
         let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
         let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
-        let topic = opened.topic.map_or(0, |topic| topic.id);
-        let (waiting, fetched) = (VecDeque::new(), BTreeMap::new());
-        Ok(PolledConsumer { topic, frames, waiting, credit, ahead: credit, ack_deadline, fetched, acks: 0 })
+        Ok(PolledConsumer {
+            topic: opened.topic.map_or(0, |topic| topic.id),
+            frames,
+            waiting: Prefetched::default(),
+            hold_time: if is_release_free { HOLD_TIME.min(ack_deadline / 2) } else { ack_deadline / 2 },
+            polled_at: Instant::now(),
+            credit,
+            ahead: credit,
+            ack_deadline,
+            fetched: BTreeMap::new(),
+            acks: 0,
+        })
     }
 
-    /// Buffers deliveries while the client is busy. Those not fetched within half the ack deadline are released to other consumers
-    /// without counting as failures. Cancel-safe.
+    /// Buffers deliveries between polls. If the client does not poll again soon, they are released to other consumers without
+    /// counting as failures. Cancel-safe.
     pub async fn tend(&mut self) -> Infallible {
+        self.tend_until_ended().await;
+        std::future::pending().await
+    }
+
+    /// Like `tend`, but resolves when the subscription has ended. The next poll returns the reason.
+    pub(super) async fn tend_until_ended(&mut self) {
         loop {
-            let now = Instant::now();
-            let release_at = match self.waiting.front() {
-                Some(_) if self.bytes() > ANSWER_BYTES_MAX => Some(now),
-                Some((came, _)) => Some(*came + self.ack_deadline / 2),
-                None => None,
-            };
+            let is_full = self.bytes() > ANSWER_BYTES_MAX;
+            let release_at = if is_full { self.polled_at } else { self.polled_at + self.hold_time };
             tokio::select! {
                 biased;
-                () = sleep_until(release_at.unwrap_or(now)), if release_at.is_some() => self.release().await,
-                frame = self.frames.while_open() => self.take(frame),
+                () = sleep_until(release_at), if !self.waiting.is_empty() => self.release().await,
+                frame = self.frames.next_if_open() => match frame {
+                    Some(frame) => self.take(frame),
+                    None => return,
+                },
             }
         }
     }
 
-    /// Gives back all that waits.
     async fn release(&mut self) {
-        let Some(room) = self.frames.room().await else { return self.waiting.clear() };
-        let places = self.waiting.drain(..).map(|(_, delivery)| place(&delivery)).collect();
-        let nack = NackFrame { ranges: tokens::ranges(places), release: true, ..NackFrame::default() };
-        room.send(Ok(SubscribeRequest { frame: Some(Request::Nack(nack)) }));
+        let room = self.frames.room().await;
+        let frame = Some(release(self.waiting.release()));
+        if let Some(room) = room {
+            room.send(Ok(SubscribeRequest { frame }));
+        }
+    }
+
+    /// Leaves the group after the client has vanished. The events that it fetched and did not settle count as failed deliveries.
+    pub fn abandon(mut self) {
+        let now = Instant::now();
+        if self.fetched.values().any(|until| *until > now) {
+            while let Some(frame) = self.frames.ready() {
+                self.take(frame);
+            }
+            let unseen = (!self.waiting.is_empty()).then(|| release(self.waiting.release()));
+            self.frames.abandon(unseen);
+        } else {
+            self.leave();
+        }
+    }
+
+    /// Leaves the group gracefully. Events that the client never saw use no delivery attempt.
+    pub fn leave(mut self) {
+        while let Some(frame) = self.frames.ready() {
+            self.take(frame);
+        }
+        if !self.waiting.is_empty() {
+            self.frames.try_send(release(self.waiting.release()));
+        }
     }
 
     /// Returns the bytes of events buffered for the client.
     pub fn bytes(&self) -> usize {
-        self.waiting.iter().map(|(_, delivery)| delivery.event.len() + size_of::<Delivery>()).sum()
+        self.waiting.bytes()
     }
 
     /// Waits for events and returns at most `events_max`. Returns none at `until`, or at shutdown, when they could no longer be acked.
@@ -117,7 +172,7 @@ impl PolledConsumer {
     pub async fn wait(&mut self, events_max: usize, until: Instant, stop: &CancellationToken) -> Result<(), Error> {
         // What has waited here for longer than its deadline is somebody else's by now.
         let now = Instant::now();
-        self.waiting.retain(|(came, _)| now.duration_since(*came) < self.ack_deadline);
+        self.waiting.retain(|came, _| now.duration_since(came) < self.ack_deadline);
         self.fetched.retain(|_, until| *until > now);
         self.ahead = self.ahead.max(events_max as u64);
         let more = self.ahead.saturating_sub(self.credit + self.waiting.len() as u64);
@@ -139,24 +194,37 @@ impl PolledConsumer {
     /// Returns at most `events_max` events, waiting briefly for more because each shard leader responds separately. Call it once an
     /// event is available.
     pub async fn fetch(&mut self, events_max: usize) -> Vec<Delivery> {
-        let until = Instant::now() + GATHER_TIME;
-        while self.waiting.len() < events_max && self.bytes() < ANSWER_BYTES_MAX {
+        let began = Instant::now();
+        while self.bytes() < ANSWER_BYTES_MAX {
+            let until = match self.waiting.expects_return() {
+                true => began + RETURN_TIME,
+                false if self.waiting.len() < events_max => began + GATHER_TIME,
+                false => break,
+            };
             let frame = match self.frames.ready() {
                 Some(frame) => frame,
                 None if self.waiting.is_empty() => break,
                 None => tokio::select! {
                     biased;
-                    frame = self.frames.while_open() => frame,
+                    frame = self.frames.next_if_open() => match frame {
+                        Some(frame) => frame,
+                        None => break,
+                    },
                     () = sleep_until(until) => break,
                 },
             };
             self.take(frame);
         }
-        let (mut events, mut bytes, now) = (Vec::new(), 0, Instant::now());
+        self.waiting.restore_order();
+
+        let now = Instant::now();
+        self.polled_at = now;
+        let mut events = Vec::new();
+        let mut bytes = 0;
         let mut waited = Vec::new();
         while events.len() < events_max
             && bytes < ANSWER_BYTES_MAX
-            && let Some((came, delivery)) = self.waiting.pop_front()
+            && let Some((came, delivery)) = self.waiting.pop()
         {
             bytes += delivery.event.len();
             if now.duration_since(came) > self.ack_deadline / 10 {
@@ -189,11 +257,11 @@ impl PolledConsumer {
             Response::Deliveries(frame) => {
                 let now = Instant::now();
                 self.credit = self.credit.saturating_sub(frame.deliveries.len() as u64);
-                self.waiting.extend(frame.deliveries.into_iter().map(|delivery| (now, delivery)));
+                self.waiting.extend(now, frame.deliveries);
             }
             // What an older owner delivered is void.
             Response::Epoch(now) => {
-                self.waiting.retain(|(_, it)| it.partition != now.partition || it.epoch >= now.epoch);
+                self.waiting.retain(|_, it| it.partition != now.partition || it.epoch >= now.epoch);
             }
             _ => {}
         }
@@ -254,4 +322,8 @@ impl PolledConsumer {
         );
         Err(error(ErrorCode::FailedPrecondition, message))
     }
+}
+
+fn release(places: Vec<DeliveryPosition>) -> Request {
+    Request::Nack(NackFrame { ranges: tokens::ranges(places), release: true, ..NackFrame::default() })
 }

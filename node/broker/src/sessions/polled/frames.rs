@@ -21,6 +21,12 @@ pub type SessionRequests = mpsc::Sender<Result<SubscribeRequest, Error>>;
 /// Receives the session's frames.
 pub type SessionResponses = mpsc::Receiver<Result<SubscribeResponse, Error>>;
 
+/// Ends the session of a consumer whose client crashed, so that its unsettled events count as failed deliveries.
+pub async fn abandon(requests: SessionRequests) {
+    // A session that has already ended needs no notice.
+    let _ = requests.send(Err(error(ErrorCode::Unreachable, "the consumer's connection was lost"))).await;
+}
+
 /// The client's end of a session. When it is dropped, a consumer leaves gracefully and its earlier requests still apply.
 pub struct SessionFrames {
     /// `None` once it leaves.
@@ -68,10 +74,28 @@ impl SessionFrames {
         (requests, std::mem::replace(&mut self.responses, mpsc::channel(1).1))
     }
 
+    /// Ends the session of a consumer whose client crashed. `last` is sent first.
+    pub(super) fn abandon(&mut self, last: Option<subscribe_request::Frame>) {
+        let (Some(requests), Some(tasks)) = (self.requests.take(), &self.tasks) else { return };
+        tasks.spawn("polled abandon", async move {
+            if last.is_some() {
+                let _ = requests.send(Ok(SubscribeRequest { frame: last })).await;
+            }
+            abandon(requests).await;
+        });
+    }
+
     /// Sends a frame. If the session has ended, `next` returns the reason.
     pub async fn send(&mut self, frame: subscribe_request::Frame) {
         if let Some(requests) = &self.requests {
             let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
+        }
+    }
+
+    /// Sends a frame if that is possible without waiting.
+    pub(super) fn try_send(&self, frame: subscribe_request::Frame) {
+        if let Some(requests) = &self.requests {
+            let _ = requests.try_send(Ok(SubscribeRequest { frame: Some(frame) }));
         }
     }
 
@@ -80,15 +104,9 @@ impl SessionFrames {
         self.requests.as_ref()?.reserve().await.ok()
     }
 
-    /// The next frame of a session that goes on. Of one that has ended there is none: `next` says why.
-    pub(crate) async fn while_open(&mut self) -> subscribe_response::Frame {
-        if self.ended.is_none() {
-            match self.next().await {
-                Ok(frame) => return frame,
-                Err(error) => self.ended = Some(error),
-            }
-        }
-        std::future::pending().await
+    /// Returns the next frame, or `None` if the session has ended. `next` then returns the reason.
+    pub(super) async fn next_if_open(&mut self) -> Option<subscribe_response::Frame> {
+        self.next().await.map_err(|error| self.ended = Some(error)).ok()
     }
 
     /// Returns the next frame.

@@ -3,6 +3,7 @@
 mod consumer;
 mod frames;
 mod observer;
+mod prefetched;
 mod shared;
 mod tokens;
 
@@ -13,7 +14,7 @@ use weft_host::Tasks;
 use weft_proto::v1::{Error, ErrorCode, Event};
 
 pub use consumer::PolledConsumer;
-pub use frames::{SessionFrames, SessionRequests, SessionResponses};
+pub use frames::{SessionFrames, SessionRequests, SessionResponses, abandon};
 pub use observer::{ObservedEvent, PolledObserver};
 pub use shared::{SettleAction, SharedConsumers};
 pub use tokens::{DeliveryPosition, place, ranges, read as read_tokens, write as write_token};

@@ -212,7 +212,8 @@ impl Shared {
                     biased;
                     ask = self.asked.recv() => ask,
                     () = sleep_until(leave_at) => return None,
-                    never = self.consumer.tend() => match never {},
+                    // The next poll joins again, because the topic or group may have been recreated by then.
+                    () = self.consumer.tend_until_ended() => return Some((left(), self.asked, self.polls)),
                 },
                 Some(first) => {
                     let events_max = first.events_max;

@@ -33,7 +33,7 @@ pub fn write(group: &GroupName, topic: u32, delivery: &Delivery) -> String {
 /// `INVALID_ARGUMENT` or `TOO_LARGE`.
 pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<DeliveryPosition>>, Error> {
     if tokens.len() > ACK_RANGES_MAX {
-        let message = format!("the request names {} events; send at most {ACK_RANGES_MAX}", tokens.len());
+        let message = format!("the request names too many events; send at most {ACK_RANGES_MAX}");
         return Err(over(ErrorCode::TooLarge, "ack_ranges_max", ACK_RANGES_MAX as u64, message));
     }
     let mut groups = BTreeMap::<_, Vec<DeliveryPosition>>::new();
@@ -49,8 +49,8 @@ pub fn read(tokens: &[String]) -> Result<BTreeMap<(GroupName, u32), Vec<Delivery
 }
 
 fn one(token: &str) -> Option<((GroupName, u32), DeliveryPosition)> {
-    let [namespace, topic, name, place] = token.split('/').collect::<Vec<_>>()[..] else { return None };
-    let [id, partition, epoch, offset] = place.split('.').collect::<Vec<_>>()[..] else { return None };
+    let [namespace, topic, name, place] = token.splitn(5, '/').collect::<Vec<_>>()[..] else { return None };
+    let [id, partition, epoch, offset] = place.splitn(5, '.').collect::<Vec<_>>()[..] else { return None };
     let topic = QualifiedName { namespace: namespace.to_owned(), name: topic.to_owned() };
     let group = GroupName { topic, name: name.to_owned() };
     Some(((group, id.parse().ok()?), (partition.parse().ok()?, epoch.parse().ok()?, offset.parse().ok()?)))

@@ -131,7 +131,9 @@ impl Subscriptions {
     /// The client does not consume from it.
     pub(super) fn leave(&mut self, group: &GroupName) -> Result<(), Error> {
         self.consumer(group, None)?;
-        self.consumers.remove(group);
+        if let Some(consumer) = self.consumers.remove(group) {
+            consumer.leave();
+        }
         Ok(())
     }
 
@@ -190,6 +192,14 @@ impl Subscriptions {
             "the connection has {SUBSCRIPTIONS_MAX} subscriptions already: leave one, or open another connection"
         );
         Err(over(ErrorCode::Overloaded, "connection_subscriptions_max", SUBSCRIPTIONS_MAX as u64, message))
+    }
+}
+
+impl Drop for Subscriptions {
+    /// A closed socket looks the same whether the client exited or crashed, so only `leave` and a node shutdown are graceful.
+    fn drop(&mut self) {
+        let end = if self.stop.is_cancelled() { PolledConsumer::leave } else { PolledConsumer::abandon };
+        std::mem::take(&mut self.consumers).into_values().for_each(end);
     }
 }
 
