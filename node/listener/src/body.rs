@@ -67,6 +67,10 @@ impl http_body::Body for Received {
                     return match error.reason() {
                         // The client says that it needs no more of the answer: its request has ended in order.
                         Some(h2::Reason::NO_ERROR) => Poll::Ready(None),
+                        // tonic would take CANCELLED for the end of the request, and a crashed consumer for one that left.
+                        Some(h2::Reason::CANCEL) => {
+                            Poll::Ready(Some(Err(Status::aborted("the client cancelled the request"))))
+                        }
                         _ => Poll::Ready(Some(Err(Status::from_error(error.into())))),
                     };
                 }

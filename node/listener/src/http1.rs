@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue, TRANSFER_ENCODING};
 use http::{Request, Response, StatusCode};
@@ -131,8 +130,9 @@ impl Talk {
         let (mut response, open) = match admitted {
             Ok(open) => (http_requests::answer(listener, request, &peer).await, Some(open)),
             Err(refusal) => {
+                let response = super::event_source::rejection(&request, refusal);
                 drop(request);
-                (refusal.into_response(), None)
+                (response, None)
             }
         };
         // What may still come of a body would be in the way of the next request: hyper closes then, and the client is to know.

@@ -24,7 +24,7 @@ use weft_proto::v1::ErrorCode;
 use super::body::{self, Received};
 use super::handshake::Peer;
 use super::request::{self, Open};
-use super::{Inner, budget};
+use super::{Inner, budget, event_source, query_token};
 
 /// Takes what a request costs, or says why there is no room for it.
 pub(super) fn admit<B>(listener: &Arc<Inner>, request: &Request<B>) -> Result<Open, Problem> {
@@ -56,10 +56,18 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
+    let has_query_token = match query_token::move_to_header(&mut request) {
+        Ok(moved) => moved,
+        Err(problem) => return problem.into_response(),
+    };
     let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
-        Err(refusal) => return Problem::from(refusal).into_response(),
+        Err(refusal) => return event_source::rejection(&request, refusal.into()),
     };
+    if has_query_token {
+        // Without access control, authentication leaves the header in place.
+        request.headers_mut().remove(weft_auth::TOKEN);
+    }
     let within = listener.config.body_timeout;
     let mut request = request.map(|body| Body::new(Paced { body, within, late: None }));
     request.extensions_mut().insert(caller);
@@ -85,7 +93,7 @@ pub(super) fn dispatch(
                 let Some(response) = unless_gone(answer, &mut respond).await else { return };
                 (response, Some(open))
             }
-            Err(refusal) => (refusal.into_response(), None),
+            Err(refusal) => (event_source::rejection(&request, refusal), None),
         };
         if body::send(response, &mut respond, timeout).await == Err(BodySendError::Stalled) {
             listener.metrics.stalled.inc();

@@ -9,6 +9,7 @@ mod budget;
 pub mod builtin;
 mod config;
 mod connection;
+mod event_source;
 mod grpc_checks;
 mod handshake;
 mod http1;
@@ -16,6 +17,7 @@ mod http1_errors;
 mod http_requests;
 mod message_limits;
 mod metrics;
+mod query_token;
 mod reject;
 mod request;
 mod sniff;
@@ -274,12 +276,15 @@ impl ClientListener {
         reject::refuse_http1(client.io, StatusCode::BAD_REQUEST, message).await;
     }
 
-    async fn refuse(&self, client: Client, why: Refusal, message: &str) {
+    async fn refuse(&self, mut client: Client, why: Refusal, message: &str) {
         self.inner.metrics.refused(why);
         tracing::debug!(remote = %client.peer.remote, message, "rejected a connection");
         match client.protocol {
             Protocol::Http2 => reject::refuse(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
-            _ => reject::refuse_http1(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
+            _ => match event_source::raw_retry(client.first.bytes(), &mut client.io).await {
+                Some(retry) => reject::say(client.io, retry.as_bytes()).await,
+                None => reject::refuse_http1(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
+            },
         }
     }
 }

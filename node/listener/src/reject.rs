@@ -27,7 +27,7 @@ pub(super) async fn refuse_http1(io: Box<dyn Io>, status: StatusCode, message: &
     say(io, format!("{head}\r\n{message}\n").as_bytes()).await;
 }
 
-async fn say(mut io: Box<dyn Io>, last: &[u8]) {
+pub(super) async fn say(mut io: Box<dyn Io>, last: &[u8]) {
     // A new connection has room for so little: who does not take it has gone.
     if io.write_all(last).await.is_ok() {
         hang_up(&mut io).await;

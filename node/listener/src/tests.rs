@@ -19,6 +19,7 @@ use weft_net::http2::SendBody;
 use super::*;
 
 mod access;
+mod browsers;
 mod floods;
 mod frames;
 mod http1;
@@ -82,6 +83,14 @@ impl House {
         let http = axum::Router::new()
             .route("/", axum::routing::get(async || "This is Weft\n"))
             .route("/echo", axum::routing::post(async |body: axum::body::Body| body))
+            .route(
+                "/request",
+                axum::routing::get(
+                    async |axum::Extension(caller): axum::Extension<Caller>, uri: Uri, headers: HeaderMap| {
+                        format!("{} {uri} {headers:?}", caller.principal)
+                    },
+                ),
+            )
             .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
             .route(
                 "/ws",
