@@ -1,5 +1,6 @@
 //! Polling consumers: `GET .../groups/{group}/next`, and `POST .../ack`, `nack` and `extend` with the events' tokens.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use axum::extract::State as With;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use tokio::time::Instant;
-use weft_api::{Problem, checks};
+use weft_api::Problem;
+use weft_api::checks::{self, ACK_RANGES_MAX};
 use weft_broker::sessions::polled::{GroupName, QualifiedName, SettleAction, event, read_tokens, write_token};
 use weft_cluster::registry::names::shown;
 use weft_formats::cloudevents::{self, Delivered};
@@ -20,7 +22,7 @@ use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, Start
 
 use super::accept::Accepted;
 use super::{Events, json_bytes};
-use crate::body::counted;
+use crate::body::{counted, without_bom};
 use crate::cors::check_get;
 use crate::request::{RequestContext, invalid};
 
@@ -30,6 +32,8 @@ const EVENTS_MAX: u32 = 1_000;
 /// How long events are waited for where the client does not say, and at most.
 const WAIT_DEFAULT: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(600);
+/// Bytes of a nack's reason that are passed on. Each shard gets a copy, and stores no more than this.
+const REASON_BYTES_MAX: usize = 1_024;
 
 /// The next events of a group, each with its token. None if there are none within `wait`.
 pub(super) async fn next(With(node): With<Events>, method: Method, asked: RequestContext) -> Result<Response, Problem> {
@@ -91,6 +95,7 @@ pub(super) fn write(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Ack {
+    #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
     /// What publishers that wait for the group are told.
     #[serde(default)]
@@ -108,6 +113,7 @@ pub(super) async fn ack(With(node): With<Events>, asked: RequestContext, body: B
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Nack {
+    #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
     /// From then on they may be given out again; absent: after the group's backoff.
     #[serde(default, with = "humantime_serde")]
@@ -123,7 +129,8 @@ impl Nack {
     /// For these of its events.
     pub(super) fn frame(&self, ranges: Vec<OffsetRange>) -> NackFrame {
         let delay_ms = self.delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
-        NackFrame { ranges, delay_ms, reason: self.reason.clone(), park: self.park, ..NackFrame::default() }
+        let reason = self.reason[..self.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+        NackFrame { ranges, delay_ms, reason, park: self.park, ..NackFrame::default() }
     }
 }
 
@@ -141,6 +148,7 @@ pub(super) async fn nack(With(node): With<Events>, asked: RequestContext, body: 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Extend {
+    #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
 }
 
@@ -178,5 +186,47 @@ async fn settle(
 
 async fn read<T: DeserializeOwned>(node: &Events, body: Body, form: &str) -> Result<T, Problem> {
     let body = node.read(body).await?;
-    serde_json::from_slice(&body.bytes).map_err(|wrong| invalid(format!("the body is not {form}: {wrong}")))
+    serde_json::from_slice(&without_bom(body.bytes.clone()))
+        .map_err(|wrong| invalid(format!("the body is not {form}: {wrong}")))
+}
+
+/// Reads at most one token more than a request may have, which is enough to reject it. Holding all tokens of a large body would take
+/// many times its size.
+fn bounded_tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    struct TokenList;
+
+    impl<'de> Visitor<'de> for TokenList {
+        type Value = Vec<String>;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+            formatter.write_str("a list of tokens")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<String>, A::Error> {
+            let mut tokens = Vec::new();
+            while let Some(token) = list.next_element()? {
+                tokens.push(token);
+                if tokens.len() > ACK_RANGES_MAX {
+                    while list.next_element::<IgnoredAny>()?.is_some() {}
+                    break;
+                }
+            }
+            Ok(tokens)
+        }
+    }
+
+    deserializer.deserialize_seq(TokenList)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excess_tokens_are_rejected_without_being_held() {
+        let body = format!(r#"{{"tokens": [""{}], "result": "paid"}}"#, r#","""#.repeat(10 * ACK_RANGES_MAX));
+        let ack: Ack = serde_json::from_str(&body).expect("valid JSON");
+        assert_eq!((ack.tokens.len(), ack.result.as_str()), (ACK_RANGES_MAX + 1, "paid"));
+        assert_eq!(read_tokens(&ack.tokens).expect_err("too many").limit, "ack_ranges_max");
+    }
 }

@@ -33,6 +33,8 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stream on which nothing comes has a comment so often: proxies end what is silent.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// How long a client waits before it reconnects, at least.
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// Server-sent events that are written together, and their bytes; one event may exceed them.
 pub(super) const SENT_EVENTS_MAX: usize = 100;
 pub(super) const SENT_BYTES_MAX: usize = 64 << 10;
@@ -49,7 +51,7 @@ pub(super) async fn observe(With(node): With<Events>, asked: RequestContext) -> 
         named.any(|name| kinds.contains(&name))
     };
     if accepts(&[SERVER_SENT]) {
-        return stream(node, &asked).await;
+        return stream(node, &asked).await.or_else(retry_later);
     }
     if accepts(&[JSON_BATCH, "*/*", "application/*", ""]) {
         return page(node, &asked, JSON_BATCH).await;
@@ -112,13 +114,28 @@ async fn stream(node: Events, asked: &RequestContext) -> Result<Response, Proble
         let bytes = sent.next().await?;
         Some((Ok::<_, Infallible>(bytes), sent))
     });
+    Ok(event_stream(Body::from_stream(body)))
+}
+
+/// Turns a transient error into a stream that ends at once. `EventSource` reconnects after that, but never after an error status.
+fn retry_later(problem: Problem) -> Result<Response, Problem> {
+    let details = problem.json();
+    if details["retry"] == "NEVER" {
+        return Err(problem);
+    }
+    let retry_after = Duration::from_secs_f64(details["retry_after"].as_f64().unwrap_or_default());
+    let retry_ms = retry_after.max(RECONNECT_TIME).as_millis();
+    Ok(event_stream(format!("retry: {retry_ms}\nevent: problem\ndata: {details}\n\n").into()))
+}
+
+fn event_stream(body: Body) -> Response {
     let headers = [
         (CONTENT_TYPE, HeaderValue::from_static(SERVER_SENT)),
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // nginx would gather what is to come at once.
+        // Stops nginx from buffering the stream.
         (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
     ];
-    Ok((headers, Body::from_stream(body)).into_response())
+    (headers, body).into_response()
 }
 
 /// A stream of server-sent events.
@@ -146,7 +163,8 @@ impl Sent {
             Phase::Opening => {
                 self.phase = Phase::Open;
                 // An id without data is no event: a client that comes back before the first one goes on here all the same.
-                return Some(format!("retry: 1000\nid: {}\n\n", start::write(self.observer.offsets())).into());
+                let cursor = start::write(self.observer.offsets());
+                return Some(format!("retry: {}\nid: {cursor}\n\n", RECONNECT_TIME.as_millis()).into());
             }
             Phase::Over => return None,
             Phase::Open => {}

@@ -7,17 +7,19 @@ use axum::extract::State as With;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
+use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 use weft_api::checks::PUBLISH_EVENTS_MAX;
 use weft_api::{Problem, error, over};
 use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster::registry::names::shown;
 use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
-use weft_proto::v1::{Ack, ErrorCode, Handled, HandledAs, PublishRequest, Receipt, publish_result};
+use weft_proto::v1::{Ack, ErrorCode, Event, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
 use super::{Events, json_of};
+use crate::body::without_bom;
 use crate::request::{RequestContext, invalid};
 
 /// The longest that a client may have its request wait.
@@ -31,7 +33,13 @@ pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, bod
     let groups = asked.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
     asked.check_encoding()?;
     let body = node.read(body).await?;
-    let events = cloudevents::read(&asked.headers, body.bytes.clone()).map_err(unreadable)?;
+    let media_type = asked.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let is_batch = media_type == JSON_BATCH;
+    let is_json = media_type.ends_with("/json") || media_type.ends_with("+json");
+    let bytes = if is_json { without_bom(body.bytes.clone()) } else { body.bytes.clone() };
+    let mut events = cloudevents::read(&asked.headers, bytes).map_err(unreadable)?;
+    fill_from_headers(&asked.headers, &mut events)?;
+
     let QualifiedName { namespace, name: topic } = asked.topic();
     let handled = timeout.filter(|_| ack == Ack::Handled).map(|timeout| u32::try_from(timeout.as_millis()));
     let request = PublishRequest {
@@ -42,10 +50,37 @@ pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, bod
         groups: groups.map(str::to_owned).collect(),
         handled_timeout_ms: handled.map_or(0, |ms| ms.unwrap_or(u32::MAX)),
     };
-    let is_batch = asked.header(CONTENT_TYPE).to_ascii_lowercase().starts_with(JSON_BATCH);
     let published = node.sessions.publish(asked.caller, request, timeout).await?;
     let results: Vec<Result<Value, Problem>> = published.results.into_iter().map(|it| result(it.result)).collect();
     answer(results, is_batch)
+}
+
+/// Gives events without a key the value of `weft-key`, and events without an ID the value of `Idempotency-Key`.
+fn fill_from_headers(headers: &HeaderMap, events: &mut [Event]) -> Result<(), Problem> {
+    let key = Bytes::copy_from_slice(single_header(headers, "weft-key")?);
+    let id = str::from_utf8(single_header(headers, "idempotency-key")?);
+    let id = id.map_err(|_| invalid("the header idempotency-key is not UTF-8: send text, such as a UUID"))?;
+    // The header is specified as a quoted string, but most clients omit the quotes.
+    let id = id.strip_prefix('"').and_then(|id| id.strip_suffix('"')).unwrap_or(id);
+    for event in events {
+        if event.key.is_empty() {
+            event.key = key.clone();
+        }
+        if event.id.is_empty() {
+            event.id = id.to_owned();
+        }
+    }
+    Ok(())
+}
+
+/// The value of a header, or nothing if it is absent.
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a [u8], Problem> {
+    let mut values = headers.get_all(name).into_iter();
+    let first = values.next().map(|value| value.as_bytes()).unwrap_or_default();
+    match values.next() {
+        None => Ok(first),
+        Some(_) => Err(invalid(format!("the header {name} appears twice: send it once"))),
+    }
 }
 
 /// One event has its receipt or its problem; a batch has a result for each. If any has failed, the answer says so with its status,

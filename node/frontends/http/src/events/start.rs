@@ -2,9 +2,9 @@
 //! of each server-sent event.
 
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
 
 use http::header::HeaderName;
+use jiff::Timestamp;
 use weft_api::Problem;
 use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster::registry::names::shown;
@@ -46,9 +46,6 @@ pub(super) fn open(asked: &RequestContext, start: StartAt) -> Result<SubscribeOp
 fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
     let at = |start: StartAt, offset| SubscribeOpen { start: start.into(), offset, ..open.clone() };
     let last = from.strip_prefix('-').and_then(|count| count.parse().ok());
-    let time = || -> Option<i64> {
-        humantime::parse_rfc3339_weak(from).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
-    };
     if from == "earliest" {
         Ok(at(StartAt::Earliest, 0))
     } else if from == "latest" {
@@ -60,7 +57,7 @@ fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
     } else if let Some(offsets) = read(from) {
         // They say the partitions.
         Ok(SubscribeOpen { offsets, partition: None, ..at(StartAt::Offset, 0) })
-    } else if let Some(time_ms) = time() {
+    } else if let Some(time_ms) = time_ms(from) {
         Ok(SubscribeOpen { time_ms, ..at(StartAt::Time, 0) })
     } else {
         let message = format!(
@@ -70,6 +67,15 @@ fn begin(open: SubscribeOpen, from: &str) -> Result<SubscribeOpen, Problem> {
         );
         Err(invalid(message))
     }
+}
+
+/// Parses an RFC 3339 time into Unix milliseconds. A time without an offset is UTC.
+fn time_ms(text: &str) -> Option<i64> {
+    // An unescaped `+` in a query string arrives as a space.
+    let with_plus = || text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}"));
+    let parse = |text: &str| text.parse::<Timestamp>().ok();
+    let time = parse(text).or_else(|| parse(&format!("{text}Z"))).or_else(|| parse(&with_plus()?))?;
+    Some(time.as_millisecond().max(0))
 }
 
 /// The token of a place in all partitions that are observed.
@@ -99,6 +105,12 @@ mod tests {
             ("17", StartAt::Offset, 17, 0),
             ("-10", StartAt::Last, 10, 0),
             ("2018-04-05T17:31:00Z", StartAt::Time, 0, 1_522_949_460_000),
+            ("2018-04-05 17:31:00", StartAt::Time, 0, 1_522_949_460_000),
+            ("2018-04-05T19:31:00+02:00", StartAt::Time, 0, 1_522_949_460_000),
+            ("2018-04-05T19:31:00.5 02:00", StartAt::Time, 0, 1_522_949_460_500),
+            ("2018-04-05 19:31:00 02:00", StartAt::Time, 0, 1_522_949_460_000),
+            ("2018-04-05t12:01:00-05:30", StartAt::Time, 0, 1_522_949_460_000),
+            ("1970-01-01T00:00:00+02:00", StartAt::Time, 0, 0),
         ];
         for (from, start, offset, time_ms) in cases {
             let open = begin(from).expect(from);

@@ -347,3 +347,56 @@ async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
     }
     world.node.stop().await;
 }
+
+#[tokio::test]
+async fn headers_give_a_plain_body_its_key_and_id() {
+    let world = World::start(1).await;
+    let post = format!("POST {EVENTS}");
+    let headers = [("weft-key", "customer-7"), ("idempotency-key", "\"8e03\"")];
+    world.json(&post, &headers, "plain").await;
+    let structured = [headers[0], headers[1], ("content-type", "application/cloudevents+json")];
+    world
+        .json(&post, &structured, r#"{"specversion":"1.0","id":"own","source":"s","type":"t","partitionkey":"k"}"#)
+        .await;
+
+    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    assert_eq!((&events[0]["partitionkey"], &events[0]["id"]), (&json!("customer-7"), &json!("8e03")));
+    assert_eq!((&events[1]["partitionkey"], &events[1]["id"]), (&json!("k"), &json!("own")));
+    assert_eq!(world.json(&post, &[headers[0], headers[0]], "").await.0, StatusCode::BAD_REQUEST);
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_is_removed_from_json_only() {
+    let world = World::start(1).await;
+    for (content_type, body) in [
+        ("application/json; charset=utf-8", r#"{"a":1}"#),
+        ("application/cloudevents+json", r#"{"specversion":"1.0","id":"1","source":"s","type":"t","data":{"a":1}}"#),
+        ("text/csv", "a"),
+    ] {
+        world.json(&format!("POST {EVENTS}"), &[("content-type", content_type)], &format!("\u{feff}{body}")).await;
+    }
+    let (_, _, events) = world.json(&format!("GET {EVENTS}"), &[], "").await;
+    assert_eq!(
+        [0, 1, 2].map(|index| events[index]["data"].clone()),
+        [json!({"a": 1}), json!({"a": 1}), json!("\u{feff}a")]
+    );
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_transient_error_ends_a_stream_without_an_error_status() {
+    let world = World::start(1).await;
+    let accept = [("accept", "text/event-stream")];
+    assert_eq!(world.ask("GET /v1/topics/none/events", &accept, "").await.status(), StatusCode::NOT_FOUND);
+
+    let World { node, router, .. } = world;
+    node.stop().await;
+    tokio::time::pause();
+    let request = Request::get(EVENTS).header(accept[0].0, accept[0].1).body(Body::empty()).expect("a valid request");
+    let response = router.oneshot(request).await.expect("it never fails");
+    assert_eq!(response.status(), StatusCode::OK);
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    let body = response.into_body().collect().await.expect("the stream ends").to_bytes();
+    assert!(body.starts_with(b"retry: 1000\nevent: problem\ndata: {"), "{body:?}");
+}

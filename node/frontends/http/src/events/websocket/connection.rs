@@ -22,7 +22,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// One that does not take an event for so long is cut off.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to hear that it is over.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of one frame of a client; one that has twice as many is not read to its end.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 /// Bytes of the reason for an end. Source: RFC 6455 §5.5, without the code.
@@ -45,7 +45,9 @@ pub(super) fn wanted(upgrade: Upgrade) -> Result<WebSocketUpgrade, Problem> {
 
 /// Why a connection is over.
 pub(super) enum End {
-    /// The client closed the connection or is unreachable.
+    /// The client sent a close frame that reports no error.
+    Closed,
+    /// The client is unreachable, vanished without a close frame, or reported an error in it.
     Gone,
     /// The node is shutting down.
     Leaving,
@@ -105,8 +107,8 @@ impl Out {
     /// Tells the client why it is over, and closes.
     pub(super) async fn close(mut self, end: End) {
         let (code, reason) = match end {
-            End::Gone => {
-                // If it has said so itself it waits for an answer, which is on its way already.
+            End::Closed | End::Gone => {
+                // Flushes the reply to the client's close frame, if it sent one.
                 let _ = timeout(CLOSE_TIMEOUT, self.sink.close()).await;
                 return;
             }
@@ -142,6 +144,11 @@ fn code(status: StatusCode) -> u16 {
     }
 }
 
+/// Whether a client's close code means that it failed. Libraries send 1011 after an exception, and 1009 for an oversized event.
+fn reports_error(code: u16) -> bool {
+    matches!(code, close_code::PROTOCOL..=close_code::ERROR)
+}
+
 impl In {
     /// The next frame with something in it.
     ///
@@ -150,8 +157,10 @@ impl In {
     pub(super) async fn next(&mut self) -> Result<Bytes, End> {
         loop {
             let data = match timeout(SILENCE_MAX, self.0.next()).await {
-                // What is to be answered is answered with the next look; after a farewell there is nothing more.
-                Ok(Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Close(_)))) => continue,
+                // The library replies to pings during the next read.
+                Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => continue,
+                Ok(Some(Ok(Message::Close(Some(frame))))) if reports_error(frame.code) => return Err(End::Gone),
+                Ok(Some(Ok(Message::Close(_)))) => return Err(End::Closed),
                 Ok(Some(Ok(message))) => message.into_data(),
                 _ => return Err(End::Gone),
             };

@@ -1,16 +1,17 @@
 //! `GET /v1/topics/{topic}/groups/{group}/ws`: a group consumer over WebSocket.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::extract::State as With;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
 use weft_api::{Problem, checks, error};
 use weft_broker::sessions::polled::{
-    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, place, ranges, read_tokens,
+    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, place, ranges, read_tokens,
 };
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
@@ -18,7 +19,7 @@ use weft_proto::v1::{
     AckAnswer, AckFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen, SubscribeRequest,
 };
 
-use super::connection::{self, End, In, Out, Upgrade};
+use super::connection::{self, CLOSE_TIMEOUT, End, In, Out, Upgrade};
 use super::unacked::Held;
 use crate::events::Events;
 use crate::events::accept::Accepted;
@@ -64,14 +65,13 @@ pub(in crate::events) async fn consume(
     Ok(upgrade.on_upgrade(move |socket| async move {
         let (requests, mut responses) = frames.apart();
         let (mut out, heard) = connection::split(socket, grant);
-        let Err(end) = tokio::select! {
-            ended = consumer.send(&mut out, &mut responses) => ended,
-            ended = consumer.listen(heard, &requests) => ended,
-            ended = consumer.renew(&requests) => ended,
+        let (end, has_crashed) = consumer.serve(&mut out, heard, &requests, &mut responses).await;
+        let leave = async move {
+            if has_crashed {
+                abandon(requests).await;
+            }
         };
-        // It leaves its group: what the client has said still counts, and what it has not settled goes to others.
-        drop(requests);
-        tokio::join!(out.close(end), async { while responses.recv().await.is_some() {} });
+        tokio::join!(leave, out.close(end), async { while responses.recv().await.is_some() {} });
     }))
 }
 
@@ -85,6 +85,28 @@ struct Consumer {
 }
 
 impl Consumer {
+    /// Relays in both directions. Returns why that ended, and whether the client is at fault.
+    async fn serve(
+        &self,
+        out: &mut Out,
+        heard: In,
+        requests: &SessionRequests,
+        responses: &mut SessionResponses,
+    ) -> (End, bool) {
+        let mut listening = pin!(self.listen(heard, requests));
+        let Err(end) = tokio::select! {
+            ended = &mut listening => ended,
+            Err(end) = self.send(out, responses) => match end {
+                // The client's last acks and its close frame may still be unread.
+                End::Gone => timeout(CLOSE_TIMEOUT, listening).await.unwrap_or(Err(End::Gone)),
+                end => return (end, false),
+            },
+            ended = self.renew(requests) => ended,
+        };
+        let has_crashed = !matches!(end, End::Closed);
+        (end, has_crashed)
+    }
+
     /// Sends what the session has, until it ends.
     async fn send(&self, out: &mut Out, responses: &mut SessionResponses) -> Result<Infallible, End> {
         loop {
