@@ -5,6 +5,7 @@
 
 mod access;
 mod backup;
+mod behaviour;
 mod beside;
 mod command_line;
 mod console;
@@ -60,6 +61,8 @@ enum Check {
     Thrift(thrift::Args),
     /// Events over HTTP by a CloudEvents SDK, by fetch, and by clients that break the rules of HTTP.
     Http(http::Args),
+    /// The same table of event behaviours over gRPC, HTTP, SSE, WebSocket and Thrift.
+    Behaviour(behaviour::Args),
     /// HTTP servers as instances of services, reached over HTTP/1.1 and HTTP/2 through another node, while one is killed.
     Web(web::Args),
     /// TLS on the ports for clients and operators, with certificates that are replaced under load.
@@ -113,6 +116,7 @@ async fn main() -> ExitCode {
         Check::Json(args) => json::run(args).await.print(),
         Check::Thrift(args) => thrift::run(args).await.print(),
         Check::Http(args) => http::run(args).await.print(),
+        Check::Behaviour(args) => behaviour::run(args).await.print(),
         Check::Web(args) => web::run(args).await.print(),
         Check::Tls(args) => tls::run(args).await.print(),
         Check::Access(args) => access::run(args).await.print(),

@@ -25,7 +25,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks of `test` and `proof`. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 21] = [
+pub(super) const CHECKS: [Check; 22] = [
     Check::new(
         &["stories"],
         Light,
@@ -74,6 +74,7 @@ pub(super) const CHECKS: [Check; 21] = [
             ("webhook", "case a webhook gets_again_what_it_refuses"),
         ],
     ),
+    Check::new(&["behaviour"], Light, &[("id", "receipt of a retry"), ("crash", "still redelivered")]),
     Check::new(&["chart"], Light, &[]),
     Check::new(
         &["console"],

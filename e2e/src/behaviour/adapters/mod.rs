@@ -1,0 +1,25 @@
+//! One adapter per protocol.
+
+mod cloudevents;
+mod grpc;
+mod grpc_call;
+mod http;
+mod producer;
+mod sse;
+mod thrift;
+mod websocket;
+
+use super::frontend::Frontend;
+
+pub(super) const ALL: &[&dyn Frontend] = &[
+    &grpc::Grpc,
+    &grpc::GrpcPublishStream,
+    &http::HttpPolling,
+    &sse::ServerSentEvents,
+    &websocket::WebSocket,
+    &thrift::Thrift,
+    &producer::RustProducer,
+];
+
+/// The protocol of a case's other clients.
+pub(super) const REFERENCE: &dyn Frontend = &grpc::Grpc;
