@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use http::header::{CONNECTION, HeaderValue, TRANSFER_ENCODING};
@@ -192,8 +191,9 @@ impl Talk {
         let (mut response, open) = match admitted {
             Ok(open) => (http_requests::answer(listener, request, &peer).await, Some(open)),
             Err(refusal) => {
+                let response = super::event_source::rejection(&request, refusal);
                 drop(request);
-                (refusal.into_response(), None)
+                (response, None)
             }
         };
         self.finish_interim(&interim).await;

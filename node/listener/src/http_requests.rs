@@ -25,7 +25,7 @@ use weft_proto::v1::ErrorCode;
 use super::body::{self, Received};
 use super::handshake::Peer;
 use super::request::{self, Open};
-use super::{ApiConfig, Inner, budget};
+use super::{ApiConfig, Inner, budget, event_source, query_token};
 
 /// HTTP/2 counts 32 bytes per header in addition to its name and value. HTTP/1.1 sends 4.
 const HTTP1_HEADER_DISCOUNT_BYTES: usize = 32 - 4;
@@ -69,10 +69,18 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
+    let has_query_token = match query_token::move_to_header(&mut request) {
+        Ok(moved) => moved,
+        Err(problem) => return problem.into_response(),
+    };
     let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
-        Err(refusal) => return Problem::from(refusal).into_response(),
+        Err(refusal) => return event_source::rejection(&request, refusal.into()),
     };
+    if has_query_token {
+        // Without access control, authentication leaves the header in place.
+        request.headers_mut().remove(weft_auth::TOKEN);
+    }
     let within = listener.config.body_timeout;
     let mut request = request.map(|body| Body::new(Paced { body, within, late: None }));
     request.extensions_mut().insert(caller);
@@ -100,7 +108,7 @@ pub(super) fn dispatch(
                 let Some(response) = unless_gone(answer, &interim, &mut respond).await else { return };
                 (response, Some(open))
             }
-            Err(refusal) => (refusal.into_response(), None),
+            Err(refusal) => (event_source::rejection(&request, refusal), None),
         };
         if body::send(response, &mut respond, timeout).await == Err(BodySendError::Stalled) {
             listener.metrics.stalled.inc();

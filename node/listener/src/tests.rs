@@ -19,6 +19,7 @@ use weft_net::http2::SendBody;
 use super::*;
 
 mod access;
+mod browsers;
 mod floods;
 mod frames;
 mod http1;
@@ -88,6 +89,14 @@ impl House {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     "late"
                 }),
+            )
+            .route(
+                "/request",
+                axum::routing::get(
+                    async |axum::Extension(caller): axum::Extension<Caller>, uri: Uri, headers: HeaderMap| {
+                        format!("{} {uri} {headers:?}", caller.principal)
+                    },
+                ),
             )
             .route("/silent", axum::routing::get(std::future::pending::<&'static str>))
             .route(
