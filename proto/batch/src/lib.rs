@@ -7,7 +7,7 @@
 //!
 //! The format code does no I/O, and malformed input returns an error instead of panicking. The crate also holds other logic that
 //! clients and nodes share: retry delays ([`Backoff`]), random numbers ([`rng`]), error codes ([`codes`]), addresses, handler names,
-//! and the headers of replies and [`parked`] events.
+//! [`text`] decoding and escaping, and the headers of replies and [`parked`] events.
 
 mod address;
 mod backoff;
@@ -24,6 +24,7 @@ mod packer;
 pub mod parked;
 mod reply;
 pub mod rng;
+pub mod text;
 
 pub use address::{LEFT_OUT, connect_first, host_and_port, is_local, name_of, shown_url};
 pub use backoff::Backoff;

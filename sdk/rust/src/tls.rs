@@ -59,7 +59,8 @@ impl Tls {
         let mut config = match &self.shown {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let found = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
+                let found = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes());
+                let found = found.map_err(|error| unusable(key, error))?;
                 let made = builder.with_client_auth_cert(certificates(certificate)?, found);
                 made.map_err(|error| {
                     Error::invalid(format!("{} and {}: {error}", certificate.display(), key.display()))
@@ -84,11 +85,17 @@ impl Tls {
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let found = CertificateDer::pem_slice_iter(read_pem(file)?.as_bytes()).collect::<Result<Vec<_>, _>>();
     match found {
         Ok(found) if found.is_empty() => Err(unusable(file, "contains no PEM certificate")),
         found => found.map_err(|error| unusable(file, error)),
     }
+}
+
+fn read_pem(file: &Path) -> Result<String, Error> {
+    let bytes = std::fs::read(file).map_err(|error| unusable(file, error))?;
+    // Text outside the PEM sections may be in any encoding.
+    Ok(weft_batch::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {

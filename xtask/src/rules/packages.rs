@@ -21,7 +21,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("cluster", &["weft-batch", "weft-proto"]),
     ("node/host", &["weft-batch", "weft-cluster"]),
     ("node/storage", &["weft-batch", "weft-cluster", "weft-host", "weft-proto"]),
-    ("node/tls", &["weft-cluster", "weft-host"]),
+    ("node/tls", &["weft-batch", "weft-cluster", "weft-host"]),
     ("node/link", &["weft-cluster", "weft-host", "weft-proto", "weft-tls"]),
     ("node/raft", &["weft-cluster", "weft-host", "weft-link", "weft-proto", "weft-storage"]),
     ("node/console", &["weft-batch", "weft-cluster", "weft-proto"]),
