@@ -43,6 +43,61 @@ fn cron_goes_by_the_clock_on_the_wall() {
 }
 
 #[test]
+fn lists_ranges_and_steps_of_fixed_times_are_not_skipped_in_spring() {
+    for expression in [
+        "0,30 2 28 3 *",
+        "0-30 2 28 3 *",
+        "0-59/20 2 28 3 *",
+        "10-50/20 2 28 3 *",
+        "15 2,14 28 3 *",
+        "15 2-22/4 28 3 *",
+        "0,30 15 2 28 3 *",
+    ] {
+        let first = ticks(expression, "Europe/Zurich", "2027-01-01T00:00:00Z", 2);
+        assert_eq!(first[0], "2027-03-28T01:00:00Z", "{expression}");
+        assert!(first[1].as_str() > "2027-03-28T02:00:00Z", "{expression} fires once for the skipped hour");
+    }
+    // The clocks of Santiago skip the hour after midnight.
+    assert_eq!(ticks("0,30 0 5 9 *", "America/Santiago", "2027-01-01T00:00:00Z", 1), ["2027-09-05T04:00:00Z"]);
+}
+
+#[test]
+fn fixed_times_fire_once_in_autumn_and_intervals_keep_their_spacing() {
+    let from = "2026-10-24T23:59:00Z";
+    for expression in ["0,30 2 * * *", "0-30/30 2 * * *"] {
+        let expected = ["2026-10-25T00:00:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:00:00Z"];
+        assert_eq!(ticks(expression, "Europe/Zurich", from, 3), expected, "{expression}");
+    }
+    for expression in ["0 * * * *", "@hourly", "0 0-23 * * *", "0 0-23/1 * * *", "0 0 * * * *"] {
+        let expected = ["2026-10-25T00:00:00Z", "2026-10-25T01:00:00Z", "2026-10-25T02:00:00Z"];
+        assert_eq!(ticks(expression, "Europe/Zurich", from, 3), expected, "{expression}");
+    }
+}
+
+/// Catching up searches backwards, so it must find the ticks that the forward search finds.
+#[test]
+fn both_search_directions_agree_at_clock_changes() {
+    for (zone, from) in [
+        ("Europe/Zurich", "2027-03-27T22:00:00Z"),
+        ("Europe/Zurich", "2026-10-24T22:00:00Z"),
+        ("Australia/Lord_Howe", "2026-10-03T13:00:00Z"),
+        ("Australia/Lord_Howe", "2027-04-03T13:00:00Z"),
+    ] {
+        for expression in ["0,30 2 * * *", "15,45 1-3 * * *", "0-40/20 2,3 * * *", "*/30 * * * *"] {
+            let when = cron(expression, zone).unwrap();
+            let ticks: Vec<i64> = ticks(expression, zone, from, 9).iter().map(|tick| utc(tick)).collect();
+            for pair in ticks.windows(2) {
+                for time in [pair[0] + 1, pair[0].midpoint(pair[1]), pair[1] - 1] {
+                    let found = (when.before(Millis(time)), when.after(Millis(time)));
+                    assert_eq!(found, (Some(Millis(pair[0])), Some(Millis(pair[1]))), "{expression} {zone} {time}");
+                }
+                assert_eq!(when.before(Millis(pair[1])), Some(Millis(pair[0])), "{expression} {zone}");
+            }
+        }
+    }
+}
+
+#[test]
 fn what_is_no_schedule_is_refused_with_its_place() {
     let now = Millis(utc("2026-01-01T00:00:00Z"));
     let said = |when: Result<When, WhenError>| {

@@ -1,7 +1,8 @@
 //! The times that a schedule names: cron with a time zone, intervals, one moment.
 
 use croner::Cron;
-use croner::parser::{CronParser, Seconds, Year};
+use croner::errors::CronError;
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use weft_proto::v1::schedule;
@@ -59,10 +60,8 @@ impl When {
                     "" => TimeZone::UTC,
                     name => TimeZone::get(name).map_err(|_| WhenError::TimeZone(name.to_owned()))?,
                 };
-                // Whoever names a year wants one date: that is `at_ms`.
-                let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
                 let expression = cron.expression.clone();
-                let parsed = parser.parse(&cron.expression);
+                let parsed = parse_cron(&expression);
                 let parsed = parsed.map_err(|reason| WhenError::Cron { expression, reason: said(&reason) })?;
                 Ok(When::Cron(Box::new(parsed), zone))
             }
@@ -121,9 +120,7 @@ impl When {
     pub fn before(&self, time: Millis) -> Option<Millis> {
         match self {
             When::Cron(cron, zone) => {
-                // A search looks at whole seconds: the one that has begun counts.
-                let whole = time.0.rem_euclid(1_000) == 0;
-                let found = cron.find_previous_occurrence(&zoned(time, zone)?, !whole).ok()?;
+                let found = cron.find_previous_occurrence(&zoned(Millis(time.0.checked_sub(1)?), zone)?, true).ok()?;
                 Some(Millis(found.timestamp().as_millisecond()))
             }
             When::Every { ms, from } => {
@@ -135,11 +132,26 @@ impl When {
     }
 }
 
+/// Parses an expression, and decides how it behaves when the clocks change.
+///
+/// An expression that names fixed times, alone or as lists, ranges or steps, fires once for times that are skipped or repeated.
+/// It is an interval, which keeps its spacing, if it covers every hour, or if a time field starts with a wildcard.
+fn parse_cron(expression: &str) -> Result<Cron, CronError> {
+    // A schedule for one date uses `at_ms`, so there is no year field.
+    let parser = |rule| CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).fixed_time_rule(rule);
+    let cron = parser(FixedTimeRule::SingleValue).build().parse(expression)?;
+    let mut time_fields = expression.split_whitespace().rev().skip(3);
+    let is_hourly = (0..24).all(|hour| cron.pattern.hour_match(hour).unwrap_or(false));
+    let is_interval = is_hourly || time_fields.any(|field| field.starts_with(['*', '?']));
+    if is_interval { Ok(cron) } else { parser(FixedTimeRule::All).build().parse(expression) }
+}
+
+/// The start of the second that contains `time`. In a repeated hour, a search from within a second can end on the wrong side.
 fn zoned(time: Millis, zone: &TimeZone) -> Option<ZonedDateTime> {
-    Some(Timestamp::from_millisecond(time.0).ok()?.to_zoned_datetime(zone.clone()))
+    Some(Timestamp::from_second(time.0.div_euclid(1_000)).ok()?.to_zoned_datetime(zone.clone()))
 }
 
 /// A reason of the library's, as a part of a sentence.
-fn said(reason: &croner::errors::CronError) -> String {
+fn said(reason: &CronError) -> String {
     reason.to_string().trim_end_matches('.').to_owned()
 }
