@@ -155,7 +155,7 @@ fn refused_tokens_change_nothing(ask: &impl Fn(&[&str]) -> Result<String>, repor
     let lists = || anyhow::Ok((ask(&["grant", "list"])?, ask(&["token", "list"])?));
     let before = lists()?;
     let create = ["token", "create", "cart", "--role", "reader", "--role", "admin"];
-    for (wrong, words) in [(["--role", "nosuch"], "there is no role"), (["--group", "no such"], "is not allowed")] {
+    for (wrong, words) in [(["--role", "nosuch"], "there is no role"), (["--group", "node:n1"], "is not allowed")] {
         refused(report, "a token with a wrong name in it", ask(&[&create[..], &wrong].concat()), words);
         let after = lists()?;
         report.check(after == before, || format!("a token with {wrong:?} has left {after:?}"));

@@ -103,7 +103,8 @@ fn way_in(registry: &State, who: &str, wants: Permission, on: On<'_>) -> String 
         }
         (role, _) => {
             let role = role.unwrap_or(ADMIN);
-            format!("the role {role} would allow it (`weft grant add {role} {who}`)")
+            let quote = if who.contains(' ') { "\"" } else { "" };
+            format!("the role {role} would allow it (`weft grant add {role} {quote}{who}{quote}`)")
         }
     }
 }

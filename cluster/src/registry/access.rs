@@ -19,6 +19,11 @@ use crate::ids::Millis;
 /// The role that is always there: it allows everything.
 pub const ADMIN: &str = "admin";
 
+/// The feature level from which the names of principals and groups may have spaces and non-ASCII characters.
+const UNICODE_PRINCIPALS: u32 = 3;
+
+type PrincipalCheck = fn(&str) -> Result<(), Error>;
+
 static ADMIN_ROLE: LazyLock<Role> = LazyLock::new(|| {
     let allows =
         [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
@@ -106,7 +111,7 @@ impl State {
             return self.unless_locked_out(|state| state.take_grant(&to, &role));
         }
         self.known_role(&role)?;
-        check_grantee(&to)?;
+        check_grantee(&to, self.principal_check())?;
         if self.grants.values().map(OrdSet::len).sum::<usize>() >= GRANTS_MAX {
             return Err(full("grants", GRANTS_MAX));
         }
@@ -116,8 +121,9 @@ impl State {
 
     pub(super) fn put_token(&mut self, command: &PutToken) -> Answer {
         let token = command.token.clone().unwrap_or_default();
-        check_principal(&token.principal)?;
-        token.groups.iter().try_for_each(|group| check_principal(group))?;
+        let check = self.principal_check();
+        check(&token.principal)?;
+        token.groups.iter().try_for_each(|group| check(group))?;
         if token.id.is_empty() || token.secret_sha256.len() != 32 || token.groups.len() > TOKEN_GROUPS_MAX {
             let message = format!("a token needs an ID, a 32-byte hash, and at most {TOKEN_GROUPS_MAX} groups");
             return Err(invalid(message));
@@ -157,6 +163,19 @@ impl State {
         }
         self.tokens.remove(&command.id);
         DONE
+    }
+
+    /// The check of names at the cluster's feature level. Every release must reach the same outcome for one entry.
+    fn principal_check(&self) -> PrincipalCheck {
+        if self.level() >= UNICODE_PRINCIPALS { check_principal } else { check_ascii_principal }
+    }
+
+    /// Checks that the cluster's feature level allows a principal or group with this name.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL` if the name has spaces or non-ASCII characters, and the upgrade is not finalized.
+    pub fn check_principal_level(&self, name: &str) -> Result<(), Error> {
+        if is_ascii_graphic(name) { Ok(()) } else { self.knows(UNICODE_PRINCIPALS) }
     }
 
     /// They are kept to be listed for as long as there is room.
@@ -227,26 +246,46 @@ fn check_role(role: &Role) -> Result<(), Error> {
 }
 
 /// Checks whom a role is granted to: everybody, the handlers of a topic, a group or a principal.
-fn check_grantee(to: &str) -> Result<(), Error> {
+fn check_grantee(to: &str, check: PrincipalCheck) -> Result<(), Error> {
     if to == ANONYMOUS {
         return Ok(());
     }
-    let Some(handled) = to.strip_prefix(HANDLER) else { return check_principal(to.strip_prefix(GROUP).unwrap_or(to)) };
+    let Some(handled) = to.strip_prefix(HANDLER) else { return check(to.strip_prefix(GROUP).unwrap_or(to)) };
     let Some((namespace, topic)) = handled.split_once('/') else {
         return Err(invalid(format!("the name {} is not allowed: use {HANDLER}NAMESPACE/TOPIC", names::shown(to))));
     };
     names::check("namespace", namespace).and_then(|()| names::check("topic", topic)).map_err(invalid)
 }
 
-/// Checks the name of a principal, or of a group of them: those in certificates are also URIs and mail addresses.
+/// Checks the name of a principal or group. URIs, email addresses and directory names such as `Domain Admins` are valid.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT`, with what would be right. Nodes, handlers and groups have names that no client may have.
+/// `INVALID_ARGUMENT` if the name is malformed, or reserved for nodes, handlers or groups.
 pub fn check_principal(name: &str) -> Result<(), Error> {
-    let is_plain =
-        !name.is_empty() && name.len() <= PRINCIPAL_CHARS_MAX && name.bytes().all(|at| at.is_ascii_graphic());
-    let is_taken = name == ANONYMOUS || [NODE, HANDLER, GROUP].iter().any(|taken| name.starts_with(taken));
-    if is_plain && !is_taken {
+    let is_legible = (1..=PRINCIPAL_CHARS_MAX).contains(&name.chars().count())
+        && name.trim() == name
+        && !name.contains(weft_batch::text::is_control);
+    if is_legible && !is_reserved(name) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the name {} is not allowed: use 1 to {PRINCIPAL_CHARS_MAX} characters without control characters or surrounding \
+         spaces, not {ANONYMOUS}, and nothing that begins with {NODE}, {HANDLER} or {GROUP}",
+        names::shown(name)
+    )))
+}
+
+fn is_reserved(name: &str) -> bool {
+    name == ANONYMOUS || [NODE, HANDLER, GROUP].iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn is_ascii_graphic(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// The check of names below [`UNICODE_PRINCIPALS`].
+fn check_ascii_principal(name: &str) -> Result<(), Error> {
+    if (1..=PRINCIPAL_CHARS_MAX).contains(&name.len()) && is_ascii_graphic(name) && !is_reserved(name) {
         return Ok(());
     }
     Err(invalid(format!(

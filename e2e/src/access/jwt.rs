@@ -14,7 +14,7 @@ use super::{REVOCATION_MAX, TTL, outlived, refused};
 use crate::report::Report;
 
 const ISSUER: &str = "https://id.shop.example";
-/// Within which time nodes have what has changed: a grant, and the keys of a provider, for which they ask again when they miss one.
+/// Time for a grant to reach every node.
 const CHANGED_MAX: Duration = Duration::from_secs(60);
 
 /// The provider: its file of keys, and the key that it signs with.
@@ -54,7 +54,7 @@ impl Provider {
     fn token(&self, header: Value, claims: Value, ttl: Duration) -> Result<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let exp = (now + ttl).as_secs_f64();
-        let own = json!({"iss": ISSUER, "aud": "weft", "sub": "dana", "groups": ["readers"], "exp": exp});
+        let own = json!({"iss": ISSUER, "aud": "weft", "sub": "dana", "groups": ["Domain Readers"], "exp": exp});
         let [header, claims] =
             [(json!({"alg": "EdDSA", "kid": self.id.to_string()}), header), (own, claims)].map(|(mut all, changes)| {
                 if let (Some(all), Value::Object(changes)) = (all.as_object_mut(), changes) {
@@ -79,7 +79,7 @@ pub(super) async fn check(
     report: &mut Report,
 ) -> Result<()> {
     let (nodes, hour) = (cluster.addresses(), Duration::from_secs(3_600));
-    ask_as_admin(&["grant", "add", "reader", "group:readers"])?;
+    ask_as_admin(&["grant", "add", "reader", "group:Domain Readers"])?;
     let ask = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
     let good = provider.token(json!({}), json!({}), hour)?;
     is_taken(|| ask(&good, &["topic", "list"])).await.context("a token of the provider")?;
@@ -108,7 +108,14 @@ pub(super) async fn check(
 
     provider.sign_with(2)?;
     let fresh = provider.token(json!({}), json!({}), hour)?;
-    is_taken(|| ask(&fresh, &["topic", "list"])).await.context("a token by a new key")?;
+    // `weft call` does not retry, so the node must wait for the new key before it looks at the request.
+    let first = ask(&fresh, &["call", "shop.Unknown/Get", "--json"]).err().context("an unknown service responded")?;
+    let first = first.to_string();
+    ensure!(
+        !first.contains("UNAUTHENTICATED") && !first.contains("NOT_READY"),
+        "the first token of a new key is rejected"
+    );
+    ask(&fresh, &["topic", "list"]).context("a token by a new key")?;
     refused(report, "a token by a key that is gone", ask(&good, &["topic", "list"]), "its signing key is unknown");
     Ok(())
 }

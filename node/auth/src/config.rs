@@ -18,6 +18,8 @@ const KEYS_AGE_MIN: Duration = Duration::from_secs(600);
 pub struct JwtConfig {
     /// File or HTTPS URL of the JSON Web Key Set (JWKS) that verifies tokens. If empty, JWTs are not accepted.
     pub jwks: String,
+    /// File with a bearer token to send to the JWKS URL, as Kubernetes requires. It is read again for each request.
+    pub jwks_token_file: PathBuf,
     /// Value that a token's `iss` claim must have. Required if `jwks` is set.
     pub issuer: String,
     /// Value that a token's `aud` claim must contain. Required if `jwks` is set.
@@ -38,6 +40,7 @@ impl Default for JwtConfig {
     fn default() -> Self {
         JwtConfig {
             jwks: String::new(),
+            jwks_token_file: PathBuf::new(),
             issuer: String::new(),
             audience: String::new(),
             groups_claim: "groups".into(),

@@ -1,6 +1,6 @@
 //! Parses a JSON Web Key Set and verifies signatures with its keys.
 //!
-//! Source: RFC 7517 (sets of keys), RFC 7518 §3 and §6 (algorithms), RFC 8037 (Ed25519).
+//! Source: RFC 7517 (sets of keys), RFC 7518 §3 and §6 (algorithms), RFC 8037 and RFC 9864 (Ed25519).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,9 +8,9 @@ use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPubli
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The algorithms that are known. None of them has a secret that both sides know, and none signs nothing.
-pub(super) const ALGORITHMS: [&str; 9] =
-    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
+/// The accepted signature algorithms. All are asymmetric.
+pub(super) const ALGORITHMS: [&str; 10] =
+    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA", "Ed25519"];
 
 /// A key that checks signatures.
 #[derive(Debug)]
@@ -39,6 +39,7 @@ struct Jwk {
     kty: String,
     #[serde(rename = "use")]
     usage: Option<String>,
+    key_ops: Option<Vec<String>>,
     kid: Option<String>,
     alg: Option<String>,
     crv: String,
@@ -48,27 +49,38 @@ struct Jwk {
     y: String,
 }
 
-/// The keys of a set that check signatures.
+/// Returns the signature keys of a set. There may be none, which withdraws all earlier keys.
 ///
 /// # Errors
-/// It is no set, or has none: one sentence.
+/// Returns a message if the input is not a key set.
 pub(super) fn read(set: &[u8]) -> Result<Vec<Key>, String> {
     let wrong = |error: serde_json::Error| {
         format!("not a JSON Web Key Set: error at line {}, column {}", error.line(), error.column())
     };
-    let set: Set = serde_json::from_slice(set).map_err(wrong)?;
-    // Sets may have keys for other purposes, and of kinds that are newer than this program.
-    let keys = set.keys.into_iter().filter_map(|key| Key::read(serde_json::from_value(key).ok()?));
-    let keys: Vec<Key> = keys.collect();
-    if keys.is_empty() {
-        return Err(format!("the key set has no signature key for any of {}", ALGORITHMS.join(", ")));
+    let text = weft_batch::text::decode(set).map_err(|error| error.to_string())?;
+    let set: Set = serde_json::from_str(&text).map_err(wrong)?;
+    // A set may also contain keys for other purposes, and of unknown types.
+    Ok(set.keys.into_iter().filter_map(|key| Key::read(serde_json::from_value(key).ok()?)).collect())
+}
+
+/// Checks that a key set can verify some token. A key file that cannot is a configuration error at startup.
+pub(super) fn check_usable(keys: &[Key]) -> Result<(), String> {
+    match keys {
+        [] => Err(format!("the key set has no signature key for any of {}", ALGORITHMS.join(", "))),
+        _ => Ok(()),
     }
-    Ok(keys)
+}
+
+/// Maps the two names of the Ed25519 algorithm to one.
+fn canonical(algorithm: &str) -> &str {
+    if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
 
 impl Key {
     fn read(jwk: Jwk) -> Option<Key> {
-        if jwk.usage.as_deref().is_some_and(|usage| usage != "sig") {
+        let is_for_signatures = jwk.usage.as_deref().is_none_or(|usage| usage == "sig")
+            && jwk.key_ops.as_ref().is_none_or(|all| all.iter().any(|it| it == "verify" || it == "sign"));
+        if !is_for_signatures {
             return None;
         }
         let public = match (&*jwk.kty, &*jwk.crv) {
@@ -84,12 +96,13 @@ impl Key {
     /// Whether it may be the one that a token names. An algorithm is of one kind of key, so nobody can pass a public key off as
     /// the secret of another algorithm.
     pub(super) fn may_be(&self, algorithm: &str, id: Option<&str>) -> bool {
+        let algorithm = canonical(algorithm);
         let is_its_kind = match &self.public {
             Public::Rsa(..) => rsa(algorithm).is_some(),
             Public::Of(own, ..) => *own == algorithm,
         };
         is_its_kind
-            && self.algorithm.as_deref().is_none_or(|own| own == algorithm)
+            && self.algorithm.as_deref().is_none_or(|own| canonical(own) == algorithm)
             && id.is_none_or(|id| self.id.as_deref() == Some(id))
     }
 
@@ -100,7 +113,7 @@ impl Key {
                 Some(parameters) => RsaPublicKeyComponents { n, e }.verify(parameters, message, signature),
                 None => return false,
             },
-            Public::Of(own, ..) if *own != algorithm => return false,
+            Public::Of(own, ..) if *own != canonical(algorithm) => return false,
             Public::Of(_, scheme, key) => UnparsedPublicKey::new(*scheme, key).verify(message, signature),
         };
         checked.is_ok()
@@ -159,8 +172,9 @@ mod tests {
     #[test]
     fn signatures_are_checked_by_the_algorithm_of_their_key() {
         let [n, pkcs1, pss] = RSA;
-        let set =
-            format!(r#"{{"keys":[{{"kty":"oct","k":"c2VjcmV0"}},{{"kty":"RSA","kid":"a","n":"{n}","e":"AQAB"}}]}}"#);
+        let set = format!(
+            r#"{{"keys":[{{"kty":"oct","k":"c2VjcmV0"}},{{"kty":"RSA","kid":"a","key_ops":["verify"],"n":"{n}","e":"AQAB"}}]}}"#
+        );
         let keys = read(set.as_bytes()).expect("a set");
         let [key] = &keys[..] else { panic!("secrets are no public keys: {keys:?}") };
         let has_signed = |algorithm: &str, signature: &str, message: &str| {
@@ -181,8 +195,10 @@ mod tests {
             (r#"{"keys":"secret"}"#, "not a JSON Web Key Set"),
             (r#"{"keys":[{"kty":"oct","k":"secret"}]}"#, "has no signature key for any of RS256"),
             (r#"{"keys":[{"kty":"RSA","use":"enc","n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
+            (r#"{"keys":[{"kty":"RSA","key_ops":["encrypt"],"n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
+            (r#"{"keys":[{"kty":"RSA","key_ops":["wrapKey"],"n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
         ] {
-            let refused = read(set.as_bytes()).expect_err(set);
+            let refused = read(set.as_bytes()).and_then(|keys| check_usable(&keys)).expect_err(set);
             assert!(refused.contains(part) && !refused.contains("secret"), "{refused}");
         }
     }

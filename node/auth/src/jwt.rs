@@ -18,6 +18,17 @@ use super::jwks::{ALGORITHMS, Key};
 /// Bytes of a token; what is longer is none.
 const BYTES_MAX: usize = 16 << 10;
 
+/// The `typ` values of JSON Web Tokens that a provider signs with the same keys, but that grant no access.
+const OTHER_TYPES: [&str; 7] = [
+    "logout+jwt",
+    "secevent+jwt",
+    "dpop+jwt",
+    "kb+jwt",
+    "oauth-authz-req+jwt",
+    "token-introspection+jwt",
+    "client-authentication+jwt",
+];
+
 /// What is wrong with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(super) enum Fault {
@@ -39,6 +50,10 @@ pub(super) enum Fault {
     NotYet,
     /// The subject is not a valid principal name.
     Subject,
+    /// The token has another purpose, such as a logout notification.
+    Purpose,
+    /// The token is valid only with proof of possession of a key.
+    Bound,
 }
 
 impl Fault {
@@ -54,6 +69,8 @@ impl Fault {
             Fault::Expired => "it has expired",
             Fault::NotYet => "it is not valid yet",
             Fault::Subject => "its subject is not a valid principal name",
+            Fault::Purpose => "it is not an access token or ID token",
+            Fault::Bound => "it is bound to a key (`cnf`), but only bearer tokens are supported",
         }
     }
 }
@@ -66,6 +83,7 @@ pub(super) struct Refused(pub(super) Fault, pub(super) String);
 struct Header {
     alg: String,
     kid: Option<String>,
+    typ: Option<Value>,
     crit: Option<Value>,
 }
 
@@ -95,12 +113,22 @@ pub(super) fn is_of(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
 }
 
+/// Returns whether a token with an allowed algorithm needs a key that is not in `keys`. Only its header is parsed.
+pub(super) fn lacks_key(token: &str, keys: &[Key]) -> bool {
+    let encoded = token.split_once('.').filter(|_| token.len() <= BYTES_MAX);
+    let json = encoded.and_then(|(header, _)| URL_SAFE_NO_PAD.decode(header).ok());
+    let header = json.and_then(|json| serde_json::from_slice::<Header>(&json).ok());
+    header.is_some_and(|Header { alg, kid, .. }| {
+        ALGORITHMS.contains(&&*alg) && !keys.iter().any(|key| key.may_be(&alg, kid.as_deref()))
+    })
+}
+
 /// Who shows a token at this time, by the keys of the provider.
 pub(super) fn holder(token: &str, keys: &[Key], config: &JwtConfig, now: Millis) -> Result<Caller, Refused> {
     let unreadable = || {
         Refused(Fault::Form, "it does not consist of three base64url parts with a JSON header and JSON claims".into())
     };
-    let Parts { header: Header { alg, kid, crit }, claims, signed, signature } =
+    let Parts { header: Header { alg, kid, typ, crit }, claims, signed, signature } =
         Parts::read(token).ok_or_else(unreadable)?;
     if crit.is_some() {
         return Err(Refused(Fault::Form, "its header has `crit`, but no extensions are supported".into()));
@@ -117,7 +145,30 @@ pub(super) fn holder(token: &str, keys: &[Key], config: &JwtConfig, now: Millis)
     if !fitting.any(|key| key.has_signed(&alg, signed.as_bytes(), &signature)) {
         return Err(Refused(Fault::Signature, format!("its signature does not match any {alg} key")));
     }
+    check_is_bearer_token(typ.as_ref().and_then(Value::as_str).unwrap_or_default(), &claims)?;
     believed(&claims, config, now)
+}
+
+/// Rejects tokens whose possession alone must not grant access.
+///
+/// Source: RFC 8725 §3.11, RFC 7800, and OpenID Connect Back-Channel Logout §2.4.
+fn check_is_bearer_token(media_type: &str, claims: &Map<String, Value>) -> Result<(), Refused> {
+    let media_type = media_type.to_ascii_lowercase();
+    if OTHER_TYPES.contains(&media_type.trim_start_matches("application/")) {
+        return Err(Refused(Fault::Purpose, format!("its type is {}", shown(&media_type))));
+    }
+    // The type is optional for logout tokens and other security events. Their `events` claim has URIs as keys.
+    let events = claims.get("events").and_then(Value::as_object);
+    if events.is_some_and(|events| events.keys().any(|event| event.contains(':'))) {
+        return Err(Refused(
+            Fault::Purpose,
+            "its `events` claim marks it as a security event, such as a logout".into(),
+        ));
+    }
+    if claims.get("cnf").is_some_and(|confirmation| !confirmation.is_null()) {
+        return Err(Refused(Fault::Bound, "its `cnf` claim requires proof of possession, which is unsupported".into()));
+    }
+    Ok(())
 }
 
 /// Who it is by claims that are signed.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, HOST, USER_AGENT};
-use http::{Request, StatusCode, Uri};
+use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
+use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -19,6 +19,10 @@ use super::config::JwtConfig;
 
 /// Bytes of a set of keys.
 pub(super) const BYTES_MAX: usize = 1 << 20;
+/// Maximum size of `access.jwt.jwks_token_file`.
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
+/// Kubernetes offers only the first type, and most other providers only the second.
+const MEDIA_TYPES: &str = "application/jwk-set+json, application/json";
 /// How long an answer may take, from the name to its last byte.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// One sentence: why it cannot be had.
 pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Bytes, String> {
     if let Some(url) = config.url() {
-        let got = timeout(TIMEOUT, get(host, &url, config.tls_ca.clone())).await;
+        let got = timeout(TIMEOUT, get(host, &url, config)).await;
         return got.map_err(|_| format!("no response within {TIMEOUT:?}"))?;
     }
     let (disk, file) = (host.disk(), PathBuf::from(&config.jwks));
@@ -47,24 +51,50 @@ pub(super) fn file_text(disk: &dyn Disk, file: &Path, bytes_max: u64) -> Result<
     read().map_err(|error: std::io::Error| error.to_string())
 }
 
-async fn get(host: &Arc<dyn Host>, url: &Uri, tls_ca: PathBuf) -> Result<Bytes, String> {
+/// Reads `access.jwt.jwks_token_file` as an `Authorization` header. Returns `None` if the path is empty.
+///
+/// # Errors
+/// Returns a message that names the file if it is unreadable or contains no token.
+pub(super) fn authorization(disk: &dyn Disk, file: &Path) -> Result<Option<HeaderValue>, String> {
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let unusable = |reason: String| format!("access.jwt.jwks_token_file: {}: {reason}", file.display());
+    let bytes = file_text(disk, file, TOKEN_BYTES_MAX).map_err(unusable)?;
+    let text = weft_batch::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+    let token = Some(text.trim()).filter(|token| !token.is_empty());
+    let header = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
+    let mut header = header.ok_or_else(|| unusable("the file must contain one token on one line".into()))?;
+    header.set_sensitive(true);
+    Ok(Some(header))
+}
+
+async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Bytes, String> {
+    // Read for each request, because Kubernetes rotates the token.
+    let disk = host.disk();
+    let token_file = config.jwks_token_file.clone();
+    let authorization = host.run_blocking(move || authorization(&*disk, &token_file)).await?;
     let tls = url.scheme_str() == Some("https");
     let port = url.port_u16().unwrap_or(if tls { 443 } else { 80 });
     let address = format!("{}:{port}", url.host().unwrap_or_default());
-    let roots = if tls { roots(host, tls_ca).await? } else { RootCertStore::empty() };
+    let roots = if tls { roots(host, config.tls_ca.clone()).await? } else { RootCertStore::empty() };
     let endpoint =
         InstanceEndpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
     let Connection { io, .. } = Dialer::believing(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
     let text = |error: hyper::Error| error.to_string();
     let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
     let place = url.path_and_query().map_or("/", |place| place.as_str());
-    let request =
-        Request::get(place).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, "application/json");
+    let mut request = Request::get(place).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, MEDIA_TYPES);
+    if let Some(authorization) = authorization {
+        request = request.header(AUTHORIZATION, authorization);
+    }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
     let answered = async move {
         let answer = server.send_request(request).await.map_err(text)?;
         if answer.status() != StatusCode::OK {
-            return Err(format!("the response status is {}, not 200", answer.status()));
+            let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status());
+            let hint = if is_denied { "; check access.jwt.jwks_token_file" } else { "" };
+            return Err(format!("the response status is {}, not 200{hint}", answer.status()));
         }
         let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| error.to_string())

@@ -24,7 +24,7 @@ use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::connections::{Connection, Connections};
 use weft_cluster::registry::{ADMIN, check_principal, names};
 use weft_cluster::view::ClusterView;
-use weft_host::Disk;
+use weft_host::{BoxFuture, Disk};
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -95,23 +95,33 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
     }
     let wrong = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
     let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(wrong)?;
-    let token = std::str::from_utf8(&text).ok().and_then(|text| Token::read(text.trim()));
+    let text = weft_batch::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
+    let token = Token::read(text.trim());
     let none = || wrong("the file does not contain a token; create one with `weft token generate`".into());
     Ok(Some(token.ok_or_else(none)?.record(ADMIN.to_owned(), Vec::new())))
 }
 
-/// Validates the key set in `access.jwt.jwks` if it is a file and access control is enforced.
+/// Validates the key set in `access.jwt.jwks` if it is a file, or else the token file. Does nothing if access control is off.
 ///
 /// # Errors
-/// Returns a message that names the file if it is unreadable or has no usable key.
+/// Returns a message that names the file if it is unreadable or has no usable key or token.
 pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), String> {
     let jwks = &config.jwt.jwks;
-    if jwks.is_empty() || config.mode == AccessMode::Off || config.jwt.url().is_some() {
+    if jwks.is_empty() || config.mode == AccessMode::Off {
         return Ok(());
     }
-    let read =
-        key_source::file_text(disk, Path::new(jwks), key_source::BYTES_MAX as u64).and_then(|set| jwks::read(&set));
-    read.map(drop).map_err(|why| format!("access.jwt.jwks: {jwks}: {why}"))
+    if config.jwt.url().is_some() {
+        return key_source::authorization(disk, &config.jwt.jwks_token_file).map(drop);
+    }
+    let set = key_source::file_text(disk, Path::new(jwks), key_source::BYTES_MAX as u64);
+    let checked = set.and_then(|set| jwks::check_usable(&jwks::read(&set)?));
+    checked.map_err(|why| format!("access.jwt.jwks: {jwks}: {why}"))
+}
+
+/// Returns the token of an `Authorization: Bearer` header.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// Identifies callers by their credentials. Cheap to clone.
@@ -160,6 +170,27 @@ impl Authenticator {
         Authenticator::over(ClusterView { registry, enforces_access: true, ..view })
     }
 
+    /// Returns a future to await before [`Authenticator::caller`] if `token` is signed with a key that this node lacks.
+    ///
+    /// The future resolves when the identity provider's keys have been refreshed, or after a few seconds. Without it, such a
+    /// token gets `NOT_READY`.
+    pub fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
+        self.provider.as_ref()?.refresh_for(token?)
+    }
+
+    /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::of_request`] will use.
+    pub fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        let provider = self.provider.as_ref()?;
+        match headers.get(TOKEN_HEADER) {
+            Some(token) => provider.refresh_for(token.to_str().ok()?),
+            None => {
+                let token =
+                    bearer_token(headers).filter(|token| provider.lacks_key(token) && provider.is_its(token))?;
+                provider.refresh_for(token)
+            }
+        }
+    }
+
     /// Authenticates an HTTP or gRPC request. `certified` is the name in the connection's client certificate.
     ///
     /// A token meant for this node is removed from `headers`, so that proxied services do not receive it. If access control is
@@ -180,12 +211,7 @@ impl Authenticator {
         // A service may want a token of the same provider: whoever calls it shows the node's own beside it.
         let is_its =
             |token: &str| own.is_none() && self.provider.as_ref().is_some_and(|provider| provider.is_its(token));
-        let bearer = |headers: &HeaderMap| {
-            let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-            let token = Some(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
-            (is_token(token) || is_its(token)).then(|| token.to_owned())
-        };
-        let bearer = bearer(headers);
+        let bearer = bearer_token(headers).filter(|token| is_token(token) || is_its(token)).map(str::to_owned);
         if bearer.is_some() {
             headers.remove(AUTHORIZATION);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,13 +11,13 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use sha2::{Digest, Sha256};
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
 use weft_api::error;
 use weft_batch::shown_url;
 use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::ids::Millis;
-use weft_host::{Host, Tasks};
+use weft_host::{BoxFuture, Host, Tasks};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::config::JwtConfig;
@@ -29,6 +29,12 @@ use super::{AccessConfig, AccessMode};
 /// How often the keys are looked at, and how soon again if they could not be had.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// Minimum time between refreshes, so that tokens with invented key IDs cannot flood the provider.
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// Maximum time for which a request waits for a refresh.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of requests that wait for a refresh. Further ones get `NOT_READY`.
+const WAITING_MAX: usize = 1_024;
 /// Tokens that are remembered: their signatures are not checked again. With more, all are forgotten.
 const CALLERS_MAX: usize = 10_000;
 /// Between two lines in the log on tokens that are refused: others are counted alone.
@@ -50,6 +56,9 @@ pub struct IdentityProvider {
     known: Mutex<Option<Arc<Known>>>,
     /// A token names a key that is not here.
     missed: Notify,
+    refreshes_started: AtomicU64,
+    /// The number of finished refreshes, including failed ones. Each receiver is a waiting request.
+    refreshes_finished: watch::Sender<u64>,
     told_ms: AtomicI64,
     refused: Family<Why, Counter>,
     failed: Counter,
@@ -83,7 +92,9 @@ impl IdentityProvider {
         }
         let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), ending));
         if config.url().is_none() {
-            provider.look().await?;
+            let keys = provider.load().await?;
+            jwks::check_usable(&keys).map_err(|reason| provider.failure(&reason))?;
+            provider.believe(keys, Instant::now());
         }
         tasks.spawn("keys of JSON Web Tokens", provider.clone().follow(reload));
         Ok(Some(provider))
@@ -96,6 +107,8 @@ impl IdentityProvider {
             ending,
             known: Mutex::default(),
             missed: Notify::new(),
+            refreshes_started: AtomicU64::new(0),
+            refreshes_finished: watch::Sender::new(0),
             told_ms: AtomicI64::new(0),
             refused: Family::default(),
             failed: Counter::default(),
@@ -118,17 +131,25 @@ impl IdentityProvider {
 
     async fn follow(self: Arc<Self>, reload: Arc<Notify>) {
         loop {
-            let pause = match self.look().await {
-                Ok(()) => LOOK_EVERY,
+            let number = self.refreshes_started.fetch_add(1, Ordering::SeqCst) + 1;
+            let pause = match self.load().await {
+                Ok(keys) => {
+                    if keys.is_empty() && self.current().is_none_or(|known| !known.keys.is_empty()) {
+                        tracing::warn!("the JSON Web Key Set has no signature key; rejecting all JSON Web Tokens");
+                    }
+                    self.believe(keys, Instant::now());
+                    LOOK_EVERY
+                }
                 Err(why) => {
                     self.failed.inc();
                     tracing::warn!(why, "cannot refresh the JSON Web Key Set; keeping the previous keys");
                     AGAIN_AFTER
                 }
             };
-            // A provider that has new keys may use them at once. Whoever makes up names of keys causes no more than this.
+            self.refreshes_finished.send_replace(number);
+            // A provider may sign with a new key as soon as it publishes it.
             let missed = async {
-                sleep(AGAIN_AFTER).await;
+                sleep(REFRESH_INTERVAL_MIN).await;
                 self.missed.notified().await;
             };
             tokio::select! {
@@ -139,13 +160,38 @@ impl IdentityProvider {
         }
     }
 
-    /// Has the keys anew.
-    async fn look(&self) -> Result<(), String> {
-        let at = Instant::now();
-        let had = key_source::read(&self.host, &self.config).await.and_then(|set| jwks::read(&set));
-        let failed = |why: String| format!("access.jwt.jwks: {}: {why}", shown_url(&self.config.jwks));
-        self.believe(had.map_err(failed)?, at);
-        Ok(())
+    async fn load(&self) -> Result<Vec<Key>, String> {
+        let keys = key_source::read(&self.host, &self.config).await.and_then(|set| jwks::read(&set));
+        keys.map_err(|reason| self.failure(&reason))
+    }
+
+    fn failure(&self, reason: &str) -> String {
+        format!("access.jwt.jwks: {}: {reason}", shown_url(&self.config.jwks))
+    }
+
+    /// The keys, unless they are older than `keys_age_max`.
+    fn current(&self) -> Option<Arc<Known>> {
+        self.known.lock().clone().filter(|known| known.at.elapsed() < self.config.keys_age_max)
+    }
+
+    /// Returns whether `token` needs a key that this node lacks.
+    pub(super) fn lacks_key(&self, token: &str) -> bool {
+        jwt::lacks_key(token, self.current().as_ref().map_or(&[][..], |known| &known.keys))
+    }
+
+    /// If `token` needs a key that this node lacks, requests a refresh and returns a future that waits for it.
+    pub(super) fn refresh_for(&self, token: &str) -> Option<BoxFuture<'static, ()>> {
+        if !self.lacks_key(token) || self.refreshes_finished.receiver_count() >= WAITING_MAX {
+            return None;
+        }
+        // A refresh that is already running may have been answered before the key was published.
+        let started = self.refreshes_started.load(Ordering::SeqCst);
+        let mut finished = self.refreshes_finished.subscribe();
+        self.missed.notify_one();
+        Some(Box::pin(async move {
+            // After a timeout, `caller` reports that the keys are unavailable.
+            let _ = timeout(REFRESH_WAIT_MAX, finished.wait_for(|finished| *finished > started)).await;
+        }))
     }
 
     /// From now on these keys count.
@@ -158,13 +204,12 @@ impl IdentityProvider {
         jwt::is_of(token, &self.config.issuer)
     }
 
-    /// Who shows a token.
+    /// Returns the caller that a token identifies.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`, with what is wrong with it. `NOT_READY`: there are no keys that are new enough.
+    /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the keys are too old to tell.
     pub(super) fn caller(&self, token: &str) -> Result<Caller, Error> {
-        let known = self.known.lock().clone().filter(|known| known.at.elapsed() < self.config.keys_age_max);
-        let known = known.ok_or_else(|| {
+        let known = self.current().ok_or_else(|| {
             let message = "the token cannot be verified: this node cannot load the issuer's keys (access.jwt.jwks)";
             error(ErrorCode::NotReady, message)
         })?;
@@ -173,7 +218,17 @@ impl IdentityProvider {
         if let Some(caller) = known.callers.lock().get(&hash).filter(is_good) {
             return Ok(caller.clone());
         }
-        let caller = jwt::holder(token, &known.keys, &self.config, now).map_err(|refused| self.refuse(refused, now))?;
+        let caller = match jwt::holder(token, &known.keys, &self.config, now) {
+            Ok(caller) => caller,
+            // Clients discard a token after `UNAUTHENTICATED`, so only a fresh key set may reject it.
+            Err(Refused(Fault::Key, _)) if known.at.elapsed() >= REFRESH_INTERVAL_MIN => {
+                self.missed.notify_one();
+                let message = "the token cannot be verified yet: its signing key is unknown, and this node has not \
+                               been able to refresh the issuer's keys (access.jwt.jwks)";
+                return Err(error(ErrorCode::NotReady, message));
+            }
+            Err(refused) => return Err(self.refuse(refused, now)),
+        };
         if let Proof::Claims(claims) = &caller.proof {
             (self.ending)(claims.until);
         }
@@ -198,6 +253,9 @@ impl IdentityProvider {
         error(ErrorCode::Unauthenticated, format!("the token was rejected: {}", fault.text()))
     }
 }
+
+#[cfg(test)]
+mod refresh_tests;
 
 #[cfg(test)]
 mod tests {
@@ -235,7 +293,7 @@ mod tests {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = JwtConfig { jwks: "http://me:5ec2e7@127.0.0.1:1/keys?key=5ec2e7".into(), ..config() };
         let provider = IdentityProvider::new(host, config, Arc::new(|_| {}));
-        let why = provider.look().await.expect_err("nobody is there");
+        let why = provider.load().await.expect_err("nobody is there");
         assert!(why.starts_with("access.jwt.jwks: http://") && why.contains("127.0.0.1:1/keys"), "{why}");
         assert!(!why.contains("5ec2e7"), "{why}");
     }

@@ -56,6 +56,9 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
+    if let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) {
+        refresh.await;
+    }
     let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
         Err(refusal) => return Problem::from(refusal).into_response(),

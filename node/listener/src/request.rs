@@ -12,7 +12,7 @@ use weft_host::{Bundle, Stage};
 use weft_net::budget::MemoryGrant;
 use weft_net::http2::headers::request_bytes;
 use weft_proto::v1::{Error, ErrorCode};
-use weft_telemetry::GaugeGuard;
+use weft_telemetry::{GaugeGuard, TRACESTATE};
 
 use super::handshake::Peer;
 use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
@@ -21,7 +21,7 @@ use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
 /// its own. False: there was no memory for it.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
-    mut request: Request<RecvStream>,
+    request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
     beside: &Bundle,
@@ -57,6 +57,28 @@ pub(super) fn dispatch(
         return false;
     };
     let open = Open::new(listener.clone(), grant);
+    let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) else {
+        serve(listener, request, respond, peer, open, Some(beside));
+        return true;
+    };
+    let waiting = listener.clone();
+    let peer = peer.clone();
+    listener.tasks.spawn("request that waits for signing keys", async move {
+        refresh.await;
+        serve(&waiting, request, respond, &peer, open, None);
+    });
+    true
+}
+
+/// Authenticates an admitted gRPC request and starts it. Without `beside`, it gets a task of its own.
+fn serve(
+    listener: &Arc<Inner>,
+    mut request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    peer: &Peer,
+    open: Open,
+    beside: Option<&Bundle>,
+) {
     let is_own = builtin::is_own(request.uri().path());
     let caller = caller(listener, request.headers_mut(), peer);
     // Only Weft's own paths are looked at there.
@@ -66,25 +88,25 @@ pub(super) fn dispatch(
     });
     let caller = match caller {
         Ok(caller) => caller,
-        Err(refusal) => {
-            refuse(refusal, &mut respond);
-            return true;
-        }
+        Err(refusal) => return refuse(refusal, &mut respond),
     };
     if is_own {
         listener.metrics.requests.inc();
         let is_publish_stream = request.uri().path() == builtin::PUBLISH_STREAM;
         let serving =
             Stage::Door.of(open.during(builtin::serve(listener.clone(), request, respond, caller, peer.remote)));
-        match is_publish_stream {
-            true => beside.spawn(serving),
-            false => listener.tasks.spawn("api request", serving),
+        match beside.filter(|_| is_publish_stream) {
+            Some(beside) => beside.spawn(serving),
+            None => listener.tasks.spawn("api request", serving),
         }
     } else {
         listener.metrics.calls.inc();
-        beside.spawn(Stage::Call.of(open.during((listener.calls)(request, respond, caller))));
+        let calling = Stage::Call.of(open.during((listener.calls)(request, respond, caller)));
+        match beside {
+            Some(beside) => beside.spawn(calling),
+            None => listener.tasks.spawn("call", calling),
+        }
     }
-    true
 }
 
 /// Held while a request is open.
@@ -132,6 +154,7 @@ pub(super) fn caller(listener: &Inner, headers: &mut HeaderMap, peer: &Peer) -> 
     let caller = Caller { via: peer.via.clone(), ..caller };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };
-    let state = text(HeaderName::from_static("tracestate")).unwrap_or("");
-    Ok(caller.traced(Trace::received(parent, state)))
+    // The list may be split across several header lines.
+    let state = headers.get_all(TRACESTATE).iter().filter_map(|line| line.to_str().ok());
+    Ok(caller.traced(Trace::received(parent, &state.collect::<Vec<_>>().join(","))))
 }

@@ -42,6 +42,32 @@ fn grants(log: &Log) -> Vec<String> {
 }
 
 #[test]
+fn names_with_spaces_and_non_ascii_letters_need_level_3() {
+    const NAMES: [&str; 3] = ["group:Domain Admins", "group:Geschäftsführung", "利用者"];
+    let mut log = upgraded();
+    // Nodes of earlier releases apply the same entries, and must reach the same outcome.
+    for name in NAMES {
+        log.refused_with(grant(ADMIN, name, false), ErrorCode::InvalidArgument, "characters of ASCII without spaces");
+    }
+    log.refused_with(token("1", "build bot", 1), ErrorCode::InvalidArgument, "characters of ASCII without spaces");
+    assert_eq!(log.state.check_principal_level(NAMES[0]).map_err(|error| error.code()), Err(ErrorCode::FeatureLevel));
+
+    for id in 1..=3 {
+        log.ok(register(NodeRecord { generation: 3, level_max: 3, ..node(id, &format!("n{id}"), "a") }));
+    }
+    log.ok(Command::SetFeatureLevel(SetFeatureLevel { level: 3 }));
+    for name in NAMES {
+        log.ok(grant(ADMIN, name, false));
+    }
+    log.ok(token("1", "build bot", 1));
+    let groups = ["Domain Admins".to_owned()];
+    assert!(crate::access::may(&log.state, "someone", &groups, Permission::Admin, crate::access::On::Cluster));
+    for wrong in ["", " a", "a ", "group: a", "a\nb", "a\u{202e}b", "a\u{9b}", "node:n 1", &"ü".repeat(256)] {
+        log.refused_with(grant(ADMIN, wrong, false), ErrorCode::InvalidArgument, "is not allowed");
+    }
+}
+
+#[test]
 fn roles_are_granted_and_go_with_their_grants() {
     Log::founded().refused_with(grant(ADMIN, "a", false), ErrorCode::FeatureLevel, "needs feature level 2");
     let mut log = upgraded();

@@ -18,11 +18,15 @@ impl Issuer {
         Issuer(Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("32 bytes"))
     }
 
-    /// Its keys, as others get them.
-    pub(crate) fn keys(&self) -> Vec<Key> {
+    /// Its key set as JSON, with the key ID `id`.
+    pub(crate) fn key_set(&self, id: &str) -> String {
         let x = URL_SAFE_NO_PAD.encode(self.0.public_key());
-        let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": x}]});
-        jwks::read(set.to_string().as_bytes()).expect("a set")
+        json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": id, "x": x}]}).to_string()
+    }
+
+    /// Its parsed key set.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        jwks::read(self.key_set("k").as_bytes()).expect("a set")
     }
 
     /// A token with these claims.
@@ -30,7 +34,7 @@ impl Issuer {
         self.signed(&json!({"alg": "EdDSA", "kid": "k"}), claims)
     }
 
-    fn signed(&self, header: &Value, claims: &Value) -> String {
+    pub(crate) fn signed(&self, header: &Value, claims: &Value) -> String {
         sealed(header, claims, |text| self.0.sign(text).as_ref().to_vec())
     }
 }
@@ -91,6 +95,9 @@ fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
         (json!({"aud": ["weft2"]}), Fault::Audience),
         (json!({"aud": null}), Fault::Audience),
         (json!({"iss": "https://id/other"}), Fault::Issuer),
+        (json!({"cnf": {"jkt": "thumbprint"}}), Fault::Bound),
+        (json!({"cnf": {"x5t#S256": "thumbprint"}}), Fault::Bound),
+        (json!({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}), Fault::Purpose),
         (json!({"sub": null}), Fault::Subject),
         (json!({"sub": "node:n1"}), Fault::Subject),
         (json!({"sub": "handler:default/orders"}), Fault::Subject),
@@ -121,6 +128,37 @@ fn what_the_provider_has_not_signed_is_refused() {
         let refused = holder(unreadable, &issuer.keys(), &config(), NOW).expect_err("no token");
         assert_eq!(refused.0, Fault::Form);
     }
+}
+
+#[test]
+fn only_access_tokens_and_id_tokens_are_accepted() {
+    let issuer = Issuer::new(1);
+    let token = |media_type: &str| issuer.signed(&json!({"alg": "EdDSA", "typ": media_type}), &claims(json!({})));
+    for media_type in ["logout+jwt", "application/Logout+JWT", "secevent+jwt", "dpop+jwt"] {
+        assert_eq!(fault(&token(media_type)), Fault::Purpose, "{media_type}");
+    }
+    for media_type in ["JWT", "at+jwt", "application/at+jwt", "JOSE"] {
+        holder(&token(media_type), &issuer.keys(), &config(), NOW).expect(media_type);
+    }
+}
+
+#[test]
+fn both_names_of_ed25519_are_accepted_for_tokens_and_keys() {
+    let issuer = Issuer::new(1);
+    for of_key in ["EdDSA", "Ed25519"] {
+        let keys = jwks::read(issuer.key_set("k").replace("EdDSA", of_key).as_bytes()).expect("a set");
+        for of_token in ["EdDSA", "Ed25519"] {
+            let token = issuer.signed(&json!({"alg": of_token, "kid": "k"}), &claims(json!({})));
+            holder(&token, &keys, &config(), NOW).expect(of_token);
+        }
+    }
+}
+
+#[test]
+fn a_subject_may_have_spaces_and_non_ascii_letters() {
+    let issuer = Issuer::new(1);
+    let token = issuer.token(&claims(json!({"sub": "Büro Zürich"})));
+    assert_eq!(&*holder(&token, &issuer.keys(), &config(), NOW).expect("a valid token").principal, "Büro Zürich");
 }
 
 #[test]

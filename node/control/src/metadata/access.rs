@@ -68,6 +68,7 @@ impl AccessAdmin {
     /// `NOT_FOUND`, or as for `set_role`.
     pub async fn grant(&self, caller: &Caller, grant: v1::Grant, undo: bool) -> Result<(), v1::Error> {
         self.store.settled()?;
+        self.store.view().registry.check_principal_level(&grant.to)?;
         self.store.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
     }
 
@@ -91,6 +92,9 @@ impl AccessAdmin {
     ) -> Result<v1::CreateTokenResponse, v1::Error> {
         self.store.settled()?;
         let v1::CreateTokenRequest { principal, groups, ttl_ms } = request;
+        for name in std::iter::once(&principal).chain(&groups) {
+            self.store.view().registry.check_principal_level(name)?;
+        }
         let text = new_token(&*self.host);
         let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
         let record = TokenRecord { expires_ms: end(&*self.host, ttl_ms), ..record };

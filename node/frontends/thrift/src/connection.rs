@@ -248,6 +248,10 @@ impl Served<'_> {
             Some(refusal) => Err(refusal),
             None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
         };
+        if let Some(refresh) = asked.as_ref().ok().and_then(|asked| frontend.access.key_refresh(asked.token.as_deref()))
+        {
+            refresh.await;
+        }
         let ended = match &asked {
             Ok(asked) => match (self.caller(asked), frontend.api.as_ref().filter(|_| asked.is_own())) {
                 (Ok(caller), Some(api)) => self.own(api, caller, asked, &head, &arguments).await,
