@@ -1,43 +1,51 @@
 //! Exports spans to a collector by OTLP over gRPC.
+//!
+//! Source: OTLP specification, "OTLP/gRPC Response" and "OTLP/gRPC Throttling".
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tokio::sync::mpsc::Receiver;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+use weft_batch::Backoff;
 use weft_host::{Host, Tasks};
-use weft_proto::opentelemetry::proto::collector::trace::v1::ExportTraceServiceRequest;
 use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_client::TraceServiceClient;
+use weft_proto::opentelemetry::proto::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use weft_proto::opentelemetry::proto::common::v1::InstrumentationScope;
 use weft_proto::opentelemetry::proto::resource::v1::Resource;
 use weft_proto::opentelemetry::proto::trace::v1::{ResourceSpans, ScopeSpans, Span};
 
-use super::trace::{TraceMetrics, Tracer, text};
-use super::{TelemetryConfig, VERSION};
+use super::span_queue::SpanQueue;
+use super::trace::{TraceMetrics, Tracer};
+use super::{TelemetryConfig, VERSION, resource};
 
-/// Spans in one request.
-const BATCH_MAX: usize = 512;
-/// How long the first of them waits for others.
-const GATHER: Duration = Duration::from_millis(500);
-/// How long a collector may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a span waits for a full batch.
+const LINGER: Duration = Duration::from_millis(500);
+/// Timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(5));
+/// How long a batch is retried before it is dropped.
+const RETRY_FOR: Duration = Duration::from_secs(60);
 /// The port of OTLP over gRPC.
 const PORT: u16 = 4317;
 
 /// Starts span export for the node named `node`. The tracer is disabled if no collector is configured.
 pub fn start(config: &TelemetryConfig, node: &str, host: &Arc<dyn Host>, tasks: &Tasks) -> Tracer {
     let Ok(Some(endpoint)) = config.otlp() else { return Tracer::default() };
-    let (tracer, spans) = Tracer::new(host.clone(), config.trace_sample);
+    let (tracer, queue) = Tracer::new(host.clone(), config.trace_sample);
     let exporter = Exporter {
         client: TraceServiceClient::new(connect(&endpoint, host.clone())),
         endpoint: address(endpoint.uri()),
-        node: node.to_owned(),
+        resource: resource::of_node(node, |name| std::env::var(name).ok()),
+        host: host.clone(),
         metrics: tracer.metrics(),
-        fails: false,
+        health: ExportHealth::Accepting,
     };
-    tasks.for_clients().spawn("trace export", exporter.run(spans));
+    tasks.for_clients().spawn("trace export", exporter.run(queue));
     tracer
 }
 
@@ -59,134 +67,107 @@ fn connect(endpoint: &Endpoint, host: Arc<dyn Host>) -> Channel {
     }))
 }
 
+/// How the collector responded last. Only changes are logged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExportHealth {
+    Accepting,
+    /// It rejected some spans or returned a warning.
+    Objecting,
+    Failing,
+}
+
 struct Exporter {
     client: TraceServiceClient<Channel>,
     endpoint: String,
-    node: String,
+    resource: Resource,
+    host: Arc<dyn Host>,
     metrics: TraceMetrics,
-    /// The last request has failed: that is said once.
-    fails: bool,
+    health: ExportHealth,
 }
 
 impl Exporter {
-    /// Sends what has ended, until the node stops.
-    async fn run(mut self, mut ended: Receiver<Span>) {
-        let mut spans = Vec::new();
-        while ended.recv_many(&mut spans, BATCH_MAX).await > 0 {
-            tokio::time::sleep(GATHER).await;
-            while spans.len() < BATCH_MAX
-                && let Ok(span) = ended.try_recv()
-            {
-                spans.push(span);
-            }
-            self.send(std::mem::take(&mut spans)).await;
+    /// Exports spans until the node stops.
+    async fn run(mut self, queue: Arc<SpanQueue>) {
+        loop {
+            queue.wait_for_span().await;
+            // A partial batch is sent after the timeout.
+            let _ = timeout(LINGER, queue.wait_for_batch()).await;
+            let spans = queue.take_batch();
+            let count = spans.len() as u64;
+            let lost = self.export(spans).await.min(count);
+            self.metrics.exported.inc_by(count - lost);
+            self.metrics.lost.inc_by(lost);
         }
     }
 
-    async fn send(&mut self, spans: Vec<Span>) {
-        let count = spans.len() as u64;
-        let sending = self.client.export(request(&self.node, spans));
-        let failed = match tokio::time::timeout(TIMEOUT, sending).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(status)) => Some(status.message().to_owned()),
-            Err(_) => Some(format!("no response within {TIMEOUT:?}")),
-        };
-        match &failed {
-            None => self.metrics.exported.inc_by(count),
-            Some(_) => self.metrics.lost.inc_by(count),
-        };
-        let failed_before = std::mem::replace(&mut self.fails, failed.is_some());
-        match failed {
-            Some(reason) if !failed_before => {
-                tracing::warn!(
-                    endpoint = self.endpoint,
-                    reason,
-                    "cannot export spans to the trace collector; dropping them"
-                );
+    /// Sends a batch, retrying transient failures. Returns the number of spans that were lost.
+    async fn export(&mut self, spans: Vec<Span>) -> u64 {
+        let deadline = Instant::now() + RETRY_FOR;
+        let mut retries = 0;
+        loop {
+            let request = self.request(spans.clone());
+            let status = match timeout(TIMEOUT, self.client.export(request)).await {
+                Ok(Ok(response)) => return self.rejected(response.into_inner()),
+                Ok(Err(status)) => status,
+                Err(_) => Status::deadline_exceeded(format!("no response within {TIMEOUT:?}")),
+            };
+            self.report(ExportHealth::Failing, status.message());
+            let backoff = BACKOFF.pause(retries, self.host.random_id() as f64 / u64::MAX as f64);
+            match retry_delay(&status, backoff) {
+                Some(delay) if delay < deadline.saturating_duration_since(Instant::now()) => sleep(delay).await,
+                _ => return spans.len() as u64,
             }
-            None if failed_before => {
-                tracing::info!(endpoint = self.endpoint, "span export to the trace collector has recovered")
+            retries += 1;
+        }
+    }
+
+    /// Returns the number of spans that a successful response rejects. They must not be retried.
+    fn rejected(&mut self, response: ExportTraceServiceResponse) -> u64 {
+        let partial = response.partial_success.unwrap_or_default();
+        let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
+        let is_clean = rejected == 0 && partial.error_message.is_empty();
+        self.report(if is_clean { ExportHealth::Accepting } else { ExportHealth::Objecting }, &partial.error_message);
+        rejected
+    }
+
+    fn report(&mut self, health: ExportHealth, reason: &str) {
+        if std::mem::replace(&mut self.health, health) == health {
+            return;
+        }
+        let endpoint = &self.endpoint;
+        match health {
+            ExportHealth::Accepting => tracing::info!(endpoint, "span export to the trace collector has recovered"),
+            ExportHealth::Objecting => {
+                tracing::warn!(endpoint, reason, "the trace collector rejected some spans or returned a warning");
             }
-            _ => {}
+            ExportHealth::Failing => tracing::warn!(endpoint, reason, "cannot export spans to the trace collector"),
+        }
+    }
+
+    fn request(&self, spans: Vec<Span>) -> ExportTraceServiceRequest {
+        let scope = Some(InstrumentationScope { name: "weft".into(), version: VERSION.into(), ..Default::default() });
+        ExportTraceServiceRequest {
+            resource_spans: vec![ResourceSpans {
+                resource: Some(self.resource.clone()),
+                scope_spans: vec![ScopeSpans { scope, spans, ..ScopeSpans::default() }],
+                ..ResourceSpans::default()
+            }],
         }
     }
 }
 
-fn request(node: &str, spans: Vec<Span>) -> ExportTraceServiceRequest {
-    let attributes = [("service.name", "weft"), ("service.instance.id", node), ("service.version", VERSION)];
-    let attributes = attributes.map(|(name, value)| text(name, value.to_owned())).to_vec();
-    let scope = Some(InstrumentationScope { name: "weft".into(), version: VERSION.into(), ..Default::default() });
-    ExportTraceServiceRequest {
-        resource_spans: vec![ResourceSpans {
-            resource: Some(Resource { attributes, ..Resource::default() }),
-            scope_spans: vec![ScopeSpans { scope, spans, ..ScopeSpans::default() }],
-            ..ResourceSpans::default()
-        }],
-    }
+/// Returns how long to wait before retrying a failed request, or `None` if it must not be retried.
+fn retry_delay(status: &Status, backoff: Duration) -> Option<Duration> {
+    let requested = status.get_details_retry_info().map(|info| info.retry_delay.unwrap_or_default());
+    let is_retryable = match status.code() {
+        Code::Cancelled | Code::DeadlineExceeded | Code::Aborted => true,
+        Code::OutOfRange | Code::Unavailable | Code::DataLoss => true,
+        Code::ResourceExhausted if requested.is_some() => true,
+        // A status with a source comes from the connection, not from the collector.
+        _ => std::error::Error::source(status).is_some(),
+    };
+    is_retryable.then(|| backoff.max(requested.unwrap_or_default()))
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests run outside a simulated node")]
-
-    use tokio::net::TcpListener;
-    use tokio::sync::mpsc;
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::{Request, Response, Status};
-    use weft_cluster::caller::Trace;
-    use weft_host::disk::OsDisk;
-    use weft_host::production::Production;
-    use weft_proto::opentelemetry::proto::collector::trace::v1::ExportTraceServiceResponse;
-    use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_server::{
-        TraceService, TraceServiceServer,
-    };
-
-    use super::*;
-    use crate::SpanKind;
-
-    struct Collector(mpsc::Sender<ExportTraceServiceRequest>);
-
-    #[tonic::async_trait]
-    impl TraceService for Collector {
-        async fn export(
-            &self,
-            request: Request<ExportTraceServiceRequest>,
-        ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-            self.0.send(request.into_inner()).await.map_err(|_| Status::unavailable("the test is over"))?;
-            Ok(Response::new(ExportTraceServiceResponse::default()))
-        }
-    }
-
-    #[test]
-    fn logs_name_a_collector_without_its_password() {
-        let of = |uri: &str| address(&uri.parse().expect("a URL"));
-        assert_eq!(of("http://me:5ec2e7@collector:4318/"), "collector:4318");
-        assert_eq!(of("http://10.0.0.1"), "10.0.0.1:4317");
-    }
-
-    #[tokio::test]
-    async fn a_collector_gets_spans_together_and_the_name_of_their_node() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let otlp_endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let (taken, mut requests) = mpsc::channel(1);
-        let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(taken)));
-        let serving = tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-
-        let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-        let tasks = Tasks::new(host.clone());
-        let config = TelemetryConfig { otlp_endpoint, trace_sample: 1.0, ..TelemetryConfig::default() };
-        let tracer = start(&config, "n1", &host, &tasks);
-        let outer = tracer.begin(&Trace::default(), SpanKind::Server, || "outer".into()).expect("all are sampled");
-        drop(tracer.follow(outer.trace(), SpanKind::Client, || "inner".into()));
-        drop(outer);
-
-        let request = requests.recv().await.expect("spans come");
-        let [of_node] = &*request.resource_spans else { panic!("{request:?}") };
-        let resource = of_node.resource.as_ref().expect("they say whose they are");
-        assert!(resource.attributes.contains(&text("service.instance.id", "n1".into())), "{resource:?}");
-        let names: Vec<&str> = of_node.scope_spans[0].spans.iter().map(|span| &*span.name).collect();
-        assert_eq!(names, ["inner", "outer"]);
-        tasks.stop(Duration::from_secs(1)).await;
-        serving.abort();
-    }
-}
+mod tests;

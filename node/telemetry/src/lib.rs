@@ -10,9 +10,12 @@ pub mod decisions;
 mod export;
 mod labels;
 mod log;
+mod log_escape;
 mod log_limit;
 mod log_targets;
 mod process;
+mod resource;
+mod span_queue;
 mod trace;
 
 use parking_lot::Mutex;

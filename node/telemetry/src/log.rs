@@ -6,6 +6,7 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use super::config::{LogConfig, LogFormat};
+use super::log_escape::EscapedFields;
 use super::log_limit::Repeats;
 use super::log_targets::with_current_targets;
 
@@ -23,7 +24,7 @@ pub fn start(config: &LogConfig) -> Result<LogLevels, String> {
     let repeats = Repeats::new(config.repeats_per_second);
     let log = tracing_subscriber::registry().with(filter).with(repeats.clone());
     let started = match config.format {
-        LogFormat::Text => log.with(lines).try_init(),
+        LogFormat::Text => log.with(lines.fmt_fields(EscapedFields)).try_init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_ansi(false)).try_init(),
     };
     started.map_err(|error| format!("cannot initialize logging: {error}"))?;
@@ -112,5 +113,30 @@ mod tests {
         assert!(filter(&LogConfig::default().filter).is_ok());
         let error = filter("weft=loud").expect_err("no such level");
         assert!(error.contains("log.filter: `weft=loud`"), "{error}");
+    }
+
+    #[test]
+    fn text_logs_escape_control_characters() {
+        #[derive(Default)]
+        struct Captured(parking_lot::Mutex<Vec<u8>>);
+        impl std::io::Write for &Captured {
+            fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+                self.0.lock().write(bytes)
+            }
+            fn flush(&mut self) -> std::io::Result<()> {
+                Ok(())
+            }
+        }
+
+        let captured = std::sync::Arc::new(Captured::default());
+        let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(captured.clone());
+        let text = "a\x1b]0;x\x07\r\nb\u{202e}";
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(lines.fmt_fields(EscapedFields)), || {
+            let _span = tracing::info_span!("request", name = %text).entered();
+            tracing::warn!(reason = %text, "rejected {text}");
+        });
+        let line = String::from_utf8(captured.0.lock().clone()).expect("text");
+        assert!(!line.trim_end().contains(weft_batch::text::is_control), "{line:?}");
+        assert_eq!(line.matches(r"\r\nb\u202e").count(), 3, "{line}");
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 use weft_cluster::caller::Trace;
 use weft_host::Host;
@@ -17,8 +16,8 @@ use weft_proto::opentelemetry::proto::trace::v1::{
 };
 use weft_proto::v1::Event;
 
-/// Spans that wait for their export. More are lost, and counted.
-const WAITING_MAX: usize = 4_096;
+use super::span_queue::SpanQueue;
+
 /// How far the clock of the spans may be from the wall clock before it is set again.
 const DRIFT_MS_MAX: i64 = 50;
 
@@ -54,7 +53,7 @@ pub struct Tracer(Option<Arc<Inner>>);
 
 struct Inner {
     host: Arc<dyn Host>,
-    ended: mpsc::Sender<Record>,
+    ended: Arc<SpanQueue>,
     /// The part of requests without a trace with which one begins.
     sample: f64,
     /// A moment of the wall clock, and when that was: spans are timed in microseconds, and in order.
@@ -72,11 +71,12 @@ pub(crate) struct TraceMetrics {
 }
 
 impl Tracer {
-    /// A tracer whose spans come out at the other end. `sample`: the part of requests without a trace that gets one.
-    pub(super) fn new(host: Arc<dyn Host>, sample: f64) -> (Tracer, mpsc::Receiver<Record>) {
-        let (ended, records) = mpsc::channel(WAITING_MAX);
+    /// Creates a tracer and the queue of its finished spans. `sample` is the fraction of untraced requests that start a trace.
+    pub(super) fn new(host: Arc<dyn Host>, sample: f64) -> (Tracer, Arc<SpanQueue>) {
+        let ended = Arc::new(SpanQueue::default());
         let clock = Mutex::new((host.wall().0, Instant::now()));
-        (Tracer(Some(Arc::new(Inner { host, ended, sample, clock, metrics: TraceMetrics::default() }))), records)
+        let inner = Inner { host, ended: ended.clone(), sample, clock, metrics: TraceMetrics::default() };
+        (Tracer(Some(Arc::new(inner))), ended)
     }
 
     /// Returns whether a collector is configured.
@@ -115,7 +115,7 @@ impl Tracer {
         );
         registry.register(
             "weft_telemetry_spans_lost",
-            "Number of spans dropped because the export queue was full or the export failed",
+            "Number of spans dropped because the export queue was full, the export failed or the collector rejected them",
             metrics.lost,
         );
     }
@@ -134,7 +134,9 @@ impl Inner {
         context: impl FnOnce(u64) -> Trace,
     ) -> TraceSpan {
         let id = self.host.random_id();
+        let context = context(id);
         let record = Record {
+            trace_state: context.state().to_owned(),
             trace_id: trace.to_be_bytes().to_vec().into(),
             span_id: id.to_be_bytes().to_vec().into(),
             parent_span_id: if parent == 0 { Vec::new() } else { parent.to_be_bytes().to_vec() }.into(),
@@ -150,7 +152,7 @@ impl Inner {
             start_time_unix_nano: self.now_ns(),
             ..Record::default()
         };
-        TraceSpan(Box::new(Open { inner: self.clone(), trace: context(id), record }))
+        TraceSpan(Box::new(Open { inner: self.clone(), trace: context, record }))
     }
 
     fn now_ns(&self) -> u64 {
@@ -195,7 +197,7 @@ impl TraceSpan {
 impl Drop for Open {
     fn drop(&mut self) {
         self.record.end_time_unix_nano = self.inner.now_ns();
-        if self.inner.ended.try_send(std::mem::take(&mut self.record)).is_err() {
+        if !self.inner.ended.push(std::mem::take(&mut self.record)) {
             self.inner.metrics.lost.inc();
         }
     }
@@ -216,13 +218,13 @@ mod tests {
 
     const SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-    fn tracer(sample: f64) -> (Tracer, mpsc::Receiver<Record>) {
+    fn tracer(sample: f64) -> (Tracer, Arc<SpanQueue>) {
         Tracer::new(Arc::new(Production::new(Arc::new(OsDisk))), sample)
     }
 
     #[test]
     fn only_traces_that_are_recorded_have_spans() {
-        let (tracer, mut records) = tracer(0.0);
+        let (tracer, records) = tracer(0.0);
         let unsampled = Trace::received(&SAMPLED.replace("-01", "-00"), "");
         for none in [Trace::default(), unsampled] {
             assert!(tracer.begin(&none, SpanKind::Server, || unreachable!("no name is made")).is_none());
@@ -235,7 +237,7 @@ mod tests {
         inner.failed("NO_INSTANCE");
         drop(inner);
         drop(outer);
-        let (inner, outer) = (records.try_recv().expect("it has ended"), records.try_recv().expect("it has ended"));
+        let [inner, outer] = <[Record; 2]>::try_from(records.take_batch()).expect("both have ended");
         assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
         assert_eq!(inner.parent_span_id, outer.span_id);
         assert_eq!(outer.parent_span_id, 0x00f067aa0ba902b7_u64.to_be_bytes().to_vec());
@@ -246,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_trace_may_begin_here() {
-        let (tracer, mut records) = tracer(1.0);
+        let (tracer, records) = tracer(1.0);
         let span = tracer.begin(&Trace::default(), SpanKind::Producer, || "publish".into()).expect("all are sampled");
         assert!(span.trace().is_sampled());
         assert!(
@@ -254,6 +256,6 @@ mod tests {
             "only frontends start traces"
         );
         drop(span);
-        assert!(records.try_recv().expect("it has ended").parent_span_id.is_empty());
+        assert!(records.take_batch()[0].parent_span_id.is_empty());
     }
 }

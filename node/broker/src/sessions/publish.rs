@@ -44,7 +44,7 @@ pub(super) async fn publish(
     let wait_max = events.inner.config.publish_timeout.min(timeout.map_or(Duration::MAX, |timeout| timeout / 2));
     let makes_room = makes_room(&topic, &request.events);
     events.within_quota(&caller, &topic.namespace, (request.encoded_len(), wait_max), makes_room).await?;
-    let (caller, _span) = traces::begin(events.inner.forward.tracer(), caller, &mut request);
+    let (caller, _span) = traces::begin(events.inner.forward.tracer(), caller, &mut request, topic.event_bytes_max);
     let waits = events.waits(&caller, &topic, ack, (&request.groups, request.handled_timeout_ms)).await?;
     let client_deadline = timeout.map(|timeout| began + timeout);
     let waits = waits.map(|waits| waits.until(client_deadline));

@@ -360,7 +360,7 @@ impl<'a> Publishing<'a> {
             let id = id.ok_or_else(|| invalid("the request IDs overflow; use a lower first_request_id"))?;
             let name = Name { id, bytes: bytes_of(event), span: span.clone() };
             if let Some(span) = &span {
-                traces::go_on(span.trace(), event);
+                traces::go_on(span.trace(), event, self.topic.event_bytes_max);
             }
             let packed = match schema.as_ref().map_or(Ok(()), |schema| schema.check(event)) {
                 Ok(()) => self.packing.push(event, now, name),

@@ -1,14 +1,20 @@
 //! Propagates traces in event headers, in W3C Trace Context format.
 
 use bytes::Bytes;
-use weft_batch::{Batch, HEADERS_MAX};
+use weft_api::checks;
+use weft_batch::Batch;
 use weft_cluster::caller::{Caller, Trace};
 use weft_proto::v1::{Event, PublishRequest};
-use weft_telemetry::{SpanKind, TRACEPARENT, TraceSpan, Tracer, trace_of};
+use weft_telemetry::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
 
 /// Begins what is seen of a publish. Its events go on with the trace of the request, unless they have their own; the caller that
 /// comes back is for what is done for the publish.
-pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishRequest) -> (Caller, Option<TraceSpan>) {
+pub(super) fn begin(
+    tracer: &Tracer,
+    caller: Caller,
+    request: &mut PublishRequest,
+    event_bytes_max: u32,
+) -> (Caller, Option<TraceSpan>) {
     let of_request = Some(caller.trace.clone()).filter(|trace| trace.parent().is_some());
     let parent = of_request.or_else(|| request.events.first().map(trace_of)).unwrap_or_default();
     let span = span(tracer, &parent, &request.topic, request.events.len());
@@ -16,7 +22,7 @@ pub(super) fn begin(tracer: &Tracer, caller: Caller, request: &mut PublishReques
         Some(span) => caller.traced(span.trace().clone()),
         None => caller,
     };
-    request.events.iter_mut().for_each(|event| go_on(&caller.trace, event));
+    request.events.iter_mut().for_each(|event| go_on(&caller.trace, event, event_bytes_max));
     (caller, span)
 }
 
@@ -35,10 +41,18 @@ pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Optio
     span(tracer, &trace_of(&batch.decode(0).ok()?), topic, batch.count() as usize)
 }
 
-/// Has an event go on with a trace, unless it has its own.
-pub(super) fn go_on(trace: &Trace, event: &mut Event) {
-    if let Some(parent) = trace.parent().filter(|_| event.headers.len() < HEADERS_MAX) {
-        event.headers.entry(TRACEPARENT.to_owned()).or_insert_with(|| parent.to_owned());
+/// Adds the trace context to an event that has none. A header that would exceed a limit of the event is omitted.
+pub(super) fn go_on(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
+    let Some(parent) = trace.parent().filter(|_| !event.headers.contains_key(TRACEPARENT)) else { return };
+    for (name, value) in [(TRACEPARENT, parent), (TRACESTATE, trace.state())] {
+        if value.is_empty() || event.headers.contains_key(name) {
+            return;
+        }
+        event.headers.insert(name.to_owned(), value.to_owned());
+        if checks::event(event, event_bytes_max).is_err() {
+            event.headers.remove(name);
+            return;
+        }
     }
 }
 
@@ -52,6 +66,7 @@ fn span(tracer: &Tracer, parent: &Trace, topic: &str, events: usize) -> Option<T
 mod tests {
     use super::*;
 
+    const EVENT_BYTES_MAX: u32 = 20_000;
     const OF_REQUEST: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     const OF_EVENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -59,14 +74,34 @@ mod tests {
     fn events_go_on_with_the_trace_of_their_request_unless_they_have_their_own() {
         let own = Event { headers: [(TRACEPARENT.to_owned(), OF_EVENT.to_owned())].into(), ..Event::default() };
         let mut request = PublishRequest { events: vec![Event::default(), own], ..PublishRequest::default() };
-        let caller = Caller::anonymous().traced(Trace::received(OF_REQUEST, ""));
-        let (caller, span) = begin(&Tracer::default(), caller, &mut request);
+        let caller = Caller::anonymous().traced(Trace::received(OF_REQUEST, "vendor=1"));
+        let (caller, span) = begin(&Tracer::default(), caller, &mut request, EVENT_BYTES_MAX);
         assert!(span.is_none());
         assert_eq!(caller.trace.parent(), Some(OF_REQUEST));
         let traces: Vec<Trace> = request.events.iter().map(trace_of).collect();
         assert_eq!([traces[0].parent(), traces[1].parent()], [Some(OF_REQUEST), Some(OF_EVENT)]);
+        assert_eq!([traces[0].state(), traces[1].state()], ["vendor=1", ""]);
         let mut request = PublishRequest { events: vec![Event::default()], ..PublishRequest::default() };
-        begin(&Tracer::default(), Caller::anonymous(), &mut request);
+        begin(&Tracer::default(), Caller::anonymous(), &mut request, EVENT_BYTES_MAX);
         assert!(request.events[0].headers.is_empty(), "nothing is added where there is no trace");
+    }
+
+    #[test]
+    fn trace_headers_never_push_an_event_over_a_limit() {
+        let added = |mut event: Event| {
+            go_on(&Trace::received(OF_REQUEST, "vendor=1"), &mut event, EVENT_BYTES_MAX);
+            [TRACEPARENT, TRACESTATE].map(|name| event.headers.contains_key(name))
+        };
+        let with_headers = |count: usize, bytes: usize| Event {
+            headers: (0..count).map(|index| (index.to_string(), "v".repeat(bytes))).collect(),
+            ..Event::default()
+        };
+        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX - 1, 1)), [true, false]);
+        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX, 1)), [false, false]);
+        assert_eq!(added(with_headers(1, weft_batch::HEADERS_BYTES_MAX - 10)), [false, false]);
+        assert_eq!(
+            added(Event { data: vec![0; EVENT_BYTES_MAX as usize - 10].into(), ..Event::default() }),
+            [false, false]
+        );
     }
 }
