@@ -10,9 +10,11 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tonic::transport::{self, Endpoint, Uri};
+use tokio::sync::watch;
+use tonic::transport::{Endpoint, Uri};
 
 use crate::error::{Error, ErrorCode, chain, inmost};
+use crate::greeting::{Greeting, GreetingReader};
 use crate::tls::{self, Secure, Tls};
 use crate::token::{Channel, Token};
 
@@ -173,7 +175,7 @@ pub(crate) fn way(servers: &[String], connector: Connector, tls: &Tls) -> Result
 pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Duration) -> Result<Channel, Error> {
     let (servers, connector) = way(&[server.to_owned()], Connector::tcp(), tls)?;
     let timing = Timing { connect: timeout, keep_alive: CHANNEL_KEEP_ALIVE };
-    Ok(Channel::new(open(&connector, &servers[0], timing).await?, token))
+    open(&connector, &servers[0], token, timing).await
 }
 
 /// Whether it is [`explain`]'s word for a connection that was refused, or for TLS that cannot come about, or a node wants to know who
@@ -231,7 +233,12 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
 }
 
 /// Opens an HTTP/2 connection to `host:port`.
-pub(crate) async fn open(connector: &Connector, address: &str, timeout: Timing) -> Result<transport::Channel, Error> {
+pub(crate) async fn open(
+    connector: &Connector,
+    address: &str,
+    token: Option<Token>,
+    timeout: Timing,
+) -> Result<Channel, Error> {
     let wrong = |error| Error::invalid(format!("`{address}` is not host:port: {}", chain(&error)));
     let origin = format!("{}://{address}", connector.scheme).parse::<Uri>();
     let origin = origin.map_err(|error| Error::invalid(format!("`{address}` is not host:port: {error}")))?;
@@ -248,13 +255,16 @@ pub(crate) async fn open(connector: &Connector, address: &str, timeout: Timing) 
         .tcp_nodelay(true);
     let connector = connector.clone();
     let target = address.to_owned();
+    let (greeted, greeting) = watch::channel(Greeting::Pending);
     let service = tower::service_fn(move |_| {
         let connecting = (connector.connect)(target.clone());
-        async move { connecting.await.map(TokioIo::new) }
+        let address = target.clone();
+        let greeted = greeted.clone();
+        async move { connecting.await.map(|io| TokioIo::new(GreetingReader::new(io, address, greeted))) }
     });
     let opening = endpoint.connect_with_connector(service);
     match tokio::time::timeout(timeout.connect, opening).await {
-        Ok(Ok(channel)) => Ok(channel),
+        Ok(Ok(channel)) => Ok(Channel::new(channel, token, greeting)),
         Ok(Err(error)) => Err(Error::Unreachable(explain(address, &error).into())),
         Err(_) => Err(Error::Unreachable(format!("{address}: no connection in {:?}", timeout.connect).into())),
     }

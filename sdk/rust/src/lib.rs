@@ -56,6 +56,7 @@
 mod client;
 mod connect;
 mod error;
+mod greeting;
 mod manager;
 mod request;
 mod tls;

@@ -100,8 +100,7 @@ impl ConnectionManager {
 
     /// Connects, and has the node answer one request: a process that hangs accepts connections too.
     async fn connect(&self, address: &str) -> Result<(Channel, Watch), Error> {
-        let channel = connect::open(&self.connector, address, self.timeout).await?;
-        let channel = Channel::new(channel, self.token.clone());
+        let channel = connect::open(&self.connector, address, self.token.clone(), self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
         match tokio::time::timeout(self.timeout.connect, cluster.watch_members(WatchMembersRequest {})).await {
             Ok(Ok(watch)) => Ok((channel, Some(watch.into_inner()))),
@@ -109,6 +108,7 @@ impl ConnectionManager {
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
             // No status of a node, but of the connection: its cause says more.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+                tokio::time::timeout(self.timeout.connect, channel.accepted()).await.unwrap_or(Ok(()))?;
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
             Ok(Err(status)) => Err(match Error::from(status) {

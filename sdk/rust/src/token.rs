@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::task::{Context, Poll};
 
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport;
 use tower::Service;
 
 use crate::error::Error;
+use crate::greeting::Greeting;
 
 /// Where nodes look for it. Calls of services keep an `authorization` of their own.
 const HEADER: &str = "weft-token";
@@ -48,7 +50,8 @@ impl Token {
     pub fn read(file: impl AsRef<Path>) -> Result<Token, Error> {
         let file = file.as_ref();
         let unusable = |why: String| Error::invalid(format!("{}: {why}", file.display()));
-        let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
+        let bytes = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
+        let text = weft_batch::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
         Token::new(&text).map_err(|error| unusable(error.to_string()))
     }
 }
@@ -60,11 +63,25 @@ impl Token {
 pub struct Channel {
     inner: transport::Channel,
     token: Option<Token>,
+    greeting: watch::Receiver<Greeting>,
 }
 
 impl Channel {
-    pub(crate) fn new(inner: transport::Channel, token: Option<Token>) -> Channel {
-        Channel { inner, token }
+    pub(crate) fn new(inner: transport::Channel, token: Option<Token>, greeting: watch::Receiver<Greeting>) -> Channel {
+        Channel { inner, token, greeting }
+    }
+
+    /// Waits for the node's first response on the connection, without sending a request.
+    ///
+    /// # Errors
+    ///
+    /// `Unreachable` with the node's reason if it rejected the connection, for example at its connection limit.
+    pub async fn accepted(&self) -> Result<(), Error> {
+        let mut greeting = self.greeting.clone();
+        match greeting.wait_for(|greeting| *greeting != Greeting::Pending).await.as_deref() {
+            Ok(Greeting::Rejection(reason)) => Err(Error::Unreachable(reason.clone().into())),
+            _ => Ok(()),
+        }
     }
 }
 
