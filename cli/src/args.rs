@@ -20,6 +20,7 @@ mod start;
 mod subscribe;
 mod target;
 mod thrift;
+mod time;
 mod tls;
 mod topic;
 

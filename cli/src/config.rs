@@ -1,11 +1,13 @@
 //! `weft config`, and the sources of a configuration.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
 
 use super::args::{Config as Command, ConfigSource, Start};
 use super::failure::Failure;
+use super::input::read_text;
 use super::output::{Output, plural};
 use weft_host::descriptors::raise_limit;
 use weft_host::disk::OsDisk;
@@ -52,7 +54,7 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
                 return output.line(to_json(&config).map_err(|error| unprintable(&error))?);
             }
             let text = toml::to_string(&config).map_err(|error| unprintable(&error))?;
-            output.line(text.trim_end())
+            output.document(text.trim_end())
         }
     }
 }
@@ -116,6 +118,7 @@ fn look(start: &Start, is_bare: fn(&Config, &dyn Disk) -> bool) -> Result<Examin
         true => None,
         false => certified(&config, &*host).map_err(|found| faults.extend(found)).ok(),
     };
+    faults.extend(check_tilde(&config).err());
     faults.extend(weft_node::unusable_files(&config, &host));
     match shares {
         Some(shares) if faults.is_empty() => Ok(Examined { config, shares, certified }),
@@ -160,17 +163,30 @@ fn sources(source: &ConfigSource, mut flags: Vec<(String, String, String)>) -> R
             .ok_or_else(|| Failure::invalid(format!("--set {pair}: expected KEY=VALUE, such as link.mtu=1400")))?;
         flags.push(("--set".into(), key.trim().into(), text.trim().into()));
     }
-    let file = match &source.config {
-        None => None,
-        Some(path) => {
-            let text = std::fs::read_to_string(path);
-            let text = text.map_err(|error| Failure::invalid(format!("{}: {error}", path.display())))?;
-            Some((path.clone(), text))
-        }
-    };
+    let file = source.config.as_ref().map(|path| read_text(path).map(|text| (path.clone(), text))).transpose()?;
     let variables =
         std::env::vars_os().filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
+    // Earlier releases took `~` literally. A node that has its data there must keep finding it.
+    let is_tilde_literal = Path::new("~").is_dir();
+    let variables = variables.filter(|(name, _)| !(is_tilde_literal && name == "HOME"));
     Ok(Sources { file, variables: variables.collect(), flags })
+}
+
+/// Checks a data directory whose `~` was not expanded. Only an existing one is used.
+fn check_tilde(config: &Config) -> Result<(), String> {
+    let dir = &config.node.dir;
+    if !dir.to_string_lossy().starts_with('~') {
+        return Ok(());
+    }
+    if !dir.exists() {
+        return Err(format!(
+            "node.dir: cannot expand `~` in {}: that requires the form ~/PATH, the variable HOME, and no directory \
+             named `~` in the working directory; use an absolute path",
+            dir.display()
+        ));
+    }
+    eprintln!("weft: warning: node.dir: using the existing directory ./{}; `~` is not expanded", dir.display());
+    Ok(())
 }
 
 #[cfg(test)]

@@ -313,11 +313,8 @@ fn welcome(configs: &[Config], folder: &Folder, (tls, admin): (Option<&PortFiles
     println!("  {program} subscribe orders --from earliest");
     println!("  {program} call {}/Greet --data '{{\"name\": \"you\"}}'\n", demo::SERVICE);
     if let Some(tls) = tls {
-        println!(
-            "TLS is enabled. Clients must trust the CA in {0}:\n\n  curl --cacert {0} \
-             https://{server}/v1/topics\n",
-            tls.ca.display()
-        );
+        println!("TLS is enabled. Clients must trust the CA in {}:\n", tls.ca.display());
+        println!("  curl --cacert {} https://{server}/v1/topics\n", tls.ca.display());
     }
     if admin.is_some() {
         println!(

@@ -16,14 +16,7 @@ pub(crate) fn put(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
 /// Bytes for a person: UTF-8 where they are, with control characters, and nothing else, escaped; else `base64:…`.
 pub(crate) fn show(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) => text.chars().fold(String::with_capacity(text.len()), |mut shown, letter| {
-            if letter.is_control() {
-                shown.extend(letter.escape_debug())
-            } else {
-                shown.push(letter)
-            }
-            shown
-        }),
+        Ok(text) => super::terminal::cell(text),
         Err(_) => format!("base64:{}", STANDARD.encode(bytes)),
     }
 }

@@ -9,9 +9,11 @@ use serde_json::json;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
+use weft_api::{DOMAIN, code_of, from_told, reason, retry_name, row_of};
 use weft_node::config::ConfigError;
-use weft_node::wire::{DOMAIN, code_of, from_told, reason, retry_name, row_of};
 use weft_tls::PkiError;
+
+use super::output::report_error;
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -175,14 +177,11 @@ impl Failure {
         if self.quiet {
             return ExitCode::SUCCESS;
         }
-        // With stderr closed there is nobody left to tell.
-        let mut stderr = io::stderr().lock();
-        let _ = if json {
-            io::Write::write_fmt(&mut stderr, format_args!("{}\n", self.json()))
+        if json {
+            report_error(self.json());
         } else {
-            let line = self.message.split_whitespace().collect::<Vec<_>>().join(" ");
-            io::Write::write_fmt(&mut stderr, format_args!("weft: {line}\n"))
-        };
+            report_error(format_args!("weft: {}", self.message.split_whitespace().collect::<Vec<_>>().join(" ")));
+        }
         ExitCode::FAILURE
     }
 }
@@ -274,8 +273,8 @@ mod tests {
 
     #[test]
     fn what_is_said_over_http_keeps_its_code() {
-        let told = weft_node::wire::error(weft_proto::v1::ErrorCode::UnknownTopic, "no such topic");
-        let told = weft_node::wire::Problem::from(told);
+        let told = weft_api::error(weft_proto::v1::ErrorCode::UnknownTopic, "no such topic");
+        let told = weft_api::Problem::from(told);
         let Failure { code, message, retry, .. } = Failure::problem(&told.json());
         assert_eq!([code, message, retry], ["UNKNOWN_TOPIC", "no such topic", "NEVER"]);
     }

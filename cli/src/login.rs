@@ -1,6 +1,6 @@
 //! `weft login`.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, BufRead, IsTerminal};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
@@ -10,6 +10,7 @@ use weft_sdk::Token;
 use super::args::{TargetFlags, TokenFlags};
 use super::context::Contexts;
 use super::failure::Failure;
+use super::input::text_reader;
 use super::output::Output;
 use super::server::Target;
 
@@ -85,8 +86,8 @@ async fn ask(context: &str) -> Result<String, Failure> {
         }
         false => None,
     };
-    let line = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
-    let line = line.map_err(|error| Failure::failed(error.to_string()))?;
+    let line = tokio::task::spawn_blocking(|| text_reader(io::stdin(), None).map(|text| text.lines().next())).await;
+    let line = line.map_err(|error| Failure::failed(error.to_string()))??;
     line.ok_or_else(|| Failure::invalid("no token was provided; type it at the prompt or pipe it to stdin"))?
         .map_err(Failure::from)
 }

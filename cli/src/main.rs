@@ -3,6 +3,10 @@
 //! Results go to stdout, everything else to stderr. Exit code 0, or 1 with one line on stderr that says why, also where
 //! the command line itself is wrong; with `--json` that line is an object `{"code", "message", "retry"}`.
 
+// First, so that its macros shadow the standard ones in all other modules.
+#[macro_use]
+mod terminal;
+
 mod access;
 mod admin_port;
 mod args;

@@ -1,4 +1,6 @@
-//! What is printed to stdout: tables for people, JSON for machines. A reader that goes away ends the command.
+//! Prints results to stdout: text for people, and JSON or payloads for programs. A reader that goes away ends the command.
+//!
+//! Text always has its control characters escaped. JSON and payloads are exact, unless stdout is a terminal.
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::time::Duration;
@@ -8,6 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use serde_json::{Value, json};
 
 use super::failure::Failure;
+use super::terminal;
 
 /// Output is flushed when nothing came for this long.
 pub(super) const QUIET: Duration = Duration::from_millis(20);
@@ -22,35 +25,57 @@ pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     format!("{count} {noun}{suffix}")
 }
 
+/// Prints the one line that reports a failure to stderr. Unlike `eprintln!`, it does not panic if stderr is closed.
+pub(crate) fn report_error(line: impl std::fmt::Display) {
+    let _ = writeln!(io::stderr(), "{}", terminal::line(line));
+}
+
 /// Buffered stdout.
 pub(crate) struct Output {
     /// Whether `--json` was given.
     pub(crate) json: bool,
     stdout: BufWriter<Stdout>,
-    live: bool,
+    is_terminal: bool,
     dirty: bool,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Output {
         let stdout = io::stdout();
-        let live = stdout.is_terminal();
-        Output { json, stdout: BufWriter::with_capacity(64 << 10, stdout), live, dirty: false }
+        let is_terminal = stdout.is_terminal();
+        Output { json, stdout: BufWriter::with_capacity(64 << 10, stdout), is_terminal, dirty: false }
     }
 
-    /// Prints one line.
+    /// Prints one line of text, or of JSON with `--json`. A newline within the text is escaped.
     pub(crate) fn line(&mut self, text: impl std::fmt::Display) -> Result<(), Failure> {
-        writeln!(self.stdout, "{text}")?;
-        self.dirty = true;
-        if self.live { self.flush() } else { Ok(()) }
+        if self.json { self.document(text) } else { self.write(&[terminal::line(text).as_bytes(), b"\n"]) }
     }
 
-    /// Prints bytes as they are, and a newline.
+    /// Prints a document that may be saved to a file or parsed, such as a schema, and a newline.
+    pub(crate) fn document(&mut self, text: impl std::fmt::Display) -> Result<(), Failure> {
+        self.bytes(text.to_string().as_bytes())
+    }
+
+    /// Prints a payload and a newline.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.stdout.write_all(bytes)?;
-        self.stdout.write_all(b"\n")?;
+        self.payload(bytes)?;
+        self.write(&[b"\n"])
+    }
+
+    /// Prints a payload, or a part of one.
+    pub(crate) fn payload(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        if self.is_terminal { self.write(&[terminal::payload(bytes).as_bytes()]) } else { self.write(&[bytes]) }
+    }
+
+    fn write(&mut self, parts: &[&[u8]]) -> Result<(), Failure> {
+        parts.iter().try_for_each(|part| self.stdout.write_all(part))?;
         self.dirty = true;
-        if self.live { self.flush() } else { Ok(()) }
+        if self.is_terminal { self.flush() } else { Ok(()) }
+    }
+
+    /// Prints an object with `--json`, else lines of text.
+    pub(crate) fn say_lines(&mut self, object: &Value, lines: &[String]) -> Result<(), Failure> {
+        if self.json { self.line(object) } else { lines.iter().try_for_each(|line| self.line(line)) }
     }
 
     /// Prints an object with `--json`, else a sentence.
@@ -63,7 +88,7 @@ impl Output {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
         table.set_header(columns.iter().map(|name| name.to_uppercase()));
-        table.add_rows(rows);
+        table.add_rows(rows.iter().map(|row| row.iter().map(|cell| terminal::cell(cell))));
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
-use weft_sdk::{Ack, Event, EventReceipt, Handled, HandledAs, Pending, Producer, Published};
+use weft_sdk::schema_definition::Kind;
+use weft_sdk::{Ack, Client, Event, EventReceipt, Handled, HandledAs, Pending, Producer, Published};
 
 use super::args::{AckLevel, Compression, Publish};
 use super::encode;
 use super::failure::Failure;
-use super::input::{self, Bad, Defaults, Row, Source};
+use super::input::{self, CsvOptions, Defaults, Format, InputError, Row, Source};
 use super::output::{Output, QUIET, plural};
 use super::owners::Owners;
 use super::schedule::date;
@@ -30,8 +31,15 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         eprintln!("weft: warning: --patience is deprecated; use --timeout");
     }
     let timeout = publish.retry_timeout();
-    if publish.key_column.is_some() && publish.csv.is_none() {
-        return Err(Failure::invalid("--key-column requires --csv"));
+    let csv_flags = [
+        ("--key-column", publish.key_column.is_some()),
+        ("--id-column", publish.id_column.is_some()),
+        ("--delimiter", publish.delimiter.is_some()),
+        ("--skip-lines", publish.skip_lines.is_some()),
+        ("--decimal-mark", publish.decimal_mark.is_some()),
+    ];
+    if let Some((flag, _)) = csv_flags.iter().find(|(_, is_set)| *is_set && publish.csv.is_none()) {
+        return Err(Failure::invalid(format!("{flag} requires --csv")));
     }
     let delayed =
         publish.delay.map(|delay| SystemTime::now() + delay).and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -67,23 +75,37 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         if let Some(event) = single {
             return one(&producer, event, matches!(publish.ack, AckLevel::Handled), output).await;
         }
-        let source = match (publish.csv, publish.json_lines, publish.lines) {
-            (Some(path), ..) => Source::Csv { path, key_column: publish.key_column },
-            (None, Some(path), _) => Source::JsonLines(path),
-            (None, None, Some(path)) => Source::Lines { path, key: publish.key },
+        let (path, format) = match (publish.csv, publish.json_lines, publish.lines) {
+            (Some(path), ..) => {
+                let Publish { key_column, id_column, delimiter, skip_lines, decimal_mark, .. } = publish;
+                let schema = json_schema(&client, &topic).await;
+                (path, Format::Csv(CsvOptions { key_column, id_column, delimiter, skip_lines, decimal_mark, schema }))
+            }
+            (None, Some(path), _) => (path, Format::JsonLines),
+            (None, None, Some(path)) => (path, Format::Lines { key: publish.key }),
             (None, None, None) => {
                 return Err(Failure::invalid(
                     "nothing to publish; pass --data, --file, --csv, --json-lines or --lines",
                 ));
             }
         };
-        many(&producer, input::read(source, defaults, publish.from_row), output).await
+        let source =
+            Source { path, format, encoding: publish.encoding, defaults, from_row: publish.from_row, warns: !json };
+        many(&producer, input::read(source), output).await
     };
     let mut owners = Owners::new(&client, &topic, None, false);
     tokio::select! {
         biased;
         done = owners.wait(publishing) => done?,
         () = tell_waits(&producer, timeout, json) => Ok(()),
+    }
+}
+
+/// Returns the topic's JSON Schema, if it has one. Should the request fail, the node rejects rows that need the schema's types.
+async fn json_schema(client: &Client, topic: &str) -> Option<Value> {
+    match client.schemas().describe(topic, None).await.ok()?.definition?.kind? {
+        Kind::JsonSchema(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).ok(),
+        Kind::Protobuf(_) | Kind::Thrift(_) => None,
     }
 }
 
@@ -108,7 +130,8 @@ fn single(publish: &Publish, defaults: &Defaults) -> Result<Option<Event>, Failu
         }
         (None, None) => return Ok(None),
     };
-    Ok(Some(Event { key: publish.key.clone().unwrap_or_default().into(), data, ..defaults.event() }))
+    let key = publish.key.clone().unwrap_or_default().into();
+    Ok(Some(Event { key, id: publish.id.clone().unwrap_or_default(), data, ..defaults.event() }))
 }
 
 /// What a group has come to, for a person.
@@ -142,13 +165,18 @@ async fn one(producer: &Producer, event: Event, waits: bool, output: &mut Output
     let durable =
         if nodes.is_empty() { "accepted but not yet on disk".to_owned() } else { format!("on disk on {nodes}") };
     let mut sentence = format!("partition {} offset {offset} epoch {}, {durable}", receipt.partition, receipt.epoch);
+    if receipt.batch.duplicate {
+        sentence += "; it was already stored, so no copy was added";
+    }
     match receipt.batch.ack() {
         Ack::Handled if receipt.handled.is_empty() => sentence += "; the topic has no group to handle it",
-        Ack::Handled => receipt.handled.iter().for_each(|handled| sentence += &format!("\n{}", outcome(handled))),
+        Ack::Handled => {}
         _ if waits => sentence += "; NOT handled by all groups yet",
         _ => {}
     }
-    output.say(&line(1, &key, &Ok(receipt)), sentence)
+    let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(outcome);
+    let lines: Vec<String> = std::iter::once(sentence).chain(outcomes).collect();
+    output.say_lines(&line(1, &key, &Ok(receipt)), &lines)
 }
 
 /// One line of `--json`.
@@ -220,7 +248,7 @@ struct InputSummary {
     /// Events handed to the producer.
     count: u64,
     interrupted: bool,
-    bad: Option<Bad>,
+    bad: Option<InputError>,
 }
 
 async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
@@ -246,9 +274,10 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
         return Err(Failure::from(error).and(&tally(&published, taken.count)));
     }
     let (events, seconds) = (published.events, started.elapsed().as_secs_f64());
-    if let Some(Bad { row, failure }) = taken.bad {
+    if let Some(InputError { row, failure }) = taken.bad {
         let before = format!("published {} before the error", plural(events, "event"));
         return Err(match row {
+            None if events == 0 => failure.and("nothing was published"),
             None => failure.and(&before),
             Some(row) => failure.and(&format!(
                 "{before}; fix the row and resume with --from-row {row}, or skip it with --from-row {}",
@@ -322,7 +351,7 @@ async fn take(
                     return Ok(taken);
                 }
                 let failure = Failure::from(error).context(&format!("row {number}"));
-                taken.bad = Some(Bad { row: Some(number), failure });
+                taken.bad = Some(InputError { row: Some(number), failure });
                 return Ok(taken);
             }
             taken.count += 1;

@@ -188,9 +188,9 @@ fn show(schema: &Schema, output: &mut Output) -> Result<(), Failure> {
         return output.line(object(schema));
     }
     match kind(schema) {
-        Some(Kind::JsonSchema(text)) => output.line(text.trim_end()),
-        Some(Kind::Protobuf(schema)) => output.line(outline(schema)?.trim_end()),
-        Some(Kind::Thrift(schema)) => output.line(schema.description.trim_end()),
+        Some(Kind::JsonSchema(text)) => output.document(text.trim_end()),
+        Some(Kind::Protobuf(schema)) => output.document(outline(schema)?.trim_end()),
+        Some(Kind::Thrift(schema)) => output.document(schema.description.trim_end()),
         None => Ok(()),
     }
 }

@@ -127,7 +127,13 @@ impl Target {
     pub(crate) async fn channel(&self) -> Result<Channel, Failure> {
         let (tls, token, mut failures) = (self.tls()?, self.token()?, Vec::new());
         for server in &self.servers {
-            match weft_sdk::channel(server, &tls, token.clone(), CHANNEL_TIMEOUT).await {
+            let opening = async {
+                let channel = weft_sdk::channel(server, &tls, token.clone(), CHANNEL_TIMEOUT).await?;
+                // A slow node is left to the timeout of the call.
+                tokio::time::timeout(CHANNEL_TIMEOUT, channel.accepted()).await.unwrap_or(Ok(()))?;
+                Ok::<_, Error>(channel)
+            };
+            match opening.await {
                 Ok(channel) => return Ok(channel),
                 Err(Error::Unreachable(why)) => failures.push(why.to_string()),
                 Err(error) => return Err(error.into()),

@@ -18,7 +18,7 @@ use super::output::{Output, plural};
 use super::schedule::date;
 use super::schema;
 use super::server::Target;
-use weft_node::wire::checks::thrift_text;
+use weft_api::checks::thrift_text;
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let Command::Register(register) = &command {

@@ -1,8 +1,10 @@
 //! The command line against real nodes, and what signals do to the processes that it starts.
 
+mod connection_limit;
 mod files;
 mod manual;
 mod options;
+mod text;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -35,6 +37,10 @@ pub(crate) async fn run() -> Report {
     match Cluster::start(1).await {
         Ok(mut cluster) => {
             note(&mut report, "events as they were published", events(&cluster.addresses()[0]));
+            note(&mut report, "control characters", text::control_characters(&cluster.addresses()[0]));
+            note(&mut report, "spreadsheet exports", text::spreadsheet_exports(&cluster.addresses()[0]));
+            note(&mut report, "an event ID", text::event_id(&cluster.addresses()[0]));
+            note(&mut report, "byte order marks", text::byte_order_marks(&cluster.addresses()[0]));
             note(&mut report, "a service that is deleted", delete_service(&cluster.addresses()[0]));
             note(&mut report, "files over connections that break", files::files(&cluster.addresses()[0]));
             note(&mut report, "the routes of an HTTP service", routes(&cluster.addresses()[0]));
@@ -45,6 +51,8 @@ pub(crate) async fn run() -> Report {
         }
         Err(error) => report.fail(format!("{error:#}")),
     }
+    note(&mut report, "the home directory", text::home_directory());
+    note(&mut report, "the connection limit", connection_limit::is_named().await);
     note(&mut report, "servers that are not there", without_server());
     note(&mut report, "a certificate for some days", options::certificate_days());
     note(&mut report, "weft dev with TLS", dev_with_tls());

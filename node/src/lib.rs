@@ -31,8 +31,6 @@ use crate::config::Config;
 
 // What the command line needs beside `run`.
 pub use crate::kubernetes::Set;
-/// The `weft-api` crate, under the name that earlier releases exported.
-pub use weft_api as wire;
 pub use weft_auth::{TOKEN, read_admin_token};
 pub use weft_control::metadata::access::new_token;
 pub use weft_replicas::recover;

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 
 use super::parse_time;
-use super::schedule::parse_date;
+use super::time::parse_date;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -14,7 +16,9 @@ use super::schedule::parse_date;
   weft publish orders --data 'one espresso' --ack handled --groups billing,kitchen
   weft publish flights --csv flights.csv --key-column tailnum
   seq 100 | weft publish numbers --lines -
-  tail -f log.json | weft publish logs --json-lines - --compression lz4
+  tail -f log.json | weft publish logs --lines - --content-type application/json
+
+A file is validated before any of it is published. A pipe is published up to its first invalid row.
 
 Input format of --json-lines:
   {\"key\": \"…\", \"data\": …, \"type\": \"…\", \"headers\": {…}}
@@ -34,6 +38,9 @@ pub(crate) struct Publish {
     /// Event key. Events with the same key are delivered in order.
     #[arg(long, conflicts_with_all = ["csv", "json_lines"])]
     pub(crate) key: Option<String>,
+    /// Event ID. A topic with --dedup-window stores each ID once, so the command can be repeated safely.
+    #[arg(long, conflicts_with_all = ["csv", "json_lines", "lines"], value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) id: Option<String>,
     /// Publish one event with this text as its data.
     #[arg(long)]
     pub(crate) data: Option<String>,
@@ -41,12 +48,27 @@ pub(crate) struct Publish {
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
     /// Publish one event per row of a CSV file with a header row. The data is a JSON object that maps column names to
-    /// strings. Use - for stdin.
+    /// strings, or to the types in the topic's JSON Schema. Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) csv: Option<PathBuf>,
     /// With --csv: the column that contains the event key.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) key_column: Option<String>,
+    /// With --csv: the column that contains the event ID.
+    #[arg(long, value_name = "COLUMN")]
+    pub(crate) id_column: Option<String>,
+    /// With --csv: the character between fields, or `tab`. Default: detect a comma, semicolon, tab or |.
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
+    pub(crate) delimiter: Option<u8>,
+    /// With --csv: the number of lines above the header. Default: skip comments that start with #.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=10_000))]
+    pub(crate) skip_lines: Option<u64>,
+    /// With --csv: the decimal mark in the schema's number columns. Required for ambiguous numbers such as 1,234.
+    #[arg(long, value_name = ".|,", value_parser = parse_decimal_mark)]
+    pub(crate) decimal_mark: Option<char>,
+    /// Encoding of --csv, --json-lines or --lines, such as windows-1252. Default: UTF-8, or as the byte order mark says.
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding, conflicts_with_all = ["data", "file"])]
+    pub(crate) encoding: Option<&'static Encoding>,
     /// Publish one event per line of a JSON Lines file (format below). Use - for stdin.
     #[arg(long, value_name = "FILE")]
     pub(crate) json_lines: Option<PathBuf>,
@@ -65,7 +87,7 @@ pub(crate) struct Publish {
     /// Delay delivery by this long, such as 10m. Prints a ticket, the ID of the delayed event, for `weft event ticket`.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub(crate) delay: Option<Duration>,
-    /// Delay delivery until this UTC time, such as 2035-03-01T08:00:00Z.
+    /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) deliver_at: Option<i64>,
     /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events. Default: no expiry.
@@ -104,6 +126,23 @@ impl Publish {
     pub(crate) fn retry_timeout(&self) -> Duration {
         self.patience.unwrap_or(self.timeout)
     }
+}
+
+fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [delimiter] if !b"\"\r\n".contains(delimiter) => Ok(*delimiter),
+        _ => Err("expected one ASCII character other than a quote, or `tab`"),
+    }
+}
+
+fn parse_decimal_mark(text: &str) -> Result<char, &'static str> {
+    text.parse().ok().filter(|mark| ['.', ','].contains(mark)).ok_or("expected `.` or `,`")
+}
+
+fn parse_encoding(text: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(text.as_bytes())
+        .ok_or("expected a name such as windows-1252, latin2 or shift_jis")
 }
 
 /// The acknowledgement level of a publish.

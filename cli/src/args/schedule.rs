@@ -1,10 +1,11 @@
 //! The commands of schedules and delayed events.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::parse_time;
+use super::time::parse_date;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schedule {
@@ -60,7 +61,8 @@ pub(crate) struct CreateSchedule {
     /// Fire at this interval, such as 30s. The minimum is the nodes' `events.schedule_interval_min` (default 10s).
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Option<Duration>,
-    /// Fire once at this UTC time, such as 2035-03-01T08:00:00Z. A time in the past fires immediately.
+    /// Fire once at this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00. A time in the past fires
+    /// immediately.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) at: Option<i64>,
     /// Event data. Default: empty.
@@ -106,14 +108,6 @@ pub(crate) enum TicketCommand {
         #[arg(value_parser = parse_ticket)]
         ticket: (u32, u64),
     },
-}
-
-/// Parses a UTC time into Unix milliseconds.
-pub(super) fn parse_date(text: &str) -> Result<i64, String> {
-    let date = humantime::parse_rfc3339_weak(text);
-    let date = date.map_err(|_| "expected a UTC time such as 2035-03-01T08:00:00Z".to_owned())?;
-    let since = date.duration_since(UNIX_EPOCH).map_err(|_| "the time must not be before 1970".to_owned())?;
-    i64::try_from(since.as_millis()).map_err(|_| "the time is too far in the future".to_owned())
 }
 
 /// Rejects only an interval that would be sent as 0. The nodes enforce their own minimum.

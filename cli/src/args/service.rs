@@ -8,7 +8,7 @@ use weft_sdk::ThriftInstance;
 use weft_sdk::health_check::Kind;
 
 use super::parse_time;
-use weft_node::wire::checks::{check_kind, thrift};
+use weft_api::checks::{check_kind, thrift};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Service {

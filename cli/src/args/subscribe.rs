@@ -37,7 +37,7 @@ pub(crate) struct Subscribe {
     /// Start with the last N events of each partition.
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     pub(crate) last: Option<u64>,
-    /// Start with the events stored since this time: a duration ago, such as 10m, or a UTC time, such as
+    /// Start with the events stored since this time: a duration ago, such as 10m, or an RFC 3339 time, such as
     /// 2026-03-01T08:00:00Z.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since, conflicts_with_all = ["from", "last", "group"])]
     pub(crate) since: Option<Since>,
@@ -57,7 +57,8 @@ pub(crate) struct Subscribe {
     /// Exit after printing the events that are stored now.
     #[arg(long, conflicts_with = "group")]
     pub(crate) until_end: bool,
-    /// Print only each event's data, unmodified, followed by a newline.
+    /// Print only each event's data, followed by a newline. It is unmodified, except that control characters are
+    /// escaped on a terminal.
     #[arg(long)]
     pub(crate) raw: bool,
     /// Output template, such as '{offset} {key} {data}'. Other fields are {partition}, {epoch}, {time}, {id}, {type},
@@ -103,10 +104,5 @@ pub(super) fn parse_since(text: &str) -> Result<Since, String> {
     if let Ok(ago) = humantime::parse_duration(text) {
         return Ok(Since::Ago(ago));
     }
-    let date = humantime::parse_rfc3339_weak(text);
-    let date =
-        date.map_err(|_| "expected a duration such as 10m, or a UTC time such as 2026-03-01T08:00:00Z".to_owned())?;
-    let since =
-        date.duration_since(std::time::UNIX_EPOCH).map_err(|_| "the time must not be before 1970".to_owned())?;
-    Ok(Since::At(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
+    super::time::parse_date(text).map(Since::At).map_err(|reason| format!("{reason}, or use a duration such as 10m"))
 }

@@ -178,7 +178,7 @@ async fn make(
         let mut answers = answer.into_inner();
         while let Some(message) = answers.message().await.map_err(|it| Failure::status(&it))? {
             let json = serde_json::to_value(&message);
-            output.line(
+            output.document(
                 json.map_err(|error| Failure::failed(format!("cannot convert the response to JSON: {error}")))?,
             )?;
             output.flush()?;
@@ -235,7 +235,7 @@ async fn feed(
                 }
                 continue;
             }
-            for (number, line) in std::io::stdin().lock().lines().enumerate() {
+            for (number, line) in crate::input::text_reader(std::io::stdin(), None)?.lines().enumerate() {
                 let line = line?;
                 empty &= line.trim().is_empty();
                 if !send(&line, &format!("line {} of stdin", number + 1))? {

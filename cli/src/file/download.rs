@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use indicatif::ProgressBar;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tonic::body::Body;
 
 use super::nodes::{Nodes, encoded, refusal, unwritable};
@@ -31,7 +31,7 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let bytes = file["size"].as_u64().unwrap_or_default();
     let place = Place::of(out, &name, &id)?;
     let progress = progress(output.json, Some(bytes));
-    let mut taken = Download { to: place.open().await?, hash: Sha256::new(), bytes: 0 };
+    let mut taken = Download { to: place.open(output).await?, hash: Sha256::new(), bytes: 0 };
     let fetched = fetch(&mut nodes, &id, bytes, &mut taken, &progress).await;
     progress.finish_and_clear();
     let whole = fetched.and_then(|()| {
@@ -84,10 +84,10 @@ impl Place {
         Ok(Place::File { path, part: part.into() })
     }
 
-    async fn open(&self) -> Result<Box<dyn AsyncWrite + Send + Unpin>, Failure> {
-        let Place::File { part, .. } = self else { return Ok(Box::new(tokio::io::stdout())) };
+    async fn open<'a>(&self, output: &'a mut Output) -> Result<Destination<'a>, Failure> {
+        let Place::File { part, .. } = self else { return Ok(Destination::Stdout(output)) };
         let file = tokio::fs::File::create(part).await;
-        Ok(Box::new(file.map_err(|error| Failure::from(error).context(&part.display().to_string()))?))
+        Ok(Destination::File(file.map_err(|error| Failure::from(error).context(&part.display().to_string()))?))
     }
 
     /// The file is whole.
@@ -110,10 +110,32 @@ impl Place {
 }
 
 /// What has come of a file.
-struct Download {
-    to: Box<dyn AsyncWrite + Send + Unpin>,
+struct Download<'a> {
+    to: Destination<'a>,
     hash: Sha256,
     bytes: u64,
+}
+
+/// An open [`Place`].
+enum Destination<'a> {
+    Stdout(&'a mut Output),
+    File(tokio::fs::File),
+}
+
+impl Destination<'_> {
+    async fn write_all(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        match self {
+            Destination::Stdout(output) => output.payload(bytes),
+            Destination::File(file) => Ok(file.write_all(bytes).await?),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        match self {
+            Destination::Stdout(output) => output.flush(),
+            Destination::File(file) => Ok(file.flush().await?),
+        }
+    }
 }
 
 /// Takes a file of `size` bytes, from as many nodes as that needs.
@@ -121,7 +143,7 @@ async fn fetch(
     nodes: &mut Nodes,
     id: &str,
     size: u64,
-    taken: &mut Download,
+    taken: &mut Download<'_>,
     progress: &ProgressBar,
 ) -> Result<(), Failure> {
     while taken.bytes < size {
@@ -134,11 +156,11 @@ async fn fetch(
             nodes.next(failed.unwrap_or_else(|| Failure::lost("the download was interrupted"))).await?;
         }
     }
-    Ok(taken.to.flush().await?)
+    taken.to.flush().await
 }
 
 /// Takes what one node gives of what is missing.
-async fn part(nodes: &mut Nodes, id: &str, taken: &mut Download, progress: &ProgressBar) -> Result<(), Failure> {
+async fn part(nodes: &mut Nodes, id: &str, taken: &mut Download<'_>, progress: &ProgressBar) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/files/{}", encoded(id)));
     let request = request.header("range", format!("bytes={}-", taken.bytes)).body(Body::empty());
     let response = nodes.ask(request.map_err(unwritable)?).await?;

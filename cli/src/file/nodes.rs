@@ -58,6 +58,7 @@ impl Nodes {
             Some(channel) => channel.clone(),
             None => {
                 let opened = weft_sdk::channel(address, &self.tls, self.token.clone(), CONNECT_TIMEOUT).await?;
+                tokio::time::timeout(CONNECT_TIMEOUT, opened.accepted()).await.unwrap_or(Ok(()))?;
                 self.channel.insert(opened).clone()
             }
         };

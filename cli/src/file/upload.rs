@@ -42,7 +42,7 @@ pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) ->
     };
     progress.finish_and_clear();
     let stored = stored?;
-    output.say(&stored, sentence(&stored, matches!(upload.ack, AckLevel::Handled)))
+    output.say_lines(&stored, &summary(&stored, matches!(upload.ack, AckLevel::Handled)))
 }
 
 /// A file on this machine, as it was when its upload began.
@@ -221,20 +221,21 @@ fn header<'a>(response: &'a Response<Body>, name: &str) -> &'a str {
     response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// What has come of an upload, for a person. `waits`: for groups to handle it.
-fn sentence(stored: &Value, waits: bool) -> String {
+/// Describes the result of an upload, with one line for each group. `waits` is set with `--ack handled`.
+fn summary(stored: &Value, waits: bool) -> Vec<String> {
     let bytes = size(stored["size"].as_u64().unwrap_or_default());
     let mut sentence = format!("uploaded {} ({bytes}): id {}", text(stored, "name"), text(stored, "id"));
     if waits && text(&stored["receipt"], "ack") != "handled" {
         sentence += "; NOT handled by all groups yet";
     }
+    let mut lines = vec![sentence];
     for handled in stored["receipt"]["handled"].as_array().into_iter().flatten() {
         let (group, outcome) = (text(handled, "group"), text(handled, "outcome"));
         let more = [text(handled, "result"), text(handled, "reason")].concat();
         let more = if more.is_empty() { more } else { format!(": {more}") };
-        sentence += &format!("\n{group}: {outcome}{more}");
+        lines.push(format!("{group}: {outcome}{more}"));
     }
-    sentence
+    lines
 }
 
 #[cfg(test)]
@@ -249,10 +250,10 @@ mod tests {
             json!([{"group": "scan", "outcome": "acked", "result": "clean"}, {"group": "b", "outcome": "parked"}]);
         let mut stored =
             json!({"id": "3-0-19", "name": "a.pdf", "size": 10, "receipt": {"ack": "handled", "handled": handled}});
-        assert_eq!(sentence(&stored, true), "uploaded a.pdf (10 B): id 3-0-19\nscan: acked: clean\nb: parked");
+        assert_eq!(summary(&stored, true), ["uploaded a.pdf (10 B): id 3-0-19", "scan: acked: clean", "b: parked"]);
         stored["receipt"] = json!({"ack": "committed"});
-        assert_eq!(sentence(&stored, true), "uploaded a.pdf (10 B): id 3-0-19; NOT handled by all groups yet");
-        assert_eq!(sentence(&stored, false), "uploaded a.pdf (10 B): id 3-0-19");
+        assert_eq!(summary(&stored, true), ["uploaded a.pdf (10 B): id 3-0-19; NOT handled by all groups yet"]);
+        assert_eq!(summary(&stored, false), ["uploaded a.pdf (10 B): id 3-0-19"]);
     }
 
     #[test]

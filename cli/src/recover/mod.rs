@@ -129,8 +129,8 @@ fn surveys(here: &Survey, command: &Recover) -> Result<Vec<Survey>, Failure> {
     }
     let read = |file: &std::path::PathBuf| {
         let name = file.display().to_string();
-        let text = std::fs::read(file).map_err(|error| Failure::from(error).context(&name))?;
-        serde_json::from_slice(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
+        let text = crate::input::read_text(file)?;
+        serde_json::from_str(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
     };
     let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
     match surveys.iter().find(|survey| survey.node == here.node) {

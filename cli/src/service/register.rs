@@ -11,7 +11,7 @@ use super::{balance_name, check_name, has_routes};
 use crate::args::RegisterService;
 use crate::failure::Failure;
 use crate::output::Output;
-use weft_node::wire::checks::thrift_text;
+use weft_api::checks::thrift_text;
 
 /// The weight of who names none.
 const WEIGHT_DEFAULT: u32 = 100;
@@ -117,8 +117,7 @@ fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilde
     }
     if register.tls {
         let ca = match &register.tls_ca {
-            Some(path) => std::fs::read_to_string(path)
-                .map_err(|error| Failure::from(error).context(&format!("cannot read {}", path.display())))?,
+            Some(path) => crate::input::read_text(path).map_err(|failure| failure.context("cannot read --tls-ca"))?,
             None => String::new(),
         };
         instance = instance.tls(ca, register.tls_name.clone().unwrap_or_default());
@@ -179,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_registration_says_who_can_call_a_thrift_server() {
-        let said = |text: &str| speaks(weft_node::wire::checks::thrift(text).expect("it is right"));
+        let said = |text: &str| speaks(weft_api::checks::thrift(text).expect("it is right"));
         assert_eq!(said("binary,framed"), "; it uses binary,framed");
         assert!(said("json,unframed").ends_with("only clients that use the JSON protocol can call it"));
         assert_eq!(said(""), "", "it has not answered yet");

@@ -19,7 +19,7 @@ This page lists every `weft` command and its options. For the meaning and defaul
 | Exit status | 0 on success, and 1 on any failure, including a usage error. [Errors](errors.md) lists the error codes. |
 | Retries | A request is retried on other nodes for up to 10 seconds. After 2 seconds the reason is printed to stderr, unless `--json` is set. If every server refuses the connection, the command fails after 5 seconds. |
 | Durations | A number and a unit, such as `500ms`, `30s`, `2h` or `7d`. |
-| Times | RFC 3339 in UTC, such as `2035-03-01T08:00:00Z`. |
+| Times | RFC 3339, such as `2035-03-01T08:00:00Z` or `2035-03-01T10:00:00+02:00`. A time without an offset is in UTC. |
 | Sizes | Bytes, or a number and a unit, such as `64KiB` or `50MB`. |
 | Deprecated options | `weft publish --patience` is an alias of `--timeout`. |
 "#;

@@ -38,7 +38,7 @@ const ANSWER_MORE: Duration = Duration::from_secs(1);
 pub(crate) async fn run(command: Thrift, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
         Thrift::Call(call) => make(&call, target, output).await,
-        Thrift::Idl => output.line(weft_thrift::IDL.trim_end()),
+        Thrift::Idl => output.document(weft_thrift::IDL.trim_end()),
         Thrift::Sniff { file } => sniff::run(&file, output),
     }
 }

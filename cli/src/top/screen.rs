@@ -11,6 +11,7 @@ use ratatui_widgets::table::{self, Row};
 
 use super::keys::Key;
 use super::{Seen, TABLES, Table};
+use crate::terminal::cell;
 
 const KEYS: &str = "Tab: next table   ↑ ↓ PgUp PgDn: scroll   q: quit";
 /// Lines for what is wrong.
@@ -89,7 +90,7 @@ impl Screen {
             let chars = u16::try_from(chars).unwrap_or(u16::MAX);
             if chars > FIGURE_CHARS_MAX { Constraint::Max(chars) } else { Constraint::Length(chars) }
         };
-        let rows = table.rows.iter().skip(first).take(room).map(|row| Row::new(row.iter().map(String::as_str)));
+        let rows = table.rows.iter().skip(first).take(room).map(|row| Row::new(row.iter().map(|text| cell(text))));
         let drawn = table::Table::new(rows, table.columns.iter().enumerate().map(width))
             .header(Row::new(table.columns.iter().map(|name| name.to_uppercase())).bold())
             .column_spacing(2)
@@ -113,14 +114,14 @@ fn health(seen: &Seen) -> Line<'_> {
         "   {} of {} nodes alive   {} of {} shards owned   reported by {}",
         status.members_alive, status.members_total, status.shards_owned, status.shards_total, status.node
     );
-    Line::from(vec![verdict.bold(), figures.into()])
+    Line::from(vec![verdict.bold(), cell(&figures).into()])
 }
 
 /// Why there is no newer picture, or else what is wrong with the cluster.
 fn notices(seen: &Seen) -> Vec<Line<'_>> {
     match &seen.trouble {
-        Some(trouble) => vec![Line::from(format!("retrying: {trouble}")).red()],
-        None => seen.status.problems.iter().map(|problem| Line::from(problem.as_str()).yellow()).collect(),
+        Some(trouble) => vec![Line::from(format!("retrying: {}", cell(trouble))).red()],
+        None => seen.status.problems.iter().map(|problem| Line::from(cell(problem)).yellow()).collect(),
     }
 }
 
@@ -211,6 +212,13 @@ mod tests {
         let lines = drawn(&mut Screen::default(), &seen, (80, 24));
         assert!(lines[0].starts_with("no response"), "{lines:?}");
         assert_eq!([&lines[1], &lines[4]], ["retrying: connection refused", "nodes-1  1.0/s"]);
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let mut seen = seen();
+        seen.status.problems = vec!["a\x1b[2J\u{202e}b".into()];
+        assert_eq!(drawn(&mut Screen::default(), &seen, (80, 24))[1], r"a\u001b[2J\u202eb");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::suggest;
 pub struct Sources {
     /// The file's path and contents.
     pub file: Option<(PathBuf, String)>,
-    /// Environment variables. Those that do not start with `WEFT_` are skipped.
+    /// Environment variables. Those that do not start with `WEFT_` are skipped, except that `HOME` replaces `~` in paths.
     pub variables: Vec<(String, String)>,
     /// For each flag: its name (`--listen`), the key that it sets (`node.listen`) and its value.
     pub flags: Vec<(String, String, String)>,
@@ -81,7 +81,22 @@ fn layers(sources: &Sources) -> (Vec<Layer>, Vec<ConfigError>) {
             Err(error) => errors.push(error),
         }
     }
+    if let Some((_, home)) = sources.variables.iter().find(|(name, home)| name == "HOME" && !home.is_empty()) {
+        for layer in &mut layers {
+            layer.table.iter_mut().for_each(|(_, value)| expand_tilde(value, home));
+        }
+    }
     (layers, errors)
+}
+
+/// Expands `~` and `~/PATH`, as a shell does. No setting other than a path can have such a value.
+fn expand_tilde(value: &mut toml::Value, home: &str) {
+    match value {
+        toml::Value::String(text) if text == "~" || text.starts_with("~/") => text.replace_range(..1, home),
+        toml::Value::Array(items) => items.iter_mut().for_each(|item| expand_tilde(item, home)),
+        toml::Value::Table(table) => table.iter_mut().for_each(|(_, item)| expand_tilde(item, home)),
+        _ => {}
+    }
 }
 
 fn compose(layers: &[Layer]) -> Result<Config, ConfigError> {

@@ -12,7 +12,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use rand::RngExt as _;
 use tonic::Status;
-use weft_node::wire::from_status;
+use weft_api::from_status;
 use weft_proto::v1::{ErrorCode, Retry};
 
 use super::{AGAIN, Phase, Shared};
