@@ -73,6 +73,9 @@ where
         Ok(moved) => moved,
         Err(problem) => return problem.into_response(),
     };
+    if let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) {
+        refresh.await;
+    }
     let caller = match request::caller(listener, request.headers_mut(), peer) {
         Ok(caller) => caller,
         Err(refusal) => return event_source::rejection(&request, refusal.into()),
