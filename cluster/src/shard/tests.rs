@@ -18,8 +18,8 @@ use crate::ids::Offset;
 
 mod delayed_ids;
 mod producers;
-mod restore;
 mod redrive;
+mod restore;
 mod retries;
 mod timed;
 mod trim;
