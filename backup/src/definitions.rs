@@ -1,7 +1,7 @@
 //! What a backup takes of the registry.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -40,13 +40,18 @@ pub(crate) async fn topics(client: &Client, named: &[String], exports: bool) -> 
         found.extend(client.topics().describe(name).await?.topic);
     }
     let mut namespaces = BTreeMap::new();
+    for topic in &found {
+        if let Entry::Vacant(new) = namespaces.entry(topic.namespace.clone()) {
+            new.insert(Listed::read(&client.in_namespace(&topic.namespace)).await?);
+        }
+    }
+    // Dead-letter topics come last. An event that is parked meanwhile is then either unacked or among the dead letters.
+    found.sort_by_key(|topic| namespaces[&topic.namespace].dead_letter_topics.contains(&topic.name));
+
     let mut described = Vec::new();
     for topic in found {
         let client = client.in_namespace(&topic.namespace);
-        let listed = match namespaces.entry(topic.namespace.clone()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Listed::read(&client).await?),
-        };
+        let listed = &namespaces[&topic.namespace];
         match describe(&client, &topic, listed, exports).await {
             Ok(known) => described.push(known),
             // It was deleted since it was listed.
@@ -87,11 +92,14 @@ struct Listed {
     handlers: Vec<Handler>,
     schedules: Vec<Schedule>,
     schemas: Vec<Schema>,
+    dead_letter_topics: BTreeSet<String>,
 }
 
 impl Listed {
     async fn read(client: &Client) -> Result<Listed, Error> {
+        let groups = client.groups().list(None).await?;
         Ok(Listed {
+            dead_letter_topics: groups.into_iter().filter_map(|group| group.settings?.dead_letter_topic).collect(),
             handlers: client.handlers().list(None).await?,
             schedules: client.schedules().list().await?,
             schemas: client.schemas().list().await?,

@@ -129,12 +129,16 @@ impl Partition {
 
     /// Returns the first retained offset.
     ///
-    /// Release 2 did not record it. If compaction is the topic's only retention rule, the partition starts at 0, and otherwise at
-    /// its first event.
-    pub(crate) fn first_offset(&self, retention: &Retention) -> u64 {
+    /// Release 2 did not record it. If compaction is the topic's only retention rule, the partition starts at 0. Otherwise it starts at
+    /// its first event, or at `lowest_cursor` if a group is before that: retention would have moved the group, so compaction made the gap.
+    pub(crate) fn first_offset(&self, retention: &Retention, lowest_cursor: Option<u64>) -> u64 {
         let Some(first) = self.objects.first() else { return self.end };
         let trims = retention.age_ms() > 0 || retention.partition_bytes() > 0 || retention.acked();
-        self.start.unwrap_or(if retention.compacted() && !trims { 0 } else { first.first })
+        self.start.unwrap_or(if retention.compacted() && !trims {
+            0
+        } else {
+            first.first.min(lowest_cursor.unwrap_or(u64::MAX))
+        })
     }
 }
 
@@ -257,9 +261,10 @@ mod tests {
         let compacted = Retention { compacted: Some(true), ..Retention::default() };
         let both = Retention { age_ms: Some(1_000), ..compacted };
         let old = read(&format!(r#"{{"end":50,{objects}}}"#));
-        assert_eq!([Retention::default(), compacted, both].map(|it| old.first_offset(&it)), [40, 0, 40]);
-        assert_eq!(read(r#"{"end":50,"objects":[]}"#).first_offset(&both), 50);
-        assert_eq!(read(&format!(r#"{{"end":50,"start":45,{objects}}}"#)).first_offset(&compacted), 45);
+        assert_eq!([Retention::default(), compacted, both].map(|it| old.first_offset(&it, None)), [40, 0, 40]);
+        assert_eq!([30, 45].map(|cursor| old.first_offset(&both, Some(cursor))), [30, 40]);
+        assert_eq!(read(r#"{"end":50,"objects":[]}"#).first_offset(&both, None), 50);
+        assert_eq!(read(&format!(r#"{{"end":50,"start":45,{objects}}}"#)).first_offset(&compacted, None), 45);
     }
 
     #[test]

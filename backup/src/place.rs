@@ -92,11 +92,11 @@ impl Place {
         let path = manifest(id);
         match self.stores.reader.get_range(&path, 0..HEAD_BYTES_MAX).await {
             Ok(begin) => Head::read(id, &begin),
-            // An empty file has no range, and the manifest may be under the encoded prefix.
-            Err(error) => match self.get(&path).await? {
-                Some(text) => Head::read(id, &text),
-                None => Err(self.failed(&format!("read the manifest of backup {id}"), &error)),
-            },
+            // It may be under the encoded prefix.
+            Err(object_store::Error::NotFound { .. }) => self.manifest(id).await.map(|(head, _)| head),
+            // An empty file has no range.
+            Err(_) if self.stores.reader.head(&path).await.is_ok_and(|file| file.size == 0) => Head::read(id, b""),
+            Err(error) => Err(self.failed(&format!("read the manifest of backup {id}"), &error)),
         }
     }
 

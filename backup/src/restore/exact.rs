@@ -2,10 +2,12 @@
 //!
 //! Each partition records how much of which backup it holds, so an interrupted restore resumes from there.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use weft_proto::v1::{RestoreChunk, RestoreProgress, RestoreTopicRequest};
+use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, RestoreTopicRequest, Topic};
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::chunks::{Chunker, read_object};
@@ -14,6 +16,7 @@ use super::{Copied, known};
 use crate::definitions::answered;
 use crate::error::Error;
 use crate::manifest::Partition;
+use crate::message::read;
 use crate::{AT_ONCE, Place, Progress, place};
 
 /// Creates the missing topics, in an order that lets as many as possible keep their IDs.
@@ -76,9 +79,11 @@ pub(super) async fn copy(
     turns: &Semaphore,
 ) -> Result<Copied, Error> {
     let described = answered(&target.client, &target.name).await?;
+    let starts = &first_offsets(target)?;
     let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
-        PartitionRestore { target, place, progress, index: held.partition, saved }.events(held.end_offset() > 0).await
+        let restore = PartitionRestore { target, place, progress, index: held.partition, saved };
+        restore.events(starts[held.partition as usize], held.end_offset() > 0).await
     });
     let mut copies = futures::stream::iter(copies).buffer_unordered(AT_ONCE);
     let mut total = Copied::default();
@@ -88,6 +93,20 @@ pub(super) async fn copy(
         total.oldest_ms = total.oldest_ms.into_iter().chain(copied.oldest_ms).min();
     }
     Ok(total)
+}
+
+/// Returns the first retained offset of each partition.
+fn first_offsets(target: &Target) -> Result<Vec<u64>, Error> {
+    let mut lowest_cursors = BTreeMap::<u32, u64>::new();
+    for cursor in target.source.groups.iter().flat_map(|group| &group.cursors) {
+        let cursor: GroupCursor = read(cursor).map_err(Error::Damaged)?;
+        let lowest = lowest_cursors.entry(cursor.partition).or_insert(u64::MAX);
+        *lowest = cursor.acked_below.min(*lowest);
+    }
+    // The policy in the backup, which `--no-retention` removes from the target's settings.
+    let retention = read::<Topic>(&target.source.settings).map_err(Error::Damaged)?.retention.unwrap_or_default();
+    let partitions = target.source.partitions.iter().zip(0..);
+    Ok(partitions.map(|(saved, index)| saved.first_offset(&retention, lowest_cursors.get(&index).copied())).collect())
 }
 
 /// Restores a topic's delayed events. Those that are due by now are delivered immediately.
@@ -107,9 +126,8 @@ struct PartitionRestore<'a> {
 }
 
 impl PartitionRestore<'_> {
-    /// `resumes`: the partition is not empty.
-    async fn events(&self, resumes: bool) -> Result<Copied, Error> {
-        let start = self.saved.first_offset(&self.target.settings.retention.unwrap_or_default());
+    /// `start` is the first retained offset. `resumes`: the partition is not empty.
+    async fn events(&self, start: u64, resumes: bool) -> Result<Copied, Error> {
         let stored = if resumes { self.send(RestoreChunk::default()).await?.end_offset } else { 0 };
         let mut copied =
             Copied { events: self.count(start, u64::MAX), before: self.count(start, stored), oldest_ms: None };

@@ -1,6 +1,7 @@
 //! A cluster burns down: its backup, made while a node is killed, comes back in a new one, where the restore and a node are
 //! killed, too. All of it is there, each event once, at its offset, and groups are where they were.
 
+mod access;
 mod burnt;
 mod moto;
 pub(crate) mod round_trip;
@@ -57,6 +58,9 @@ struct Endpoint {
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = frame::report("backup", args.frame.how);
+    if let Err(error) = access::check(&mut report).await {
+        report.fail(format!("{error:#}"));
+    }
     if let Err(error) = burn_down(&args, &mut report).await {
         report.fail(format!("{error:#}"));
     }

@@ -1,6 +1,6 @@
 //! A property test: a random cluster state is backed up and restored, and clients must observe the same in both clusters.
 //!
-//! A seed determines the state. Replay one with `--first-seed SEED --seeds 1`.
+//! A seed determines the state, and the report names the last one that ran. Replay it with `--first-seed SEED --seeds 1`.
 
 mod definitions;
 mod observe;
@@ -24,7 +24,8 @@ use crate::report::Report;
 
 /// How long a condition may take to hold.
 const TIMEOUT: Duration = Duration::from_secs(120);
-const VARIABLES: &[(&str, &str)] = &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")];
+const VARIABLES: &[(&str, &str)] =
+    &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms"), ("WEFT_EVENTS__SCHEDULE_INTERVAL_MIN", "1s")];
 /// The topic of an event that becomes due during the round trip. It is not compared.
 const TIMER: &str = "timer";
 
@@ -53,10 +54,10 @@ pub(crate) struct Args {
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = frame::report("backup-round-trip", args.frame.how);
-    report.figure("seed", args.first_seed);
     for seed in args.first_seed..args.first_seed + args.seeds {
+        report.figure("seed", seed);
         if let Err(error) = Box::pin(round_trip(seed, &args, &mut report)).await {
-            report.fail(format!("seed {seed}: {error:#}"));
+            report.fail(format!("{error:#}"));
         }
         if !report.passed() {
             break;
@@ -156,8 +157,8 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
     let back_up = async |cluster: &mut Cluster, _: &mut Report| {
         let site = Site::of(cluster, &source_program).await?;
         let ticking = definitions::start_ticking(&site).await?;
-        Box::pin(topics::create(&site, &mut dice, directory.path())).await.with_context(|| format!("seed {seed}"))?;
-        definitions::create(&site, &mut dice, &instance, ticking).await.with_context(|| format!("seed {seed}"))?;
+        Box::pin(topics::create(&site, &mut dice, directory.path())).await?;
+        definitions::create(&site, &mut dice, &instance, ticking).await?;
         expected = Some(Box::pin(back_up(&site, location, scope)).await?);
         Ok(())
     };
@@ -172,7 +173,22 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
             site.client.topics().delete("earlier").await?;
         }
         let flags: &[&str] = if args.frame.how.is_some() { &["--no-retention"] } else { &[] };
-        Box::pin(restore(&site, location, flags, &expected, scope)).await.with_context(|| format!("seed {seed}"))
+        let command = [&["backup", "restore", "--from", location], flags].concat();
+        site.json(&command)?;
+        compare(&expected, &observe::facts(&site, scope).await?).context("after the restore")?;
+
+        // A killed node replays its journal, and one that shuts down loads a checkpoint.
+        if dice.flip() {
+            cluster.kill(0)?
+        } else {
+            cluster.terminate(0, TIMEOUT).await?
+        }
+        cluster.start_node(0)?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        let again = site.json(&command)?;
+        ensure!(again["before"] == again["events"], "a second restore stored events: {again}");
+        compare(&expected, &observe::facts(&site, scope).await?).context("after a restart and a second restore")?;
+        Box::pin(check_deliveries(&site, scope)).await
     };
     frame::on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
     Ok(())
@@ -195,14 +211,8 @@ async fn back_up(site: &Site, location: &str, scope: Scope) -> Result<Facts> {
     bail!("the state keeps changing")
 }
 
-async fn restore(site: &Site, location: &str, flags: &[&str], expected: &Facts, scope: Scope) -> Result<()> {
-    let command = [&["backup", "restore", "--from", location], flags].concat();
-    site.json(&command)?;
-    compare(expected, &observe::facts(site, scope).await?).context("after the restore")?;
-    let again = site.json(&command)?;
-    ensure!(again["before"] == again["events"], "a second restore stored events: {again}");
-    compare(expected, &observe::facts(site, scope).await?).context("after a second restore")?;
-
+/// Checks that the restored cluster delivers its delayed event and its dead letters.
+async fn check_deliveries(site: &Site, scope: Scope) -> Result<()> {
     if scope == Scope::All {
         let timer = async || Ok::<_, anyhow::Error>(site.client.topics().describe(TIMER).await?.partitions.remove(0));
         until("the delayed event is due", async || Ok(timer().await?.delayed == Some(0))).await?;

@@ -82,7 +82,10 @@ impl TopicObserver<'_> {
         .await?;
         for partition in &described.partitions {
             let index = partition.partition;
-            self.note(&format!("partition {index}"), (partition.start_offset, partition.end_offset, partition.bytes));
+            // A backup by release 2 does not show whether compaction or a size limit removed the first events.
+            let is_ambiguous = self.scope == Scope::Release2 && self.topic.retention.is_some_and(|it| it.compacted());
+            let start = partition.start_offset.filter(|_| !is_ambiguous);
+            self.note(&format!("partition {index}"), (start, partition.end_offset, partition.bytes));
             if self.scope == Scope::All && partition.delayed() > 0 {
                 self.delayed(index).await?;
             }
@@ -127,7 +130,7 @@ impl TopicObserver<'_> {
 
     async fn groups(&mut self, described: TopicDescription) -> Result<()> {
         for group in described.groups {
-            let settings = group.group.map(|it| Group { id: 0, created_ms: 0, start: 0, ..it });
+            let settings = group.group.map(|it| Group { id: 0, created_ms: 0, start: 0, ack_deadline_ms: 0, ..it });
             self.note(&format!("group {}", group.name), settings);
             for mut cursor in group.cursors {
                 if self.scope == Scope::Release2 {
