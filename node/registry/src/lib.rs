@@ -5,6 +5,7 @@
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -120,13 +121,14 @@ impl RegistryHandle {
     ///
     /// The command's own error, `NO_OWNER` if no leader accepted it, or `OUTCOME_UNKNOWN` if a leader accepted it and was lost until
     /// the timeout.
-    pub async fn propose(
-        &self,
-        caller: &Caller,
+    pub fn propose<'a>(
+        &'a self,
+        caller: &'a Caller,
         command: RegistryCommand,
         timeout: Duration,
-    ) -> Result<RegistryOutcome, v1::Error> {
-        propose::propose(self, caller, command, Instant::now() + timeout).await
+    ) -> Pin<Box<dyn Future<Output = Result<RegistryOutcome, v1::Error>> + Send + 'a>> {
+        // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+        Box::pin(async move { propose::propose(self, caller, command, Instant::now() + timeout).await })
     }
 
     fn next_command_id(&self) -> u64 {

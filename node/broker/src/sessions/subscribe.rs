@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
@@ -68,7 +69,7 @@ pub(super) async fn serve<E: ProtocolError>(
         let message = "the first frame of a subscription must be `open`";
         return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
     };
-    let (mut subscription, opened) = open_subscription(events, caller.clone(), open).await.map_err(E::of)?;
+    let (mut subscription, opened) = open_boxed(events, caller.clone(), open).await.map_err(E::of)?;
     let outcome = relay(events, caller, &mut subscription, opened, requests, responses).await;
     // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
     if events.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
@@ -219,6 +220,15 @@ async fn gone(events: &SessionManager, caller: &Caller, topic: &Topic, group: Op
             std::future::pending::<()>().await;
         }
     }
+}
+
+/// Keeps [`open_subscription`] out of the generic [`serve`], which each frontend compiles again.
+fn open_boxed(
+    events: &SessionManager,
+    caller: Caller,
+    open: SubscribeOpen,
+) -> BoxFuture<'_, Result<(Subscription, SubscribeOpened), Error>> {
+    Box::pin(open_subscription(events, caller, open))
 }
 
 async fn open_subscription(
