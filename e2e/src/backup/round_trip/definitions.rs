@@ -133,6 +133,9 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
         routes: list(dice, "http://*/other"),
         ..ServiceSettings::default()
     };
+    if dice.flip() && client.cluster().status().await?.feature_level >= 3 {
+        services.set_oneway_methods("thrift:Cart", vec!["thrift:Cart/touch".to_owned()]).await?;
+    }
     for (name, mut settings) in [("greeter", grpc), ("thrift:Cart", thrift), ("http:shop", http)] {
         settings.balance = Some(dice.pick(&[Balance::RoundRobin, Balance::Random, Balance::Weighted, Balance::Keyed]));
         settings.timeout = dice.maybe(1..100_000).map(|ms| Duration::from_millis(ms.into()));
