@@ -7,6 +7,8 @@
 mod obstacles;
 mod publish;
 mod route;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -175,74 +177,4 @@ fn destination_bytes_max(event_bytes: usize) -> u32 {
 
 fn described(error: weft_proto::v1::Error) -> anyhow::Error {
     anyhow!("{}: {}", error.code().as_str_name(), error.message)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use tokio::time::{Instant, timeout};
-    use weft_batch::{Limits, Packer};
-    use weft_cluster::registry::dead_letter_topic;
-    use weft_host::testing::MemoryDisk;
-    use weft_proto::internal::v1::{CreateTopic, GroupRecord, deliver_request, deliver_response};
-    use weft_proto::v1::{Ack, Delivery, NackFrame, OffsetRange};
-
-    use super::*;
-    use crate::forward::DeliverySpec;
-    use crate::forward::testing::node;
-
-    const TIMEOUT: Duration = Duration::from_secs(20);
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_dead_letter_topic_takes_what_its_source_has_come_to_take() {
-        let node = node(&MemoryDisk::default()).await;
-        let (topic, anybody) = (node.topic(1).await, Caller::anonymous);
-        let group = node.group(topic).await;
-        // It was made when events were smaller.
-        let name = dead_letter_topic("t", &GroupRecord { name: "g".into(), ..GroupRecord::default() });
-        let (namespace, partitions, event_bytes_max) = ("default".to_owned(), 1, 1_000);
-        let create = CreateTopic { namespace, name, partitions, event_bytes_max, ..CreateTopic::default() };
-        let Outcome::Topic(parked) = node.propose(Command::CreateTopic(create)).await else { panic!("no topic") };
-        start(node.rooms().0, node.forward.clone(), node.registry.clone(), "n1", &node.tasks);
-
-        let mut packer = Packer::new(Limits::default());
-        packer.push(&Event { data: vec![7; 10_000].into(), ..Event::default() }, 1).expect("it fits");
-        let packed = packer.finish(None, None).expect("an event");
-        let mut publisher = node.forward.publisher(anybody());
-        let partition = PartitionId { topic, index: 0 };
-        publisher.push(partition, packed, Ack::Committed, node.forward.publish_deadline(), ());
-        assert!(publisher.answers().await.into_iter().all(|((), outcome)| outcome.is_ok()));
-
-        let mut deliveries = node.forward.deliver(&DeliverySpec {
-            caller: anybody(),
-            topic,
-            partitions: BTreeMap::from([(0, 0)]),
-            group: Some(group),
-            consumer: 1,
-            credit: 1,
-            room: 1 << 20,
-            filter: String::new(),
-            live_from: None,
-            shared: false,
-            name: String::new(),
-        });
-        let (shard, delivery) = loop {
-            let next = timeout(TIMEOUT, deliveries.next()).await.expect("it is given out").expect("legs run");
-            if let (shard, deliver_response::Frame::Deliveries(mut frame)) = next {
-                break (shard, frame.deliveries.remove(0));
-            }
-        };
-        let Delivery { partition, epoch, offset, dispatch, .. } = delivery;
-        let ranges = vec![OffsetRange { partition, epoch, first: offset, last: offset, dispatch }];
-        let nack = NackFrame { ranges, park: true, ..NackFrame::default() };
-        assert!(deliveries.request(shard, deliver_request::Frame::Nack(nack), 1));
-
-        let (place, began) = ([PartitionId { topic: TopicId(parked.id), index: 0 }], Instant::now());
-        while node.forward.stats(&anybody(), &place, None, TIMEOUT).await.iter().all(|stat| stat.end_offset == 0) {
-            assert!(began.elapsed() < TIMEOUT, "it does not come to the dead-letter topic");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        node.stop().await;
-    }
 }

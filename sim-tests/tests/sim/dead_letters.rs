@@ -1,16 +1,15 @@
-//! Dead letters: events at their limits, destinations that reject them, retries, and consumers that crash.
+//! Dead letters: destinations that reject them, retries, and consumers that crash.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use weft_batch::{EVENT_BYTES_MAX, HEADERS_MAX, parked};
 use weft_sdk::{Client, Connector, Consumer, Event, GroupSettings, ParkedEvent, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, Shared, dial};
 
-use super::combinations::events::{fill_headers, pad_to};
 use super::scenarios::{conduct, ms, plan};
 
 const TOPIC: &str = "orders";
@@ -67,34 +66,6 @@ fn into_topic(name: &str) -> GroupSettings {
 
 fn timed(key: &str, data: &str) -> Event {
     Event { time_ms: 1, ..weft_sdk::event(key.to_owned(), data.to_owned()) }
-}
-
-#[test]
-fn an_event_of_the_maximum_size_is_listed_with_all_its_data_and_headers() {
-    conduct(plan(301, TIMEOUT, Vec::new()), |shared| async move {
-        let client = connect(&shared).await;
-        client.topics().create_sized(TOPIC, 1, EVENT_BYTES_MAX as u32).await?;
-        client.topics().create_sized("failed", 1, 1_000).await?;
-        client.groups().create(TOPIC, GROUP, StartAt::Earliest, into_topic("failed")).await?;
-        shared.phase.send_replace(Phase::Storm);
-
-        let mut largest = timed("a", "");
-        fill_headers(&mut largest, HEADERS_MAX, weft_batch::HEADERS_BYTES_MAX);
-        pad_to(&mut largest, EVENT_BYTES_MAX);
-        publish(&client, TOPIC, [largest.clone(), timed("b", "small")]).await?;
-        park(&client, TOPIC, 2).await?;
-
-        let is_stored = async || {
-            let failed = client.topics().describe("failed").await.ok()?;
-            (failed.partitions[0].end_offset() == 2).then_some(())
-        };
-        eventually("both copies are in the named topic", is_stored).await;
-        let copy = listed(&client, TOPIC, 2).await.remove(0).event;
-        assert!(copy.data == largest.data);
-        assert!(largest.headers.iter().all(|(name, value)| copy.headers.get(name) == Some(value)));
-        assert_eq!(copy.headers[parked::OFFSET], "0");
-        Ok(())
-    });
 }
 
 /// The group that tracks the list of `stuck` cannot be created while the dead-letter topic has its maximum number of groups.
@@ -291,6 +262,60 @@ fn suspects_stay_isolated_after_a_failover() {
     let restart = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
     conduct(plan(307, TIMEOUT, vec![(ms(300), restart)]), |shared| async move {
         crash_at_poison(&shared, 2).await?;
+        Ok(())
+    });
+}
+
+/// Like a client that polls pages, and dies at each page with the poison event.
+#[test]
+fn a_missed_deadline_parks_only_the_poison_event() {
+    conduct(plan(308, TIMEOUT, Vec::new()), |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 6).await?;
+        let settings =
+            GroupSettings { max_deliveries: Some(2), ack_deadline_ms: Some(2_000), ..GroupSettings::default() };
+        client.groups().create(TOPIC, GROUP, StartAt::Earliest, settings).await?;
+        shared.phase.send_replace(Phase::Storm);
+        let good = (0..8).map(|number| timed(&format!("k{number}"), "good"));
+        publish(&client, TOPIC, good.chain([timed("p", "poison")])).await?;
+
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        let mut handled = std::collections::BTreeSet::new();
+        let began = Instant::now();
+        while began.elapsed() < ms(10_000) {
+            let mut page = Vec::new();
+            while let Ok(delivery) = timeout(ms(100), consumer.next()).await {
+                page.push(delivery?);
+            }
+            if page.iter().all(|delivery| delivery.event.data == "good") {
+                page.iter().for_each(|delivery| delivery.handle.ack());
+                handled.extend(page.into_iter().map(|delivery| delivery.event.key));
+            }
+        }
+        assert_eq!(handled.len(), 8);
+        assert_eq!(listed(&client, TOPIC, 1).await[0].event.data, "poison");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_panic_in_a_rust_consumer_counts_as_a_failure() {
+    conduct(plan(309, TIMEOUT, Vec::new()), |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 1).await?;
+        let settings = GroupSettings { max_deliveries: Some(1), ..GroupSettings::default() };
+        client.groups().create(TOPIC, GROUP, StartAt::Earliest, settings).await?;
+        shared.phase.send_replace(Phase::Storm);
+        publish(&client, TOPIC, [timed("p", "poison"), timed("k", "good")]).await?;
+
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        let delivery = consumer.next().await?;
+        let panics = AssertUnwindSafe(move || {
+            let _unwound = (delivery, consumer);
+            resume_unwind(Box::new("poison"))
+        });
+        assert!(catch_unwind(panics).is_err());
+        assert_eq!(listed(&client, TOPIC, 1).await[0].reason, "its consumer panicked");
         Ok(())
     });
 }

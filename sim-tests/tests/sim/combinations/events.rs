@@ -26,7 +26,7 @@ const LIMITS: [fn(&mut Event, usize); 8] = [
 ];
 
 /// Adds `count` headers whose names and values have `bytes` in total.
-pub(crate) fn fill_headers(event: &mut Event, count: usize, bytes: usize) {
+fn fill_headers(event: &mut Event, count: usize, bytes: usize) {
     for index in 0..count {
         let name = format!("h{index:02}");
         let share = bytes / count + usize::from(index < bytes % count);
@@ -36,7 +36,7 @@ pub(crate) fn fill_headers(event: &mut Event, count: usize, bytes: usize) {
 }
 
 /// Sets the data so that the encoded event has `bytes`, or one less where no length prefix allows that size.
-pub(crate) fn pad_to(event: &mut Event, bytes: usize) {
+fn pad_to(event: &mut Event, bytes: usize) {
     event.data = vec![7; bytes].into();
     while event.encoded_len() > bytes {
         let excess = event.encoded_len() - bytes;

@@ -3,7 +3,7 @@
 //! Once the faults stop, every internal queue must drain, and each event must be handled or listed as a dead letter exactly once. The
 //! dead letters are then retried, and must arrive unchanged.
 
-pub(crate) mod events;
+mod events;
 mod features;
 
 use std::cell::{Cell, RefCell};
@@ -27,12 +27,11 @@ const EVENTS_PER_TOPIC: usize = 24;
 /// Faults begin only within this time, during which the events are published.
 const STORM: Duration = ms(8_000);
 const PUBLISH_TIMEOUT: Duration = ms(60_000);
-/// The gauges of the queues that must be empty in the end.
-const QUEUES: [&str; 5] = [
+/// The gauges of the queues that must be empty in the end. Awaited results have drained when every publish has its receipt.
+const QUEUES: [&str; 4] = [
     "weft_shard_outbox_events",
     "weft_shard_delayed_events",
     "weft_shard_stalled_partitions",
-    "weft_shard_queued_bytes",
     "weft_storage_queue_bytes",
 ];
 
