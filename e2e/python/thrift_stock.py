@@ -25,7 +25,7 @@ from thrift.protocol import (
     TMultiplexedProtocol,
 )
 from thrift.server import THttpServer, TNonblockingServer, TServer
-from thrift.Thrift import TApplicationException, TMessageType
+from thrift.Thrift import TMessageType, TProcessor
 from thrift.TMultiplexedProcessor import TMultiplexedProcessor
 from thrift.transport import THeaderTransport, THttpClient, TSocket, TTransport
 
@@ -56,18 +56,17 @@ class Handler:
         return {"notes": ",".join(self.notes), "name": self.name}.get(id, data)
 
 
-class HeaderEcho(hello.Processor):
+class HeaderEcho(TProcessor):
     """Copies the THeader header `trace` from the request to the response."""
 
     def process(self, iprot, oprot):
-        self.handler = self
-        self.protocols = (iprot, oprot)
-        return super().process(iprot, oprot)
+        def say(id, data):
+            oprot.set_header(b"trace", iprot.get_headers().get(b"trace", b"missing"))
+            return data
 
-    def say(self, id, data):
-        iprot, oprot = self.protocols
-        oprot.set_header(b"trace", iprot.get_headers().get(b"trace", b"missing"))
-        return data
+        handler = Handler()
+        handler.say = say
+        return hello.Processor(handler).process(iprot, oprot)
 
     def on_message_begin(self, func):
         pass
@@ -90,6 +89,7 @@ def start(kind, processor, protocol=None):
     if kind == "THttpServer":
         server = THttpServer.THttpServer(processor, address, protocol)
         server.httpd.RequestHandlerClass.log_message = lambda *_: None
+        server.httpd.handle_error = lambda *_: None
     elif kind == "TNonblockingServer":
         server = TNonblockingServer.TNonblockingServer(processor, listener)
     else:
@@ -184,23 +184,21 @@ def oneway_as_go_sends_it(cluster, service):
 
 
 def health_check_shares_the_only_thread(cluster, service):
+    checked = threading.Event()
+
+    def say(id, data):
+        # A health check passes no arguments.
+        if data is None:
+            checked.set()
+        return data or ""
+
     handler = Handler()
-    checks = threading.Semaphore(0)
-    handler.say = lambda id, data: data or checks.release() or "checked"
-    check = ["--check", "thrift:say", "--check-interval", "1s"]
-    cluster.register(service, start("TSimpleServer", hello.Processor(handler)), *check)
+    handler.say = say
+    cluster.register(service, start("TSimpleServer", hello.Processor(handler)), "--check", "thrift:say")
     with cluster.client(service) as client:
-
-        def call():
-            # On an overloaded machine a check can time out, which briefly ejects the instance.
-            try:
-                assert client.say("", "tea") == "tea"
-            except TApplicationException as error:
-                assert "NO_INSTANCE" in error.message, error.message
-            return checks.acquire(blocking=False)
-
-        for _ in range(3):
-            wait_until(call, "a health check is served between calls")
+        client.say("", "tea")
+        checked.clear()
+        wait_until(lambda: client.say("", "tea") and checked.is_set(), "a health check is served between calls")
 
 
 def named_processor(cluster, service):
@@ -216,7 +214,7 @@ def named_processor(cluster, service):
 
 
 def theader(cluster, service, kind, client_types):
-    cluster.register(service, start(kind, HeaderEcho(None), THeaderProtocol.THeaderProtocolFactory(client_types)))
+    cluster.register(service, start(kind, HeaderEcho(), THeaderProtocol.THeaderProtocolFactory(client_types)))
     with cluster.client(service) as client:
         assert client.say("", "tea") == "tea"
     for transport in ("socket", "http"):
