@@ -18,7 +18,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one read waits, and the pause between two queries.
 pub(super) const POLL_TIME: Duration = Duration::from_millis(200);
 /// Far longer than a case, so that no case can pass because a deadline expired.
-const ACK_DEADLINE_MS: u32 = 3_600_000;
+pub(super) const ACK_DEADLINE_MS: u32 = 3_600_000;
 
 pub(super) const GROUP: &str = "workers";
 
@@ -115,9 +115,9 @@ impl Fixture {
     }
 
     /// Creates the group. `max_deliveries` of 0 is unlimited.
-    pub(super) async fn create_group(&self, max_deliveries: u32) -> Result<()> {
+    pub(super) async fn create_group(&self, max_deliveries: u32, ack_deadline_ms: u32) -> Result<()> {
         let settings = GroupSettings {
-            ack_deadline_ms: Some(ACK_DEADLINE_MS),
+            ack_deadline_ms: Some(ack_deadline_ms),
             max_deliveries: Some(max_deliveries),
             ..GroupSettings::default()
         };
@@ -128,7 +128,7 @@ impl Fixture {
     /// Creates a topic with one partition, its group, and events with these names.
     pub(super) async fn prepare(&self, max_deliveries: u32, names: &[&str]) -> Result<()> {
         self.create_topic(1).await?;
-        self.create_group(max_deliveries).await?;
+        self.create_group(max_deliveries, ACK_DEADLINE_MS).await?;
         for name in names {
             self.store(named(name)).await?;
         }

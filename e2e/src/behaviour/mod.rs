@@ -72,7 +72,7 @@ async fn check(cluster: &Cluster, args: &Args, report: &mut Report) -> Result<()
     while let Some((name, outcome)) = outcomes.next().await {
         match outcome {
             Err(error) if error.is::<NotApplicable>() => {
-                eprintln!("{name}: {error}");
+                eprintln!("{name}: {}", error.root_cause());
                 not_applicable += 1;
                 continue;
             }

@@ -7,7 +7,7 @@ use weft_sdk::{ErrorCode, Event};
 
 use crate::behaviour::adapters::REFERENCE;
 use crate::behaviour::fixture::{
-    CASE_TIMEOUT, Fixture, GROUP, POLL_TIME, detailed, expect, expect_rejection, named, next_delivery,
+    ACK_DEADLINE_MS, CASE_TIMEOUT, Fixture, GROUP, POLL_TIME, detailed, expect, expect_rejection, named, next_delivery,
 };
 use crate::behaviour::frontend::{Consumer, Delivery, Membership, NotApplicable};
 use crate::behaviour::relay::Relay;
@@ -114,7 +114,7 @@ pub(super) async fn poll_holds_only_its_events(fixture: &Fixture) -> Result<()> 
 async fn prepare_for_polls(fixture: &Fixture) -> Result<()> {
     ensure!(fixture.frontend.polls(), NotApplicable("it does not poll"));
     fixture.create_topic(8).await?;
-    fixture.create_group(1).await
+    fixture.create_group(1, ACK_DEADLINE_MS).await
 }
 
 async fn store_keys(fixture: &Fixture) -> Result<()> {

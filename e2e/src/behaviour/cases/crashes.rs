@@ -1,11 +1,10 @@
 //! Consumers that crash, abort or leave while they hold events.
 
 use anyhow::{Result, ensure};
-use weft_sdk::GroupSettings;
 
 use super::consuming::{expect_dead_letter, expect_delivery};
 use crate::behaviour::Break;
-use crate::behaviour::fixture::{Fixture, GROUP, POLL_TIME, WaitLimit, expect, next_delivery};
+use crate::behaviour::fixture::{ACK_DEADLINE_MS, Fixture, POLL_TIME, WaitLimit, expect, named, next_delivery};
 use crate::behaviour::frontend::NotApplicable;
 use crate::behaviour::relay::Relay;
 
@@ -24,10 +23,11 @@ pub(super) async fn crashes_spare_prefetched_events(fixture: &Fixture) -> Result
 
 /// Restarts a consumer that crashes on the first event and acks the `healthy` ones behind it.
 async fn crash_until_drained(fixture: &Fixture, healthy: &[&str]) -> Result<()> {
-    fixture.prepare(MAX_DELIVERIES, &[&[POISON], healthy].concat()).await?;
-    if !fixture.frontend.has_sessions() {
-        let settings = GroupSettings { ack_deadline_ms: Some(CRASH_DEADLINE_MS), ..GroupSettings::default() };
-        fixture.admin.groups().configure(&fixture.topic, GROUP, settings).await?;
+    let ack_deadline_ms = if fixture.frontend.has_sessions() { ACK_DEADLINE_MS } else { CRASH_DEADLINE_MS };
+    fixture.create_topic(1).await?;
+    fixture.create_group(MAX_DELIVERIES, ack_deadline_ms).await?;
+    for name in [POISON].iter().chain(healthy) {
+        fixture.store(named(name)).await?;
     }
 
     let mut acked = Vec::new();
