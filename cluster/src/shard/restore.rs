@@ -11,10 +11,11 @@ use weft_proto::v1::{ErrorCode, RestoreChunk, RestoreProgress, Retention};
 use super::append::{read, stored};
 use super::outbox::is_shard;
 use super::{ApplyError, Refusal, State, Stored, seen};
+use crate::delivery::REDRIVE_OFFSETS_FROM;
 use crate::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, TopicId};
 
-/// The highest offset that a restore may reach. It leaves the partition enough offsets for new events.
-const OFFSET_MAX: u64 = u64::MAX / 2;
+/// The highest offset that a restore may reach. New events then cannot reach the offsets of redrives.
+const OFFSET_MAX: u64 = REDRIVE_OFFSETS_FROM / 2;
 
 /// The effect of one restore command.
 #[derive(Clone, Debug, PartialEq)]

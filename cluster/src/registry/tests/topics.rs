@@ -94,6 +94,6 @@ fn a_restored_topic_takes_its_former_id_only_if_it_was_never_assigned() {
 fn the_format_of_former_ids_does_not_change() {
     use prost::Message;
     let record = TopicRecord { id: 6, former_ids: vec![5, 2], ..TopicRecord::default() };
-    let bytes = [command(restore("t", &[5, 2])).encode_to_vec(), record.encode_to_vec()].concat();
+    let bytes = [crate::registry::command(restore("t", &[5, 2])).encode_to_vec(), record.encode_to_vec()].concat();
     weft_fuzz::golden("registry-restored-topic", &bytes);
 }

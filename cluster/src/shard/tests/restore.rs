@@ -97,7 +97,7 @@ fn an_invalid_command_changes_nothing() {
     for invalid in [
         chunk(5, &[(4, 2, 10)]),
         chunk(0, &[(0, 2, 10), (1, 2, 10)]),
-        chunk(u64::MAX, &[]),
+        chunk(crate::delivery::REDRIVE_OFFSETS_FROM, &[]),
         chunk(0, &[(0, 1, 10), (u64::MAX - 1, 1, 10)]),
         gap_in_delayed,
     ] {

@@ -6,7 +6,7 @@ mod definitions;
 mod observe;
 mod topics;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -231,7 +231,7 @@ async fn check_deliveries(site: &Site, scope: Scope) -> Result<()> {
 }
 
 fn compare(expected: &Facts, found: &Facts) -> Result<()> {
-    let names: std::collections::BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
+    let names: BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
     let changed = names.into_iter().filter(|name| expected.get(*name) != found.get(*name));
     let lines: Vec<String> =
         changed.map(|name| format!("{name}: was {:?}, is {:?}", expected.get(name), found.get(name))).collect();
@@ -239,23 +239,16 @@ fn compare(expected: &Facts, found: &Facts) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the dead letters still refer to their originals.
+/// Checks that retrying the dead letters delivers their events. The data identifies an event.
 async fn retry_dead_letters(client: &Client, topic: &str) -> Result<()> {
     let parked = client.groups().parked(topic, topics::WORKER, "").await?;
-    let mut awaited: BTreeMap<_, _> =
-        parked.events.iter().map(|it| ((it.partition, it.offset), it.event.data.clone())).collect();
+    let mut awaited: BTreeSet<_> = parked.events.iter().map(|parked| parked.event.data.clone()).collect();
     let kept = parked.retry().await?;
-    ensure!(kept.is_empty(), "{} dead letters of {topic} have lost their originals", kept.len());
+    ensure!(kept.is_empty(), "{} dead letters of {topic} cannot be retried", kept.len());
     let mut consumer = client.subscriber(topic).start(StartAt::Earliest).group(topics::WORKER).await?;
     while !awaited.is_empty() {
         let delivery = consumer.next().await?;
-        if let Some(data) = awaited.remove(&(delivery.partition, delivery.offset)) {
-            ensure!(
-                data == delivery.event.data,
-                "retrying offset {} of {topic} delivered another event",
-                delivery.offset
-            );
-        }
+        awaited.remove(&delivery.event.data);
         delivery.handle.ack();
     }
     Ok(consumer.close().await?)

@@ -207,7 +207,7 @@ impl TopicBuilder<'_> {
         Ok(())
     }
 
-    /// Has a group ack and park events, and requests a redelivery.
+    /// Has a group ack and park events, and requests redeliveries. At least one dead letter stays listed.
     async fn work(&mut self) -> Result<()> {
         let groups = self.client.groups();
         let dead_letter_topic = self.dice.flip().then(|| "dead-letters".to_owned());
@@ -216,17 +216,20 @@ impl TopicBuilder<'_> {
         let mut consumer = self.client.subscriber(self.name).group(WORKER).await?;
         let acked = consumer.next().await?;
         acked.handle.ack_confirmed().await?;
-        let parked = self.dice.within(1..4) as usize;
+        let parked = self.dice.within(3..5) as usize;
         for _ in 0..parked {
             consumer.next().await?.handle.park("rejected");
         }
         let listed = async || Ok(groups.parked(self.name, WORKER, "").await?.events.len() == parked);
         until("the dead letters are listed", listed).await?;
         consumer.close().await?;
-        if self.dice.flip() {
-            let mut list = groups.parked(self.name, WORKER, "").await?;
-            list.events.truncate(1);
-            list.discard().await?;
+        let mut discarded = groups.parked(self.name, WORKER, "").await?;
+        discarded.events.truncate(self.dice.pick(&[0, 1]));
+        discarded.discard().await?;
+        if self.client.cluster().status().await?.feature_level >= 3 {
+            let mut retried = groups.parked(self.name, WORKER, "").await?;
+            retried.events.truncate(1);
+            retried.retry().await?;
         }
         groups.redeliver(self.name, WORKER, &[(acked.partition, acked.offset, acked.offset)]).await?;
         Ok(())

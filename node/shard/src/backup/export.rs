@@ -7,7 +7,7 @@ use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
 use weft_cluster::errors::error;
 use weft_cluster::ids::{Millis, Offset, PartitionId, TopicId};
 use weft_cluster::rejections;
-use weft_cluster::shard::{Delayed, Partition};
+use weft_cluster::shard::{Delayed, Partition, State};
 use weft_proto::internal::v1::ExportQuery;
 use weft_proto::v1::{Error, ErrorCode, PartitionExport, PendingRedeliveries};
 
@@ -42,7 +42,7 @@ impl ShardManager {
             let partition = state.shard.partition(id).ok_or_else(not_here)?;
             export.end_offset = partition.end().0;
             if query.from_ticket == 0 {
-                export.redeliveries = redeliveries(partition);
+                export.redeliveries = redeliveries(&state.shard, id, partition);
             }
             batches.iter().map(|(batch, _)| waiting_runs(state.shard.delayed(), id, batch.header())).collect()
         };
@@ -104,10 +104,12 @@ fn exported(batch: &Batch, runs: &[Range<u32>], due: Millis) -> Result<Vec<Bytes
     batch.parts(runs)?.into_iter().map(with_due).collect()
 }
 
-fn redeliveries(partition: &Partition) -> Vec<PendingRedeliveries> {
-    let groups = partition.groups().map(|(id, group)| {
-        let offsets = group.failed.keys().copied().filter(|offset| group.cursor.contains(*offset));
-        PendingRedeliveries { group: id.0, offsets: offsets.collect() }
+/// Returns the acked events that await redelivery. A retried dead letter that is delivered from its copy counts as its original.
+fn redeliveries(shard: &State, id: PartitionId, partition: &Partition) -> Vec<PendingRedeliveries> {
+    let groups = partition.groups().map(|(group_id, group)| {
+        let originals = group.failed.keys().copied().filter(|offset| group.cursor.contains(*offset));
+        let copies = shard.redrives().pending(id, group_id, 0).map(|(_, redrive)| redrive.origin_offset);
+        PendingRedeliveries { group: group_id.0, offsets: originals.chain(copies).collect() }
     });
     groups.filter(|pending| !pending.offsets.is_empty()).collect()
 }
