@@ -65,9 +65,6 @@ pub(crate) async fn run(subscribe: Subscribe, target: &Target, output: &mut Outp
     match &subscribe.group {
         None => {
             let observer = owners.wait(subscriber.observe()).await??;
-            if let Some(StartAt::Offset(offset)) = subscribe.from {
-                tell_end(&observer, offset, subscribe.partition);
-            }
             observe(observer, &mut owners, count, &form, output).await
         }
         Some(group) => {
@@ -80,18 +77,6 @@ pub(crate) async fn run(subscribe: Subscribe, target: &Target, output: &mut Outp
 fn start(subscribe: &Subscribe) -> Option<StartAt> {
     let since = subscribe.since.map(|since| StartAt::Time(since.ms()));
     subscribe.from.or(subscribe.last.map(StartAt::Last)).or(since)
-}
-
-/// Tells a person why nothing comes: it was asked for from beyond the end.
-fn tell_end(observer: &Observer, offset: u64, partition: Option<u32>) {
-    let asked = observer.ended().iter().filter(|(index, _)| partition.is_none_or(|partition| partition == **index));
-    let before: Vec<String> = asked
-        .filter(|(_, end)| **end < offset)
-        .map(|(index, end)| format!("partition {index} ends at {end}"))
-        .collect();
-    if !before.is_empty() {
-        eprintln!("weft: offset {offset} does not exist yet ({})", before.join(", "));
-    }
 }
 
 async fn observe(

@@ -78,6 +78,14 @@ pub(super) fn scan(
         warn("the first row starts with a number, but is used as the header and not published");
     }
 
+    let properties = options.schema.as_ref().and_then(|schema| schema["properties"].as_object());
+    for property in properties.into_iter().flat_map(serde_json::Map::keys) {
+        let column = find_column(&header.columns, property).ok().map(|index| &header.columns[index].name);
+        if let Some(name) = column.filter(|name| *name != property) {
+            warn(&format!("column `{name}` is not the schema's `{property}`, because names are case-sensitive"));
+        }
+    }
+
     let mut template = source.defaults.event();
     template.r#type = source.defaults.event_type.clone().unwrap_or_else(|| "csv.row".into());
     template.datacontenttype = "application/json".into();

@@ -87,6 +87,8 @@ fn explain(line: &str, reason: String) -> Failure {
         [b'{', ..] if is_incomplete => "each object must be on one line; convert indented JSON with `jq -c .`",
         [b'{', .., b','] => "remove the comma at the end of the line",
         [b'{', ..] if line.contains("}\r") => "lines must end with a line feed, not a carriage return alone",
+        [b'{', .., b',', b'}'] => "remove the comma after the last member",
+        [b'{', ..] if line.contains("NaN") || line.contains("Infinity") => "JSON has no NaN or Infinity; use null",
         [b'{', ..] => return Failure::invalid(reason),
         [b'#', ..] | [b'/', b'/', ..] => "JSON Lines has no comments",
         [b'`', b'`', b'`', ..] => "remove the Markdown code fence",

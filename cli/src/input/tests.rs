@@ -170,6 +170,8 @@ fn json_lines_errors_name_their_cause_before_any_row() {
         (r#"[{"data":1}]"#, "one JSON array"),
         ("{\n  \"data\": 1\n}\n", "must be on one line"),
         ("{\"data\":1},\n", "remove the comma"),
+        (r#"{"data":1,}"#, "remove the comma"),
+        (r#"{"data":NaN}"#, "no NaN"),
         ("{\"data\":1}\r{\"data\":2}\r", "carriage return"),
         ("{\"data\":1}\n\n[1]\n", "line 3: not an object"),
         (r#"{"data":"","kye":"k"}"#, "unknown field `kye`"),

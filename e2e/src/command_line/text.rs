@@ -9,6 +9,8 @@ use weft_e2e::cluster::{binary, command, weft};
 
 /// Sets the terminal's title, forges a line, and reverses the text after it.
 const HOSTILE: &str = "a\x1b]0;x\x07\nb\x7f\u{9b}\u{202e}c";
+/// `weft config check` rejects the default address without TLS.
+const NODE_SECTION: &str = "[node]\nlisten = '127.0.0.1:7400'\n";
 
 fn write(directory: &TempDir, name: &str, contents: impl AsRef<[u8]>) -> Result<String> {
     let path = directory.path().join(name);
@@ -96,7 +98,7 @@ pub(super) fn byte_order_marks(node: &str) -> Result<()> {
     for encode in encodings {
         let token = write(&directory, "token", encode(&token))?;
         weft(&["--server", node, "--token-file", &token, "topic", "list"])?;
-        let mut config = format!("[access]\nmode = 'enforce'\nadmin_token_file = '{token}'\n[tls]\n");
+        let mut config = format!("{NODE_SECTION}[access]\nmode = 'enforce'\nadmin_token_file = '{token}'\n[tls]\n");
         for (key, name) in [("ca", "ca.pem"), ("cert", "n1.pem"), ("key", "n1.key")] {
             let pem = std::fs::read_to_string(directory.path().join(name))?;
             config += &format!("{key} = '{}'\n", write(&directory, &format!("marked-{name}"), encode(&pem))?);
@@ -110,7 +112,7 @@ pub(super) fn byte_order_marks(node: &str) -> Result<()> {
 pub(super) fn home_directory() -> Result<()> {
     let directory = TempDir::with_prefix("weft-e2e-home-")?;
     let run = |action: &str, dir: &str| -> Result<String> {
-        let config = write(&directory, "weft.toml", format!("[node]\ndir = '{dir}'\n"))?;
+        let config = write(&directory, "weft.toml", format!("{NODE_SECTION}dir = '{dir}'\n"))?;
         let mut weft = command()?;
         weft.current_dir(&directory).env("HOME", "/home/weft").args(["config", action, "--config", &config]);
         let output = weft.output()?;
