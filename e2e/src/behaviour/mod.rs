@@ -9,6 +9,8 @@ mod fixture;
 mod frontend;
 mod relay;
 
+use std::time::Instant;
+
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
 use weft_e2e::cluster::Cluster;
@@ -61,15 +63,16 @@ async fn check(cluster: &Cluster, args: &Args, report: &mut Report) -> Result<()
     let runs = named.filter(|(name, ..)| name.contains(&args.only)).map(|(name, frontend, case)| {
         let fixture = fixture(cluster, &admin, frontend, &name, args);
         async move {
+            let started = Instant::now();
             let outcome = tokio::time::timeout(CASE_TIMEOUT, (case.run)(&fixture)).await;
-            (name, outcome.unwrap_or_else(|_| Err(anyhow!("no result after {CASE_TIMEOUT:?}"))))
+            (name, outcome.unwrap_or_else(|_| Err(anyhow!("no result after {CASE_TIMEOUT:?}"))), started.elapsed())
         }
     });
 
     let mut outcomes = futures::stream::iter(runs).buffer_unordered(CONCURRENT_CASES);
     let mut ran = 0;
     let mut not_applicable = 0;
-    while let Some((name, outcome)) = outcomes.next().await {
+    while let Some((name, outcome, elapsed)) = outcomes.next().await {
         match outcome {
             Err(error) if error.is::<NotApplicable>() => {
                 eprintln!("{name}: {}", error.root_cause());
@@ -80,7 +83,7 @@ async fn check(cluster: &Cluster, args: &Args, report: &mut Report) -> Result<()
                 eprintln!("{name}: failed: {error:#}");
                 report.fail(format!("case {name}: {error:#}"));
             }
-            Ok(()) => eprintln!("{name}: passed"),
+            Ok(()) => eprintln!("{name}: passed in {elapsed:.1?}"),
         }
         ran += 1;
     }

@@ -1,4 +1,5 @@
 //! A WebSocket outlives the nodes that it is not connected to, and ends with its own: its client goes on at another one.
+//! A consumer whose socket breaks has failed its deliveries.
 
 use std::net::SocketAddr;
 
@@ -8,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
 use turmoil::net::TcpStream;
-use weft_sdk::Client;
+use weft_sdk::{Client, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::{Phase, Shared};
 
@@ -91,5 +92,39 @@ fn a_socket_ends_with_its_own_node_alone() {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let faults = vec![kill(1_500, 1), kill(4_500, 2), kill(8_000, 0)];
         conduct(plan(seed, ms(12_000), faults), client);
+    }
+}
+
+/// Connects a consumer, waits for an event and vanishes without a close frame. Returns false if no event came.
+async fn crash_on_event(server: &str) -> anyhow::Result<bool> {
+    let stream = TcpStream::connect(server.parse::<SocketAddr>()?).await?;
+    let (mut socket, _) = client_async(format!("ws://{server}/v1/topics/{TOPIC}/groups/g/ws"), stream).await?;
+    Ok(matches!(timeout(ms(2_000), socket.next()).await, Ok(Some(Ok(Message::Text(_))))))
+}
+
+async fn crashing_consumers(shared: Shared) -> turmoil::Result {
+    let client = shared.connect_surely(1).await;
+    while client.topics().create(TOPIC, 1).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    let settings = GroupSettings { max_deliveries: Some(3), ..GroupSettings::default() };
+    client.groups().create(TOPIC, "g", StartAt::Earliest, settings).await?;
+    client.producer(TOPIC).open().await?.send(weft_sdk::event("k", "poison")).await?.await?;
+    shared.phase.send_replace(Phase::Storm);
+
+    // One of the nodes leads the shard, and the others forward.
+    for server in shared.servers.iter().cycle().take(3) {
+        assert!(crash_on_event(server).await?, "the event is delivered three times");
+    }
+    assert!(!crash_on_event(&shared.servers[0]).await?, "a fourth delivery");
+    let parked = client.groups().parked(TOPIC, "g", "").await?.events;
+    assert_eq!(parked.iter().map(|event| event.failures).collect::<Vec<_>>(), [3]);
+    Ok(())
+}
+
+#[test]
+fn crashes_of_consumers_count_at_every_node() {
+    for seed in seeds([193, 194]) {
+        conduct(plan(seed, ms(1_000), Vec::new()), crashing_consumers);
     }
 }

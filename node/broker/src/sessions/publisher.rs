@@ -521,7 +521,41 @@ impl<'a> Publishing<'a> {
 
 #[cfg(test)]
 mod tests {
+    use weft_host::testing::MemoryDisk;
+    use weft_proto::internal::v1::ConfigureTopic;
+    use weft_proto::internal::v1::registry_command::Command;
+
     use super::*;
+    use crate::forward::testing::node;
+    use crate::sessions::tests::sessions;
+
+    #[tokio::test]
+    async fn an_open_stream_follows_a_new_deduplication_window() {
+        let node = node(&MemoryDisk::default()).await;
+        let topic = node.topic(8).await;
+        let sessions = sessions(&node);
+        let open = PublishOpen { topic: "t".into(), ..PublishOpen::default() };
+        let mut stream = Publishing::open(&sessions, Caller::anonymous(), open).await.expect("the topic exists");
+
+        let window = ConfigureTopic {
+            namespace: "default".into(),
+            name: "t".into(),
+            dedup_window_ms: Some(60_000),
+            ..ConfigureTopic::default()
+        };
+        node.propose(Command::ConfigureTopic(window)).await;
+        let mut view = node.registry.view();
+        view.wait_for(|view| view.registry.topic_by_id(topic).is_some_and(|topic| topic.dedup_window_ms > 0))
+            .await
+            .expect("the node runs");
+
+        let events = vec![Event { id: "order".into(), ..Event::default() }; 3];
+        let frame = Some(Frame::Events(PublishEvents { first_request_id: 0, events }));
+        assert!(stream.admit(PublishStreamRequest { frame }).is_ok_and(|waiting| waiting.is_none()));
+        assert_eq!(stream.packing.partitions().len(), 1, "all retries go to one partition");
+        drop(stream);
+        node.stop().await;
+    }
 
     #[test]
     fn every_frame_that_is_read_is_taken() {
