@@ -226,7 +226,7 @@ fn a_nack_waits_as_long_as_it_says_and_holds_its_lane() {
 #[test]
 fn what_is_released_goes_to_whoever_has_credit_and_counts_as_no_failure() {
     let (mut bench, _) = Bench::with(&[5, 6], 1, 2);
-    assert_eq!(bench.input(nack(0, Verdict::Release)), [deliver(B, &[(0, 2)])], "A's credit is used up");
+    assert_eq!(bench.input(nack(0, Verdict::Release)), [deliver(B, &[(0, 1)])], "A's credit is used up");
     assert_eq!(bench.failed, []);
     assert_eq!(bench.ack(A, 0, 0), [acked(&[], &[(0, 0)])]);
 }
