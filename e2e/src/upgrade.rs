@@ -17,8 +17,8 @@ use crate::quiet::under_load;
 use crate::report::Report;
 use crate::{beside, drain, frame};
 
-/// The newest feature level. `check_refused` asks for what has come with it.
-const LEVEL: u32 = 2;
+/// The newest feature level. `check_rejected` uses a feature of each level.
+const LEVEL: u32 = 3;
 /// What a node hears that is too old for its cluster.
 const TOO_OLD: &str = "use a newer version";
 /// How long that may take.
@@ -57,7 +57,8 @@ fn stop_timeout(previous: &Path) -> (&'static str, &'static str) {
 async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
-    let is_new = client.cluster().status().await?.feature_level < LEVEL;
+    let level = client.cluster().status().await?.feature_level;
+    let is_new = level < LEVEL;
     report.figure("brings_level", is_new.then_some(LEVEL));
     let load = Load::start(&nodes).await?;
     load.goes_on().await?;
@@ -70,7 +71,7 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
     create_group(&client, "by-this-version").await?;
     check_ack_deadlines(&client).await.context("after the upgrade")?;
     if is_new {
-        check_refused(&client).await?;
+        check_rejected(&client, level).await?;
     }
 
     // That a node stops without an error for its clients is promised by the version that stops: here that is this one.
@@ -88,6 +89,7 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
     weft(&["--server", &nodes[0], "cluster", "upgrade", "finalize"])?;
     if is_new {
         client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.context("after the upgrade")?;
+        declare_oneway(&client).await.context("after the upgrade")?;
         check_too_old(cluster, &args.previous).await?;
     }
     load.stop(report).await
@@ -107,17 +109,26 @@ async fn check_ack_deadlines(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// What older nodes do not know is refused, whoever is to note it: the registry, or a shard.
-async fn check_refused(client: &Client) -> Result<()> {
-    let drained = client.cluster().drain("n1").await.map(drop);
-    let created = client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.map(drop);
-    let published = client.publish(TOPIC, vec![weft_sdk::event("early", "early")], Ack::Handled).await;
-    let published = published.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)));
-    for (what, answer) in [("a drain", drained), ("a window for ids", created), ("HANDLED", published)] {
-        let is_refused = answer.as_ref().is_err_and(|error| error.code() == ErrorCode::FeatureLevel);
-        ensure!(is_refused, "{what} is to be refused with FEATURE_LEVEL before the upgrade is finalized: {answer:?}");
+/// Checks that the registry and the shards reject features above the cluster's `level`.
+async fn check_rejected(client: &Client, level: u32) -> Result<()> {
+    let mut results = vec![("a oneway method", declare_oneway(client).await)];
+    if level < 2 {
+        let drained = client.cluster().drain("n1").await.map(drop);
+        let created = client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.map(drop);
+        let published = client.publish(TOPIC, vec![weft_sdk::event("early", "early")], Ack::Handled).await;
+        let published = published.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)));
+        results.extend([("a drain", drained), ("a deduplication window", created), ("HANDLED", published)]);
+    }
+    for (feature, result) in results {
+        let is_rejected = result.as_ref().is_err_and(|error| error.code() == ErrorCode::FeatureLevel);
+        ensure!(is_rejected, "{feature} must fail with FEATURE_LEVEL before the upgrade is finalized: {result:?}");
     }
     Ok(())
+}
+
+/// Uses a feature of level 3.
+async fn declare_oneway(client: &Client) -> Result<(), weft_sdk::Error> {
+    client.services().set_oneway_methods("thrift:Notes", vec!["note".into()]).await.map(drop)
 }
 
 /// A node of the previous version that wants to join now is not let in, and says why.
