@@ -126,9 +126,12 @@ async fn check_rejected(client: &Client, level: u32) -> Result<()> {
     Ok(())
 }
 
-/// Uses a feature of level 3.
+/// Uses a feature of level 3. The level is checked before the service is looked up.
 async fn declare_oneway(client: &Client) -> Result<(), weft_sdk::Error> {
-    client.services().set_oneway_methods("thrift:Notes", vec!["note".into()]).await.map(drop)
+    match client.services().set_oneway_methods("thrift:Notes", vec!["thrift:Notes/note".into()]).await {
+        Err(error) if error.code() != ErrorCode::UnknownService => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// A node of the previous version that wants to join now is not let in, and says why.
