@@ -24,7 +24,7 @@ def tell(story):
     story.promise("The server's own exceptions come as they are.", story.run(f"{work} -1").startswith("Refusal: "))
     unknown = story.run(f"python3 client.py {node} Wroker 10")
     story.promise("A service that nobody has registered is named.", "UNKNOWN_SERVICE" in unknown)
-    late = "weft thrift call Worker work --idl worker.thrift --data '{\"ms\": 5000}' --timeout 500ms"
+    late = "weft thrift call Worker work --idl worker.thrift --json '{\"ms\": 5000}' --timeout 500ms"
     story.promise("A call ends at its deadline.", "DEADLINE" in story.run(late))
 
     story.say("It dies.")
