@@ -52,6 +52,8 @@ pub(super) struct Link {
     pub(super) peer: Peer,
     /// The peer's cluster when the link came up; 0 while it was empty.
     pub(super) cluster: u64,
+    /// When the handshake completed.
+    pub(super) opened_at: Instant,
     /// Whether this node dialled it.
     pub(super) dialled: bool,
     /// One of the two is an edge node: it ends when it is not used.
@@ -80,6 +82,7 @@ impl Link {
             peer,
             requests,
             cluster,
+            opened_at: Instant::now(),
             dialled,
             retired: AtomicBool::new(false),
             aside: AtomicBool::new(false),

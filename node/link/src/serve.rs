@@ -141,6 +141,8 @@ impl Watch {
         let (ping_after, suspect_after) = (inner.config.ping_after, inner.config.suspect_after);
         let retired = link.retired.load(Ordering::Acquire);
         let liveness = Liveness::new(now.into_std(), ping_after, suspect_after, retired);
+        let mut backlog = ReadBacklog::default();
+        backlog.served(now.into_std(), link.opened_at.into_std());
         Watch {
             liveness: match link.on_demand {
                 true => liveness.on_demand(inner.config.unused_after, inner.config.calm_pace()),
@@ -151,7 +153,7 @@ impl Watch {
             counted: Counted::default(),
             carried: 0,
             clock_at: now,
-            backlog: ReadBacklog::default(),
+            backlog,
             mtu: MtuWatch::default(),
         }
     }
