@@ -14,8 +14,10 @@ const STARTS_MAX: usize = 96;
 const LATEST_KEPT: usize = 16;
 
 /// The recorded starts of one data directory. The default records nothing and contradicts nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lineage(wire::Lineage);
+
+impl Eq for Lineage {}
 
 impl Lineage {
     /// Records a new start.

@@ -48,9 +48,14 @@ pub(super) async fn check() -> Result<Value> {
     ];
     let mut cluster = Cluster::start_wrapped(1, &[&settings[..], &SMALL_FOLDERS].concat(), &wrapper).await?;
     let node = &cluster.addresses()[0];
-    responds(node, "/", "200 site").await.context("beside a forbidden namespace")?;
+    responds(node, "/home", "200 site").await.context("beside a forbidden namespace")?;
     responds(node, "/cart/1", "503").await.context("a Service that never had a pod")?;
-    ensure!(grpc_status(node, "/shop.Stock/Get").await? == "14", "a gRPC Service without pods is not UNAVAILABLE");
+    eventually(async || {
+        let status = grpc_status(node, "/shop.Stock/Get").await?;
+        ensure!(status == "14", "a gRPC Service without pods returns the status {status}, not UNAVAILABLE");
+        Ok(())
+    })
+    .await?;
 
     cart_pod(&ready);
     responds(node, "/cart/1", "200 cart").await.context("a ready pod")?;
@@ -63,7 +68,7 @@ pub(super) async fn check() -> Result<Value> {
 
     cluster.terminate(0, Duration::from_secs(120)).await?;
     cluster.start_node(0)?;
-    responds(node, "/", "200 site").await.context("after a restart")?;
+    responds(node, "/home", "200 site").await.context("after a restart")?;
     responds(node, "/cart/1", "503").await.context("after a restart")?;
 
     api.change("services", "MODIFIED", service("cart", "http:cart", "/basket"));
@@ -76,10 +81,9 @@ pub(super) async fn check() -> Result<Value> {
 }
 
 fn service(name: &str, service: &str, path: &str) -> Value {
-    json!({
-        "metadata": {"name": name, "annotations": {"weft.dev/service": service, "weft.dev/path": path}},
-        "spec": {"ports": [{"port": 80}]},
-    })
+    let host = if path.is_empty() { "" } else { "shop" };
+    let annotations = json!({"weft.dev/service": service, "weft.dev/host": host, "weft.dev/path": path});
+    json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"ports": [{"port": 80}]}})
 }
 
 fn slice(service: &str, port: u16, conditions: &Value) -> Value {
