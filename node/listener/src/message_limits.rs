@@ -42,8 +42,8 @@ const PUBLISH_STREAM: &[Rule] = &[
     rule(&[3, 2, 9], "headers_max", HEADERS_TOTAL_MAX),
     rule(&[1, 50], "groups_per_topic_max", GROUPS_PER_TOPIC_MAX),
 ];
-const REQUEST: &[Rule] = &[rule(&[3, 9], "headers_max", HEADERS_MAX)];
-const REPLY: &[Rule] = &[rule(&[2, 9], "headers_max", HEADERS_MAX)];
+const REQUEST: &[Rule] = &[rule(&[3, 9], "headers_max", HEADERS_TOTAL_MAX)];
+const REPLY: &[Rule] = &[rule(&[2, 9], "headers_max", HEADERS_TOTAL_MAX)];
 const RESTORE: &[Rule] = &[
     rule(&[4, 3], "restore_batches_max", RESTORE_BATCHES_MAX),
     rule(&[4, 4], "restore_batches_max", RESTORE_BATCHES_MAX),
