@@ -70,7 +70,7 @@ async fn set_schemas(target: &Target, versions: Vec<v1::Schema>) -> Result<(), R
         Err(error) => return Err(error),
     };
     for version in with_fillers(&versions).skip(there) {
-        schemas.set(&target.name, version.definition.clone().unwrap_or_default(), Compatibility::None).await?;
+        schemas.restore(&target.name, version.definition.clone().unwrap_or_default()).await?;
     }
     let rule = newest.compatibility();
     schemas.set(&target.name, newest.definition.unwrap_or_default(), rule).await.map(drop)

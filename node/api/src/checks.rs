@@ -21,6 +21,7 @@ pub use schemas::{fits, mismatch, next_schema, schema};
 pub use services::check_kind;
 pub use services::{configure_service, deregister_instance, register_instance, service};
 pub use thrift::{thrift, thrift_text};
+pub use weft_schemas::Origin as SchemaOrigin;
 
 use super::{error, over};
 

@@ -88,6 +88,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
         ATTRIBUTE_BYTES_MAX as u64,
         "Each of an event's `id`, `source`, `type`, `subject` and `datacontenttype`",
     ),
+    ("restore_batches_max", weft_batch::RESTORE_BATCHES_MAX as u64, "Batches in one request of a restore"),
     ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
     ("headers_max", HEADERS_MAX as u64, "Headers of an event"),
     ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "The name of an event header"),

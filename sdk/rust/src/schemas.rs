@@ -58,7 +58,23 @@ impl Schemas {
     ) -> Result<Schema, Error> {
         let (topic, namespace) = self.named(topic);
         let (definition, compatibility) = (Some(definition), compatibility.into());
-        let request = SetSchemaRequest { topic, namespace, definition, compatibility };
+        self.send(SetSchemaRequest { topic, namespace, definition, compatibility, restored: false }).await
+    }
+
+    /// Adds a schema version from a backup, without a compatibility check. For a cluster administrator, the limits on patterns and
+    /// names do not apply, because the backup may predate them.
+    ///
+    /// # Errors
+    ///
+    /// As for [`set`](Self::set).
+    pub async fn restore(&self, topic: &str, definition: SchemaDefinition) -> Result<Schema, Error> {
+        let (topic, namespace) = self.named(topic);
+        let definition = Some(definition);
+        let compatibility = Compatibility::None.into();
+        self.send(SetSchemaRequest { topic, namespace, definition, compatibility, restored: true }).await
+    }
+
+    async fn send(&self, request: SetSchemaRequest) -> Result<Schema, Error> {
         self.client
             .rpc("set a schema", request, |channel, request| async move {
                 SchemasClient::new(channel).set_schema(request).await

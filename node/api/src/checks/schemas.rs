@@ -42,12 +42,13 @@ pub fn next_schema(
     definition: &SchemaDefinition,
     versions: &[SchemaVersion],
     rule: Compatibility,
+    origin: Origin,
 ) -> Result<(), Error> {
     if versions.last().is_some_and(|latest| latest.definition.as_ref() == Some(definition)) {
         return Ok(());
     }
     let unusable = |fault: Fault| invalid(format!("the schema cannot be used: {fault}"));
-    let new = compile(definition, Origin::New).map_err(unusable)?;
+    let new = compile(definition, origin).map_err(unusable)?;
     let (rule, name) = match rule {
         Compatibility::Backward => (weft_schemas::Compatibility::Backward, "backward compatible"),
         Compatibility::Forward => (weft_schemas::Compatibility::Forward, "forward compatible"),
@@ -102,7 +103,8 @@ mod tests {
             definition: Some(message(field_type)),
             ..SchemaVersion::default()
         });
-        let next = |field_type| next_schema(&message(Some(field_type)), &versions, Compatibility::Backward);
+        let next =
+            |field_type| next_schema(&message(Some(field_type)), &versions, Compatibility::Backward, Origin::New);
         assert_eq!(next(Type::Int32), Ok(()));
         assert!(next(Type::Sint32).unwrap_err().message.contains("with version 1"));
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
-use weft_api::{checks, error};
+use weft_api::checks::{self, SchemaOrigin};
+use weft_api::error;
+use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
 use weft_cluster::registry::names;
@@ -13,7 +15,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSchema, TopicRecord};
 use weft_proto::v1::check_schema_request::What;
 use weft_proto::v1::schema_definition::Kind;
-use weft_proto::v1::{self, Compatibility, ErrorCode, ProtobufSchema, SchemaDefinition, ThriftSchema};
+use weft_proto::v1::{self, Compatibility, ErrorCode, Permission, ProtobufSchema, SchemaDefinition, ThriftSchema};
 
 use super::topics::unknown_topic;
 use super::{MetadataStore, unexpected};
@@ -41,13 +43,15 @@ impl SchemaAdmin {
     /// `INVALID_ARGUMENT` if the schema is invalid. `SCHEMA_MISMATCH` if it is incompatible with a stored version.
     /// `FAILED_PRECONDITION` if another version was added concurrently.
     pub async fn set(&self, caller: &Caller, request: v1::SetSchemaRequest) -> Result<v1::Schema, v1::Error> {
-        let v1::SetSchemaRequest { topic, namespace, definition, compatibility } = request;
+        let v1::SetSchemaRequest { topic, namespace, definition, compatibility, restored } = request;
         let (topic, record) = self.find(&namespace, &topic).await?;
         let definition = definition.unwrap_or_default();
         let rule = rule(compatibility, record.as_ref())?;
         let versions = record.unwrap_or_default().versions;
         let after = versions.last().map_or(0, |newest| newest.id);
-        self.judge(definition.clone(), versions, rule).await?;
+        let is_exempt = restored && self.store.check(caller, Permission::Admin, On::Cluster).is_ok();
+        let origin = if is_exempt { SchemaOrigin::Registered } else { SchemaOrigin::New };
+        self.judge(definition.clone(), versions, rule, origin).await?;
         let set = SetSchema { topic: topic.id, after, definition: Some(definition), compatibility: rule.into() };
         let Outcome::Schema(record) = self.store.change(caller, Command::SetSchema(set)).await? else {
             return Err(unexpected());
@@ -115,7 +119,7 @@ impl SchemaAdmin {
         let mut versions = record.unwrap_or_default().versions;
         let version = versions.last().map_or(0, |newest| newest.version);
         match what {
-            Some(What::Definition(definition)) => self.judge(definition, versions, rule).await?,
+            Some(What::Definition(definition)) => self.judge(definition, versions, rule, SchemaOrigin::New).await?,
             Some(What::Event(event)) => {
                 let Some(newest) = versions.pop() else { return Ok(0) };
                 let turn = self.comparing.clone().lock_owned().await;
@@ -143,11 +147,12 @@ impl SchemaAdmin {
         definition: SchemaDefinition,
         versions: Vec<SchemaVersion>,
         rule: Compatibility,
+        origin: SchemaOrigin,
     ) -> Result<(), v1::Error> {
         let turn = self.comparing.clone().lock_owned().await;
         let judged = move || {
             let _turn = turn;
-            checks::next_schema(&definition, &versions, rule)
+            checks::next_schema(&definition, &versions, rule, origin)
         };
         self.host.run_blocking(judged).await
     }

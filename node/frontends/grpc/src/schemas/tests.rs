@@ -216,3 +216,22 @@ async fn a_new_version_must_be_as_compatible_as_the_topic_says() {
     assert_eq!(list[0].definition, Some(json("")), "its text may be long");
     frontend.node.stop().await;
 }
+
+#[tokio::test]
+async fn a_restored_schema_may_exceed_the_limits_on_new_schemas() {
+    use prost::Message;
+    use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet};
+
+    let message = "M".repeat(600);
+    let message_type = vec![DescriptorProto { name: Some(message.clone()), ..Default::default() }];
+    let file = vec![FileDescriptorProto { name: Some("m.proto".into()), message_type, ..Default::default() }];
+    let descriptors = FileDescriptorSet { file }.encode_to_vec().into();
+    let definition = Some(SchemaDefinition { kind: Some(Kind::Protobuf(v1::ProtobufSchema { descriptors, message })) });
+    let request = v1::SetSchemaRequest { topic: "t".into(), definition, ..Default::default() };
+
+    let mut frontend = open().await;
+    let (_, reason) = refusal(frontend.client.set_schema(request.clone()).await);
+    assert!(reason.contains("schema_name_bytes_max"), "{reason}");
+    let restored = frontend.client.set_schema(v1::SetSchemaRequest { restored: true, ..request }).await;
+    assert_eq!(restored.expect("it is exempt").into_inner().version, 1);
+}
