@@ -60,18 +60,7 @@ fn merge(one: Value, other: Value) -> Value {
 
 fn describe(operation: &Operation, schemas: &mut Schemas) -> Value {
     let rpc = &operation.rpc;
-    let message = schemas.message(&rpc.output());
-    let success = if rpc.is_server_streaming() {
-        json!({
-            "description": "Server-sent events with one message each, or an array if the request accepts only JSON",
-            "content": {
-                "application/json": { "schema": { "type": "array", "items": message } },
-                "text/event-stream": { "schema": message },
-            },
-        })
-    } else {
-        json!({ "description": "Success", "content": { "application/json": { "schema": message } } })
-    };
+    let media = if rpc.is_server_streaming() { "text/event-stream" } else { "application/json" };
     let mut described = json!({
         "operationId": operation.name(),
         "tags": [rpc.parent_service().name()],
@@ -79,7 +68,10 @@ fn describe(operation: &Operation, schemas: &mut Schemas) -> Value {
         "description": operation.description(),
         "parameters": parameters(operation, schemas),
         "responses": {
-            "200": success,
+            "200": {
+                "description": if rpc.is_server_streaming() { "Events, each with such a message" } else { "Done" },
+                "content": { media: { "schema": schemas.message(&rpc.output()) } },
+            },
             "default": { "$ref": "#/components/responses/Problem" },
         },
     });
