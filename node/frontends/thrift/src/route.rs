@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::error;
 use weft_auth::TOKEN;
+use weft_cluster::access::is_token;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::names::{THRIFT, THRIFT_OWN};
 use weft_cluster::route;
@@ -27,6 +28,11 @@ const HOPS: &str = "weft-hops";
 const KEY: &str = "weft-key";
 /// What is left of the client's deadline, in milliseconds.
 const TIMEOUT_MS: &str = "weft-timeout-ms";
+/// A THeader frame has room for 256 KiB of headers, including those that Weft adds. With more, its header length would wrap
+/// around, and the instance would read a header value as the call.
+const HEADERS_BYTES_MAX: usize = 252 << 10;
+/// The most bytes that THeader needs for the lengths of a header's name and value.
+const HEADER_LENGTHS_BYTES: usize = 6;
 
 /// A call as its client has made it.
 #[derive(Debug)]
@@ -56,7 +62,7 @@ impl RoutedCall {
     /// HTTP request, the port's.
     ///
     /// # Errors
-    /// It names no service, or is no call: what would be right.
+    /// Fails if the message is not a call, or its headers are invalid or too large.
     pub(super) fn read(
         head: &Head<'_>,
         envelope: &Envelope,
@@ -75,6 +81,11 @@ impl RoutedCall {
             }
         };
         let headers = envelope.headers();
+        let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_LENGTHS_BYTES).sum();
+        if bytes > HEADERS_BYTES_MAX {
+            let message = format!("the call's headers have {bytes} bytes, but the limit is {HEADERS_BYTES_MAX}");
+            return Err(error(ErrorCode::TooLarge, message));
+        }
         let header = |name: &str| text(&headers, name);
         let path = match envelope {
             Envelope::Http(http) => http.path.split('?').next().unwrap_or_default().trim_matches('/'),
@@ -96,8 +107,7 @@ impl RoutedCall {
         let timeout = timeout_ms.map_or(timeout, |timeout_ms| Duration::from_millis(timeout_ms.into()));
         let hops = number(HOPS).map_err(wrong(HOPS))?.unwrap_or_default();
         let mut request = ThriftRequest::new(service, method, head.protocol, is_oneway);
-        let is_forwarded = |name: &[u8]| ![HOPS, TOKEN, ThriftClientInfo::HEADER].map(str::as_bytes).contains(&name);
-        request.info = headers.iter().filter(|(name, _)| is_forwarded(name)).cloned().collect();
+        request.info = headers.iter().filter(|(name, value)| is_forwarded(name, value)).cloned().collect();
         request.info.push((HOPS.into(), hops.saturating_add(1).to_string().into()));
         Ok(RoutedCall {
             service: format!("{THRIFT}{service}"),
@@ -161,6 +171,14 @@ impl RoutedCall {
     }
 }
 
+/// Returns whether an instance may receive a client's header. It must not receive a Weft token, even a misplaced one.
+fn is_forwarded(name: &[u8], value: &[u8]) -> bool {
+    if name.eq_ignore_ascii_case(b"authorization") {
+        return !String::from_utf8_lossy(value).split_whitespace().any(is_token);
+    }
+    ![HOPS, TOKEN, ThriftClientInfo::HEADER].iter().any(|internal| name.eq_ignore_ascii_case(internal.as_bytes()))
+}
+
 /// Returns the value of the first header with this name.
 fn value<'a>(headers: &'a Headers, name: &str) -> Option<&'a [u8]> {
     headers.iter().find(|(key, _)| key == name).map(|(_, value)| &value[..])
@@ -196,6 +214,31 @@ mod tests {
         assert_eq!(read("get", &http("/"), "Port"), is("Port"));
         assert_eq!(read("get", &Envelope::Framed, "Port"), is("Port"));
         assert_eq!(read("get", &Envelope::Framed, ""), is(OWN));
+    }
+
+    #[test]
+    fn tokens_and_internal_headers_are_not_forwarded() {
+        let sent = [
+            ("authorization", "Bearer weft_1_ab"),
+            ("authorization", "Bearer of-the-service"),
+            ("Weft-Token", "weft_1_ab"),
+            (":client", "123456789"),
+        ];
+        let info: Headers = sent.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let expected: Headers = vec![info[1].clone(), (HOPS.into(), "1".into())];
+        let envelope = Envelope::Header(Header { info, ..Header::default() });
+        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
+        let call = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        assert_eq!(call.request.info, expected);
+    }
+
+    #[test]
+    fn headers_must_fit_into_a_forwarded_frame() {
+        let envelope = |bytes: usize| {
+            Envelope::Header(Header { info: vec![("a".into(), "x".repeat(bytes).into())], ..Header::default() })
+        };
+        assert!(read("Cart:get", &envelope(250 << 10), "").is_ok());
+        assert_eq!(read("Cart:get", &envelope(262_130), ""), Err(ErrorCode::TooLarge));
     }
 
     #[test]
