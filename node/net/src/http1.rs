@@ -33,8 +33,12 @@ impl RawTarget {
     /// Returns whether `uri` is the escaped form of this target.
     ///
     /// Only such a target may be sent in place of `uri`: it contains no space or line break, and it names the resource that
-    /// routing and authorization have seen.
+    /// routing and authorization have seen. Some servers read `#` as part of the path, whereas routing ends the path there.
     pub fn matches(&self, uri: &Uri) -> bool {
+        let has_fragment_in_path = self.0.iter().take_while(|byte| **byte != b'?').any(|byte| *byte == b'#');
+        if has_fragment_in_path || !self.0.starts_with(b"/") {
+            return false;
+        }
         let is_visible = self.0.iter().all(|byte| *byte > b' ' && *byte != 0x7f);
         let escaped = PathAndQuery::try_from(escape_target(&self.0)).ok();
         is_visible && escaped.is_some_and(|escaped| uri.path_and_query() == Some(&escaped))
@@ -104,7 +108,7 @@ mod tests {
 
     #[test]
     fn every_visible_byte_survives_escaping() {
-        for byte in (b'!'..=u8::MAX).filter(|byte| *byte != 0x7f) {
+        for byte in (b'!'..=u8::MAX).filter(|byte| ![b'#', 0x7f].contains(byte)) {
             for target in [vec![b'/', b'a', byte], vec![b'/', b'?', byte]] {
                 let escaped = escape_target(&target);
                 let uri = Uri::try_from(&escaped[..]).expect("a valid URI");
@@ -120,6 +124,7 @@ mod tests {
         let matches = |target: &'static str| RawTarget(target.into()).matches(&uri);
         assert!(matches("/cart?q=\""));
         assert!(!matches("/admin?q=\""));
+        assert!(!RawTarget("/cart#/../admin".into()).matches(&Uri::from_static("/cart")));
         assert!(!matches("/cart?q=\"# HTTP/1.1\r\nx: y"));
     }
 
