@@ -9,15 +9,16 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
+use weft_batch::{Batch, BatchError};
 use weft_sdk::{Client, ErrorCode, Producer, StartAt, TopicDescription};
 
 use super::chunks::read_object;
 use super::plan::Target;
-use super::{Copied, known};
+use super::{Copied, illegal, known};
 use crate::definitions::answered;
 use crate::error::Error;
 use crate::object::Object;
-use crate::{AT_ONCE, Place, Progress};
+use crate::{AT_ONCE, Place, Progress, aside};
 
 /// The producer of all that this backup brings to a topic.
 pub(super) async fn producer(target: &Target, backup: &str) -> Result<Producer, Error> {
@@ -51,6 +52,7 @@ pub(super) async fn copy(
             place: place.clone(),
             folder: target.folder.clone(),
             partition: number,
+            event_bytes_max: settings.event_bytes_max,
             stored: stored.get(&number).copied().unwrap_or(0),
             producer: producer.clone(),
             progress: progress.clone(),
@@ -68,15 +70,18 @@ pub(super) async fn copy(
     };
     let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
     let mut counts = BTreeMap::new();
+    let mut total = Copied { before: stored.values().sum(), ..Copied::default() };
     while let Some(copied) = running.next().await {
-        let (partition, count) = copied?;
-        counts.insert(partition, count);
+        let (partition, copied) = copied?;
+        counts.insert(partition, copied.events);
+        total.events += copied.events;
+        total.replaced += copied.replaced;
     }
     producer.close().await?;
     if !append {
         stand_alone(target, &counts, producer.id()).await?;
     }
-    Ok(Copied { events: counts.values().sum(), before: stored.values().sum(), oldest_ms: None })
+    Ok(total)
 }
 
 /// Whether the events of each partition are its first: somebody may have published in between, and groups would begin at the wrong
@@ -112,6 +117,7 @@ struct Copy {
     place: Place,
     folder: String,
     partition: u32,
+    event_bytes_max: u32,
     /// Events that are there already.
     stored: u64,
     producer: Producer,
@@ -119,30 +125,40 @@ struct Copy {
 }
 
 impl Copy {
-    /// Returns how many events the partition has of these objects then, behind its number.
-    async fn run(&self, objects: Vec<Object>) -> Result<(u32, u64), Error> {
+    /// Returns the partition's number, and what it holds of these objects afterwards.
+    async fn run(&self, objects: Vec<Object>) -> Result<(u32, Copied), Error> {
         let mut number = 0;
+        let mut replaced = 0;
         for object in objects {
             let count = object.end - object.first;
             if number + count > self.stored {
-                self.object(&object, number).await?;
+                replaced += self.object(&object, number).await?;
             }
             number += count;
         }
-        Ok((self.partition, number))
+        Ok((self.partition, Copied { events: number, replaced, ..Copied::default() }))
     }
 
-    /// `number`: that of its first event.
-    async fn object(&self, object: &Object, mut number: u64) -> Result<(), Error> {
-        for batch in read_object(&self.place, &self.folder, self.partition, object).await? {
+    /// Publishes an object whose first event has the sequence number `number`. Returns the number of replaced records.
+    async fn object(&self, object: &Object, mut number: u64) -> Result<u64, Error> {
+        let batches = read_object(&self.place, &self.folder, self.partition, object).await?;
+        let event_bytes_max = self.event_bytes_max;
+        let checked: Result<Vec<(Batch, u64)>, BatchError> =
+            aside(move || batches.into_iter().map(|batch| illegal::replace(batch, event_bytes_max)).collect()).await;
+        let damaged =
+            |error: BatchError| Error::Damaged(format!("{}, partition {}: {error}", self.folder, self.partition));
+        let checked = checked.map_err(damaged)?;
+        let mut replaced = 0;
+        for (batch, replacements) in checked {
             if number >= self.stored {
                 self.producer.copy(self.partition, number, &batch).await?;
+                replaced += replacements;
             }
             number += u64::from(batch.count());
             (self.progress)(batch.bytes().len() as u64);
         }
         // What is refused is not tried to its end.
-        self.producer.failure().map_or(Ok(()), |error| Err(error.into()))
+        self.producer.failure().map_or(Ok(replaced), |error| Err(error.into()))
     }
 }
 

@@ -130,7 +130,7 @@ impl PartitionRestore<'_> {
     async fn events(&self, start: u64, resumes: bool) -> Result<Copied, Error> {
         let stored = if resumes { self.send(RestoreChunk::default()).await?.end_offset } else { 0 };
         let mut copied =
-            Copied { events: self.count(start, u64::MAX), before: self.count(start, stored), oldest_ms: None };
+            Copied { events: self.count(start, u64::MAX), before: self.count(start, stored), ..Copied::default() };
 
         let from = start.max(stored);
         let mut chunker = Chunker::default();

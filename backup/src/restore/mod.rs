@@ -4,6 +4,7 @@ mod chunks;
 mod definitions;
 mod events;
 mod exact;
+mod illegal;
 mod plan;
 mod schedules;
 
@@ -109,6 +110,14 @@ pub async fn restore(client: &Client, place: &Place, what: &Restore, progress: P
         restored.events += copied.events;
         restored.before += copied.before;
         restored.warnings.extend(expiry_warning(target, copied.oldest_ms));
+        if copied.replaced > 0 {
+            restored.warnings.push(format!(
+                "topic {} had records that are not legal events ({}); each was replaced by an event whose data is \
+                 the record, or is empty if the record is too large",
+                target.full_name(),
+                copied.replaced
+            ));
+        }
     }
 
     for target in plan.targets.iter().filter(|_| !what.append) {
@@ -147,6 +156,8 @@ struct Copied {
     events: u64,
     /// Those that an earlier attempt had stored.
     before: u64,
+    /// Records that this attempt replaced, because they are not legal events.
+    replaced: u64,
     /// The earliest log time among the events that kept theirs, as Unix time in milliseconds.
     oldest_ms: Option<i64>,
 }
