@@ -38,6 +38,8 @@ pub(crate) struct Json {
     shape: Shape,
     /// The keys of every `patternProperties`.
     name_patterns: Patterns,
+    /// Whether any subschema has the format `regex`.
+    has_regex_format: bool,
     validator: Validator<Counted>,
 }
 
@@ -53,6 +55,8 @@ impl Json {
             graph = SchemaGraph::new(&source)?;
         }
         let name_patterns = compiler.name_patterns(&graph.subschemas)?;
+        let has_regex_format =
+            graph.subschemas.iter().any(|schema| schema.get("format").and_then(Value::as_str) == Some("regex"));
         let shape = graph.shape;
 
         let compiler = Mutex::new(compiler);
@@ -67,7 +71,7 @@ impl Json {
             let path = error.instance_path().as_str().to_owned();
             at(path, format!("invalid JSON Schema: {}", shown(&error.to_string())))
         })?;
-        Ok(Json { source, bytes: text.len(), shape, name_patterns, validator })
+        Ok(Json { source, bytes: text.len(), shape, name_patterns, has_regex_format, validator })
     }
 
     /// Validates data and deducts the steps from `allowance`. Returns `None` if that is not enough.
@@ -122,7 +126,9 @@ impl Json {
 
     fn steps(&self, steps_max: u64, steps_per_error: u64) -> Steps<'_> {
         let steps_per_value = 1 + u64::from(self.shape.subschemas) / 8;
-        Steps::new(steps_max, steps_per_value, steps_per_error).matching_names(&self.name_patterns)
+        Steps::new(steps_max, steps_per_value, steps_per_error)
+            .matching_names(&self.name_patterns)
+            .parsing_regexes(self.has_regex_format)
     }
 
     pub(crate) fn may_follow(&self, old: &Json, rule: Compatibility) -> Result<(), Fault> {

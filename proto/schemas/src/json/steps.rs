@@ -21,16 +21,30 @@ pub(super) struct Steps<'a> {
     error: u64,
     /// The patterns that the validator may match against each member name.
     name_patterns: Option<&'a Patterns>,
+    /// Whether the validator may parse a string as a regular expression.
+    parses_regexes: bool,
     pub(super) scratch: RefCell<MatchScratch>,
 }
 
 impl<'a> Steps<'a> {
     pub(super) fn new(steps: u64, value: u64, error: u64) -> Steps<'a> {
-        Steps { granted: steps, left: Cell::new(steps), value, error, name_patterns: None, scratch: RefCell::default() }
+        Steps {
+            granted: steps,
+            left: Cell::new(steps),
+            value,
+            error,
+            name_patterns: None,
+            parses_regexes: false,
+            scratch: RefCell::default(),
+        }
     }
 
     pub(super) fn matching_names(self, patterns: &'a Patterns) -> Steps<'a> {
         Steps { name_patterns: Some(patterns), ..self }
+    }
+
+    pub(super) fn parsing_regexes(self, parses_regexes: bool) -> Steps<'a> {
+        Steps { parses_regexes, ..self }
     }
 
     /// Deducts the steps taken so far. Returns `None` if they have exhausted `allowance`.
@@ -126,7 +140,8 @@ impl<'a> json::Node<'a, Counted> for Node<'a> {
     /// Patterns and formats read the whole text.
     fn as_string(&self) -> Option<Cow<'a, str>> {
         let text = self.value.as_str()?;
-        self.seen(1 + text.len() as u64 / 8).map(|_| Cow::Borrowed(text))
+        let parsing = if self.steps.parses_regexes { regex_parsing_steps(text) } else { 0 };
+        self.seen(1 + text.len() as u64 / 8 + parsing).map(|_| Cow::Borrowed(text))
     }
 
     fn as_number(&self) -> Option<&'a serde_json::Number> {
@@ -260,6 +275,12 @@ impl<'a> Iterator for ItemsIter<'a> {
         let value = self.items.next()?;
         self.steps.take(self.steps.value).then_some(Node { value, steps: self.steps })
     }
+}
+
+/// Steps to check the format `regex`. The library compares each named group with every other group and reference.
+fn regex_parsing_steps(text: &str) -> u64 {
+    let count = |syntax: &str| text.matches(syntax).count() as u64;
+    count("(?<") * (count("(") + count("\\k<")) / 2
 }
 
 /// Steps to read all of a value.

@@ -53,6 +53,17 @@ fn the_steps_of_an_event_have_a_limit_with_a_name() {
 }
 
 #[test]
+fn parsing_a_regex_in_an_event_counts_as_steps() {
+    let schema = of_json(&json!({"$schema": "http://json-schema.org/draft-07/schema#", "format": "regex"}));
+    let check = |groups: usize| {
+        let regex = (0..groups).map(|index| format!("(?<a{index}>)")).collect::<Vec<_>>().concat();
+        schema.check("", Value::from(regex).to_string().as_bytes())
+    };
+    assert_eq!(check(100), Ok(()));
+    assert!(told(check(5_000)).contains("schema_steps_max"));
+}
+
+#[test]
 fn schemas_that_could_take_long_are_refused() {
     let refused = |schema: Value, part: &str| {
         let fault = Schema::json(schema.to_string().as_bytes(), Origin::New).expect_err("it is refused").to_string();
