@@ -30,7 +30,9 @@ enum Public {
 
 #[derive(Deserialize)]
 struct Set {
-    keys: Vec<Value>,
+    /// Required, but providers written in Go encode an empty list as `null`.
+    #[serde(deserialize_with = "Option::deserialize")]
+    keys: Option<Vec<Value>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -60,7 +62,7 @@ pub(super) fn read(set: &[u8]) -> Result<Vec<Key>, String> {
     let text = weft_batch::text::decode(set).map_err(|error| error.to_string())?;
     let set: Set = serde_json::from_str(&text).map_err(wrong)?;
     // A set may also contain keys for other purposes, and of unknown types.
-    Ok(set.keys.into_iter().filter_map(|key| Key::read(serde_json::from_value(key).ok()?)).collect())
+    Ok(set.keys.into_iter().flatten().filter_map(|key| Key::read(serde_json::from_value(key).ok()?)).collect())
 }
 
 /// Checks that a key set can verify some token. A key file that cannot is a configuration error at startup.
@@ -193,6 +195,8 @@ mod tests {
         for (set, part) in [
             ("secret", "not a JSON Web Key Set: error at line 1"),
             (r#"{"keys":"secret"}"#, "not a JSON Web Key Set"),
+            (r#"{"error":"secret"}"#, "not a JSON Web Key Set"),
+            (r#"{"keys":null}"#, "has no signature key"),
             (r#"{"keys":[{"kty":"oct","k":"secret"}]}"#, "has no signature key for any of RS256"),
             (r#"{"keys":[{"kty":"RSA","use":"enc","n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
             (r#"{"keys":[{"kty":"RSA","key_ops":["encrypt"],"n":"AQAB","e":"AQAB"}]}"#, "has no signature key"),
