@@ -137,7 +137,11 @@ impl Table {
 
     fn detect_delimiter(lines: Lines<'_>) -> Result<u8, InputError> {
         let tables = DELIMITERS.map(|delimiter| Table::parse(lines, delimiter));
-        let regular: Vec<&Table> = tables.iter().filter(|table| is_regular(&table.rows)).collect();
+        let mut regular: Vec<&Table> = tables.iter().filter(|table| is_regular(&table.rows)).collect();
+        // A wrong delimiter splits a quoted name, which leaves its quotes in the fields.
+        if regular.iter().any(|table| !table.has_quote_in_header()) {
+            regular.retain(|table| !table.has_quote_in_header());
+        }
         if let [first, second, ..] = regular[..] {
             let [first, second] = [first, second].map(Table::delimiter_name);
             let message = format!("both {first} and {second} could be the delimiter; choose one with --delimiter");
@@ -152,6 +156,10 @@ impl Table {
 
     fn width(&self) -> usize {
         self.rows.first().map_or(0, ByteRecord::len)
+    }
+
+    fn has_quote_in_header(&self) -> bool {
+        self.rows.first().is_some_and(|header| header.as_slice().contains(&b'"'))
     }
 
     fn delimiter_name(&self) -> String {

@@ -90,6 +90,8 @@ fn unusual_but_valid_csv_is_not_reinterpreted() {
         ("note\na;b\n", r#"{"note":"a;b"}"#),
         ("z,a\n x;y ,\"1,\r\n\"\"2\"\n", r#"{"z":" x;y ","a":"1,\r\n\"2"}"#),
         ("id;total\n1;4,5\n", r#"{"id":"1","total":"4,5"}"#),
+        ("id,\"a;b\"\n1,\"2;3\"\n", r#"{"id":"1","a;b":"2;3"}"#),
+        ("id;\"total, net\"\n1;4,5\n", r#"{"id":"1","total, net":"4,5"}"#),
     ] {
         assert_eq!(data_of(text, csv()), [expected], "{text:?}");
     }
