@@ -172,11 +172,11 @@ impl Table {
     /// Returns whether a line above this table is a comment, as opposed to a header whose first name starts with `#`.
     fn is_comment(&self, line: &[u8]) -> bool {
         let Some(Ok(row)) = parser(line, self.separator).into_byte_records().next() else { return true };
+        let has_numbers = |row: &ByteRecord| row.iter().any(is_numeric);
         let has_other_shape = match self.width() {
-            1 => row.len() > 1 || line.starts_with(b"# "),
+            1 => row.len() > 1 || (line.starts_with(b"# ") && !self.rows.first().is_some_and(has_numbers)),
             width => row.len() != width || filled_fields(&row) < 2,
         };
-        let has_numbers = |row: &ByteRecord| row.iter().any(is_numeric);
         let has_own_header =
             matches!(&self.rows[..], [first, second, ..] if !has_numbers(first) && has_numbers(second));
         has_other_shape || (line.starts_with(b"# ") && has_own_header)

@@ -86,6 +86,7 @@ fn csv_dialects_give_the_same_event() {
 fn unusual_but_valid_csv_is_not_reinterpreted() {
     for (text, expected) in [
         ("#,name\n1,a\n", r##"{"#":"1","name":"a"}"##),
+        ("# of items\n1\n", r##"{"# of items":"1"}"##),
         (",name\n0,a\n", r#"{"":"0","name":"a"}"#),
         ("note\na;b\n", r#"{"note":"a;b"}"#),
         ("z,a\n x;y ,\"1,\r\n\"\"2\"\n", r#"{"z":" x;y ","a":"1,\r\n\"2"}"#),
