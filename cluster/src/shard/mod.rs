@@ -23,7 +23,7 @@ mod trim;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::internal::v1::{
-    AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, ShardEntry, StoredMembership,
+    AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, RestoreState, ShardEntry, StoredMembership,
 };
 use weft_proto::v1::ErrorCode;
 
@@ -59,6 +59,8 @@ pub struct State {
     partitions: BTreeMap<PartitionId, Box<Partition>>,
     /// Those that are limited. It follows from the others, and saves a look through all of them.
     limited: BTreeSet<PartitionId>,
+    /// What the restored partitions hold of their backups.
+    restored: BTreeMap<PartitionId, RestoreState>,
     dropped_topics: BTreeSet<TopicId>,
     outbox: Outbox,
     redrives: Redrives,
@@ -245,6 +247,7 @@ impl State {
         for id in gone {
             self.partitions.remove(&id);
             self.limited.remove(&id);
+            self.restored.remove(&id);
             out.dropped.push(id);
         }
         self.outbox.drop_topic(topic);

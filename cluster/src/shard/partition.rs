@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_proto::internal::v1::{AckCommand, PutGroup, Range, RestoreState};
+use weft_proto::internal::v1::{AckCommand, PutGroup, Range};
 use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
 
 use super::Refusal;
@@ -30,8 +30,6 @@ pub struct Partition {
     pub(super) compaction: Compaction,
     pub(super) producers: Producers,
     pub(super) groups: BTreeMap<GroupId, Group>,
-    /// What it holds of a backup. Boxed, because most partitions were never restored.
-    pub(super) restore: Option<Box<RestoreState>>,
 }
 
 /// How far a partition is compacted.
@@ -107,7 +105,6 @@ impl Default for Partition {
             compaction: Compaction::default(),
             producers: Producers::default(),
             groups: BTreeMap::new(),
-            restore: None,
         }
     }
 }

@@ -62,7 +62,7 @@ impl State {
         let CheckedRestore { partition: id, chunk, .. } = command;
         let id = *id;
         let partition = self.partition(id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        let before = match partition.restore.as_deref() {
+        let before = match self.restored.get(&id) {
             Some(state) if state.source == chunk.source => *state,
             None if partition.end == Offset(0) => RestoreState { source: chunk.source, ..RestoreState::default() },
             _ => return Err(foreign_events(id)),
@@ -87,7 +87,7 @@ impl State {
             self.schedules.restore(id, schedule, self.log_time);
         }
         if state != before || command.schedule.is_some() {
-            self.partition_mut(id).restore = Some(Box::new(state));
+            self.restored.insert(id, state);
             self.note_limited(id);
         }
         let progress = RestoreProgress { end_offset: state.end_offset, delayed: state.delayed };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::internal::v1::{
-    CursorState, LogId, PartitionState, ProducerBatch, ProducerState, Range, ShardState, WaitingEvent,
+    CursorState, LogId, PartitionState, ProducerBatch, ProducerState, Range, RestoreState, ShardState, WaitingEvent,
 };
 
 use super::partition::{Compaction, Failed, Group, boxed};
@@ -22,11 +22,13 @@ pub struct StateError(String);
 impl State {
     /// The whole state, for a checkpoint or snapshot. The same state gives the same message.
     pub fn to_proto(&self) -> ShardState {
+        let partitions = self.partitions.iter();
+        let partitions = partitions.map(|(id, partition)| partition_to_proto(*id, partition, self.restored.get(id)));
         ShardState {
             applied: self.applied.map(|at| LogId { term: at.term, index: at.index }),
             membership: self.membership.clone(),
             log_time_ms: self.log_time.0,
-            partitions: self.partitions.iter().map(|(id, partition)| partition_to_proto(*id, partition)).collect(),
+            partitions: partitions.collect(),
             dropped_topics: self.dropped_topics.iter().map(|topic| topic.0).collect(),
             outbox: Some(self.outbox.to_proto()),
             redrives: self.redrives.to_proto(),
@@ -43,8 +45,10 @@ impl State {
     /// A rule is broken; the message says which and where.
     pub fn from_proto(state: ShardState) -> Result<State, StateError> {
         let (mut partitions, mut limited) = (BTreeMap::new(), BTreeSet::new());
+        let mut restored = BTreeMap::new();
         for partition in state.partitions {
             let id = PartitionId { topic: TopicId(partition.topic), index: partition.partition };
+            restored.extend(partition.restore.map(|restore| (id, restore)));
             let partition = partition_from_proto(partition).map_err(|what| StateError(format!("{what} of {id}")))?;
             limited.extend(partition.is_limited().then_some(id));
             if partitions.insert(id, Box::new(partition)).is_some() {
@@ -58,6 +62,7 @@ impl State {
             log_time: Millis(state.log_time_ms),
             partitions,
             limited,
+            restored,
             dropped_topics: state.dropped_topics.into_iter().map(TopicId).collect(),
             outbox: state.outbox.map(Outbox::from_proto).unwrap_or_default(),
             redrives: state.redrives.map(Redrives::from_proto).unwrap_or_default(),
@@ -71,7 +76,7 @@ impl State {
     }
 }
 
-fn partition_to_proto(id: PartitionId, partition: &Partition) -> PartitionState {
+fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&RestoreState>) -> PartitionState {
     let producers = partition.producers.sessions().map(|(id, session)| ProducerState {
         id: id.0,
         epoch: session.epoch,
@@ -105,7 +110,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition) -> PartitionState 
         rewritten_below: partition.compaction.rewritten.0,
         producers: producers.collect(),
         cursors: cursors.collect(),
-        restore: partition.restore.as_deref().copied(),
+        restore: restore.copied(),
     }
 }
 
@@ -156,7 +161,6 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
         },
         producers,
         groups,
-        restore: state.restore.map(Box::new),
     })
 }
 
