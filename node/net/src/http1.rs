@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::http2::headers::list_bytes;
 
-/// Maximum number of headers in a response. Their total size has a lower, configurable limit.
-pub const RESPONSE_HEADERS_MAX: usize = 2_048;
+/// Maximum number of headers in a response. The parser initialises a slot for each on every response, so this limit costs CPU time.
+pub const RESPONSE_HEADERS_MAX: usize = 512;
 
 /// How long an idle connection is reused if the server does not announce its keep-alive timeout.
 ///
