@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use weft_proto::v1;
 use weft_sdk::handlers::Binding;
-use weft_sdk::{Client, Compatibility, Error as Refusal, ErrorCode, GroupSettings, ServiceSettings, StartAt};
+use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, ServiceSettings, StartAt};
 
 use super::known;
 use super::plan::{Method, Target};
