@@ -34,7 +34,7 @@ fn scope(paths: &[&str]) -> Scope {
 fn stages(paths: &[&str]) -> Vec<String> {
     let stages = plan::test(&workspace(), &scope(paths)).into_iter().map(|stage| stage.name);
     let mut names: Vec<String> =
-        stages.filter(|name| !["fmt", "rules", "features", "workflows"].contains(&&**name)).collect();
+        stages.filter(|name| !["fmt", "rules", "features", "workflows", "scripts"].contains(&&**name)).collect();
     names.sort();
     names
 }
@@ -48,6 +48,7 @@ fn a_frontend_selects_its_own_scenarios_and_checks() {
         "clippy",
         "compatibility",
         "doc tests",
+        "e2e behaviour",
         "e2e thrift",
         "sim scenarios",
         "tools",
