@@ -21,6 +21,7 @@ mod observers;
 mod old_disks;
 mod quotas;
 mod requests;
+mod restores;
 mod retention;
 mod rounds;
 mod scenarios;
