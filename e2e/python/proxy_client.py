@@ -42,6 +42,7 @@ AMBIGUOUS_HEADERS = [
     b"content-length: +5",
     b"content-length: 5\r\ncontent-length: 6",
 ]
+# The server closes the connection after each response. One with a length must say so, or the proxy may reuse the connection.
 ACCEPTED_RESPONSES = [
     b"HTTP/1.1 200 OK\r\n" + b"".join(b"x-%d: v\r\n" % number for number in range(300)) + b"\r\nok",
     b"HTTP/1.1 200\r\n\r\nok",
@@ -49,8 +50,8 @@ ACCEPTED_RESPONSES = [
     b"HTTP/1.1 200 tr\xe8s bien\r\n\r\nok",
     b"HTTP/1.1 200 OK\r\nx[0]: a\r\nno-colon\r\nx-latin: caf\xe9\r\nx-empty:\r\n\r\nok",
     b"HTTP/1.1 200 OK\r\nx-control: a\x01b\r\n\r\nok",
-    b"HTTP/1.1 200 OK\r\ncontent-length:  2 \r\n\r\nok and more",
-    b"HTTP/1.1 200 OK\r\ntransfer-encoding: Chunked\r\n\r\n2;a=b\r\nok\r\n0\r\nx-trailer: 1\r\n\r\n",
+    b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length:  2 \r\n\r\nok and more",
+    b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: Chunked\r\n\r\n2;a=b\r\nok\r\n0\r\nx-trailer: 1\r\n\r\n",
 ]
 CLOSE = b"connection: close\r\n\r\n"
 
@@ -113,7 +114,7 @@ def proxy_responds_to_a_half_closed_client(proxies):
 
 def proxy_forwards_interim_responses(proxies):
     interim = b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n"
-    sent = interim + b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
+    sent = interim + b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok"
     for proxy in proxies:
         for half_close in (False, True):
             response = exchange(proxy, request_for(sent, b"1.1"), half_close)
