@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -16,6 +17,7 @@ const HEALTHY_MAX: Duration = Duration::from_secs(180);
 const STOP_MAX: Duration = Duration::from_secs(120);
 /// How long the node may take to find out.
 const REFUSED_MAX: Duration = Duration::from_secs(120);
+const SEEDS_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn check() -> Result<Value> {
     let mut other = Cluster::start(1).await?;
@@ -25,6 +27,8 @@ pub(super) async fn check() -> Result<Value> {
     let (folder, own) = (cluster.folder(2), cluster.folder(2).with_extension("own"));
     fs::rename(&folder, &own)?;
     copy_folder(&other.folder(0), &folder)?;
+    // The seeds respond only after the directory's own registry has had time to elect a leader.
+    (0..2).try_for_each(|seed| cluster.signal(seed, Signal::STOP))?;
     cluster.start_node(2)?;
     let admin = cluster.admin_addresses()[2].clone();
     let probing = tokio::spawn(async move {
@@ -37,12 +41,14 @@ pub(super) async fn check() -> Result<Value> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
+    tokio::time::sleep(SEEDS_PAUSE).await;
+    (0..2).try_for_each(|seed| cluster.signal(seed, Signal::CONT))?;
     let code = cluster.ended(2, REFUSED_MAX).await.context("a folder of another cluster is refused")?;
     ensure!(code == 1, "a node with a folder of another cluster ended with code {code}");
     ensure!(!probing.is_finished(), "it was ready for clients");
     probing.abort();
     let log = cluster.log(2)?;
-    let said = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).context("the reason is logged")?;
+    let said = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).with_context(|| format!("no reason in {log}"))?;
     ensure!(said.contains("of another") && said.contains("empty one"), "it says what to do: {said}");
 
     fs::remove_dir_all(&folder)?;

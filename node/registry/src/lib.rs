@@ -199,6 +199,11 @@ impl RegistryHandle {
         *self.inner.placed.borrow()
     }
 
+    /// Waits until [`Self::is_placed`] is true.
+    pub async fn wait_placed(&self) {
+        let _ = self.inner.placed.subscribe().wait_for(|placed| *placed).await;
+    }
+
     /// Records that the data directory belongs to that cluster, or that this cannot be determined.
     pub fn place(&self) {
         self.inner.placed.send_replace(true);

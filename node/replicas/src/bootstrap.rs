@@ -48,7 +48,7 @@ pub(super) async fn run(context: Arc<Context>) {
         reason = context.links.outdated() => Exit::OldCopy(reason),
         refused = become_member(&context) => match old_copy::is_reported_by(&refused) {
             true => Exit::OldCopy("the registry records a later start".into()),
-            false => Exit::Other(refused.message),
+            false => Exit::Other(exit_message(&refused)),
         },
         never = take_part(&context) => match never {},
         reason = left_behind(&context) => Exit::Other(reason),
@@ -141,7 +141,12 @@ async fn left_behind(context: &Context) -> String {
 
 /// Resolves only if the registry does not take this node as it was started. A node that is removed while it runs stops.
 async fn become_member(context: &Arc<Context>) -> v1::Error {
-    old_copy::announce_if_alone(context).await;
+    if registers_alone(context).await {
+        // A data directory of another cluster must not record this start.
+        context.registry.wait_placed().await;
+        // Peers learn of the start from the registry's log.
+        context.links.announce_start().await;
+    }
     let mut since = None;
     while let Err(problem) = begin(context).await {
         grumble(
@@ -178,6 +183,19 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
         context.tasks.retire();
     }
     std::future::pending().await
+}
+
+/// Returns whether this start can be registered without a link to another node.
+async fn registers_alone(context: &Context) -> bool {
+    match context.groups.get(RaftGroup::REGISTRY) {
+        Some(group) => group.initialized().await && group.voters().values().all(|node| *node == context.me),
+        None => context.storage.identity().cluster.is_none(),
+    }
+}
+
+/// Returns the error with which a node exits if the registry rejects it.
+fn exit_message(rejection: &v1::Error) -> String {
+    format!("{}: {}", weft_cluster::errors::reason(rejection.code()), rejection.message)
 }
 
 /// Says what is in the way: for information as long as that is how a start goes, as a warning after.
@@ -460,7 +478,7 @@ async fn join(context: &Arc<Context>, through: NodeId, cluster: u64) -> io::Resu
     context.registry.hint(Some(through));
     if let Err(refused) = register_once(context).await {
         if is_final(&refused) {
-            context.tasks.give_up(refused.message.clone());
+            context.tasks.give_up(exit_message(&refused));
         }
         return Err(io::Error::other(refused.message));
     }

@@ -1,6 +1,5 @@
 //! Stops a node whose data directory is an old copy, and keeps it from starting again.
 
-use weft_cluster::ids::RaftGroup;
 use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 
@@ -25,15 +24,4 @@ pub(super) async fn reject(context: &Context, reason: String) -> String {
     let error = old_copy_error(&context.record.name, &reason);
     context.storage.reject(reason).await;
     error
-}
-
-/// Announces this start if it can be registered without a link. Peers then learn of it from the registry's log.
-pub(super) async fn announce_if_alone(context: &Context) {
-    let is_alone = match context.groups.get(RaftGroup::REGISTRY) {
-        Some(group) => group.initialized().await && group.voters().values().all(|node| *node == context.me),
-        None => context.storage.identity().cluster.is_none(),
-    };
-    if is_alone {
-        context.links.announce_start().await;
-    }
 }
