@@ -101,12 +101,12 @@ async fn create_with_roles(
 pub(crate) async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let access = target.connect().await?.access();
     match command {
-        RoleCommand::Set { name, allow, mut namespaces, topics, services } => {
+        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods } => {
             if namespaces.is_empty() {
                 namespaces.push(target.namespace.clone());
             }
             let allows = allow.into_iter().map(|permission| number(permission).into()).collect();
-            let role = access.set_role(Role { name, allows, namespaces, topics, services }).await?;
+            let role = access.set_role(Role { name, allows, namespaces, topics, services, methods }).await?;
             let sentence = format!(
                 "role {} allows {} in namespaces {}, on {}",
                 role.name,
@@ -160,6 +160,7 @@ fn number(permission: Permission) -> weft_sdk::Permission {
         Permission::Call => weft_sdk::Permission::Call,
         Permission::Register => weft_sdk::Permission::Register,
         Permission::Admin => weft_sdk::Permission::Admin,
+        Permission::Tap => weft_sdk::Permission::Tap,
     }
 }
 
@@ -174,17 +175,18 @@ fn allowed(role: &Role) -> String {
     names(role).join(", ")
 }
 
-/// With what a role allows it.
+/// Describes the topics, services and methods that a role applies to.
 fn about(role: &Role) -> String {
     let some =
         |what: &str, patterns: &[String]| (!patterns.is_empty()).then(|| format!("{what} {}", patterns.join(", ")));
     let some: Vec<String> = some("topics", &role.topics).into_iter().chain(some("services", &role.services)).collect();
-    if some.is_empty() { "all topics and services".to_owned() } else { some.join("; ") }
+    let resources = if some.is_empty() { "all topics and services".to_owned() } else { some.join("; ") };
+    if role.methods.is_empty() { resources } else { format!("{resources}; methods {}", role.methods.join(", ")) }
 }
 
 fn object(role: &Role) -> Value {
     json!({
         "name": role.name, "allows": names(role), "namespaces": role.namespaces, "topics": role.topics,
-        "services": role.services,
+        "services": role.services, "methods": role.methods,
     })
 }

@@ -137,6 +137,7 @@ pub(crate) enum Role {
     #[command(after_help = "Examples:
   weft role set order-writer --allow publish --topic 'orders*'
   weft role set shop --allow publish,subscribe,call,register --in 'shop-*'
+  weft role set cart-reader --allow call --service shop.Cart --method Get --method List
   weft role set operator --allow admin --in '*'")]
     Set {
         /// Role name.
@@ -153,6 +154,10 @@ pub(crate) enum Role {
         /// Pattern of registered service names that the role applies to. Repeatable.
         #[arg(long = "service", value_name = "PATTERN")]
         services: Vec<String>,
+        /// Limits the call permission to a method (Get, shop.Cart/Get) or an HTTP path prefix (/cart, 'GET /cart').
+        /// Repeatable.
+        #[arg(long = "method", value_name = "METHOD")]
+        methods: Vec<String>,
     },
     /// List roles and their permissions.
     List,
@@ -177,6 +182,8 @@ pub(crate) enum Permission {
     /// Create, configure and delete topics. If the role covers all namespaces, topics and services, it allows
     /// everything.
     Admin,
+    /// Stream summaries of calls with `weft tap`.
+    Tap,
 }
 
 #[derive(Debug, Subcommand)]

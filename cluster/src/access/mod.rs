@@ -1,9 +1,10 @@
-//! Who may do what: the one decision that every door and room asks for, by what a node knows at that moment.
+//! Authorization: decides whether a caller may make a request, from the node's current view.
 //!
-//! A caller has the roles that are granted to it, to its groups and to everybody. Each says what it allows, and with which topics
-//! and services. While a node does not enforce access, all may do everything.
+//! A caller has the roles that are granted to it, to its groups and to everybody. Each role lists permissions, and the topics,
+//! services and methods that they apply to. A node that does not enforce access permits everything.
 
 mod command;
+mod methods;
 mod token;
 
 use std::fmt;
@@ -12,6 +13,7 @@ use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 pub use command::{deed, needs, object, parks_in};
+pub use methods::{check_call, may_call_all};
 pub use token::{Token, is_token, without_secrets};
 
 use crate::caller::{ANONYMOUS, Caller, Proof};
@@ -90,13 +92,13 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) ->
         return Err(unknown(&what));
     }
     let who = &caller.principal;
-    let message = format!("{who} may not {what}: {}", way_in(registry, who, wants, on));
+    let message = format!("{who} may not {what}: {}", way_in(registry, who, on, |role| allows(role, wants, on)));
     Err(error(ErrorCode::PermissionDenied, message))
 }
 
-/// What would allow it. The first role is that of administrators, who may do all: it is given to nobody for one topic or service.
-fn way_in(registry: &State, who: &str, wants: Permission, on: On<'_>) -> String {
-    let role = registry.roles().skip(1).find(|role| allows(role, wants, on)).map(|role| role.name.as_str());
+/// Describes a grant of a role that `permits` a request. It never recommends `admin`, the first role, for one topic or service.
+fn way_in(registry: &State, who: &str, on: On<'_>, permits: impl Fn(&Role) -> bool) -> String {
+    let role = registry.roles().skip(1).find(|role| permits(role)).map(|role| role.name.as_str());
     match (role, on) {
         (None, On::Topic(..) | On::Service(..)) => {
             "only the role admin would allow it; create a narrower role with `weft role set`".to_owned()
@@ -184,6 +186,7 @@ fn verb(wants: Permission) -> &'static str {
         Permission::Subscribe => "subscribe to",
         Permission::Call => "call",
         Permission::Register => "register instances of",
+        Permission::Tap => "tap",
         Permission::Admin | Permission::Unspecified => "administer",
     }
 }

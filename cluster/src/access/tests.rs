@@ -13,17 +13,17 @@ use crate::caller::Claims;
 const ALL: [Permission; 5] =
     [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
 
-fn texts(texts: &[&str]) -> Vec<String> {
+pub(super) fn texts(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
-fn role(name: &str, allows: &[Permission], about: [&[&str]; 3]) -> Role {
+pub(super) fn role(name: &str, allows: &[Permission], about: [&[&str]; 3]) -> Role {
     let allows = allows.iter().copied().map(i32::from).collect();
     let [namespaces, topics, services] = about.map(texts);
-    Role { name: name.into(), allows, namespaces, topics, services }
+    Role { name: name.into(), allows, namespaces, topics, services, methods: Vec::new() }
 }
 
-fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {
+pub(super) fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {
     let grant = |(role, to): &(&str, &str)| Grant { role: (*role).into(), to: (*to).into() };
     let tokens = vec![TokenRecord {
         id: "7".into(),
@@ -54,7 +54,7 @@ fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {
     }
 }
 
-fn with_certificate(name: &str) -> Caller {
+pub(super) fn with_certificate(name: &str) -> Caller {
     Caller::proven(name, Proof::Certificate)
 }
 

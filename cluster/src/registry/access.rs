@@ -15,6 +15,7 @@ use crate::access::{self, GROUP, On};
 use crate::caller::{ANONYMOUS, HANDLER, NODE};
 use crate::errors::error;
 use crate::ids::Millis;
+use crate::route::MethodPattern;
 
 /// The role that is always there: it allows everything.
 pub const ADMIN: &str = "admin";
@@ -22,12 +23,14 @@ pub const ADMIN: &str = "admin";
 /// The feature level from which the names of principals and groups may have spaces and non-ASCII characters.
 const UNICODE_PRINCIPALS: u32 = 3;
 
+/// The feature level from which a role can be limited to methods, and can permit tapping.
+const METHOD_ROLES: u32 = 3;
+
 type PrincipalCheck = fn(&str) -> Result<(), Error>;
 
 static ADMIN_ROLE: LazyLock<Role> = LazyLock::new(|| {
-    let allows =
-        [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
-    let allows = allows.map(i32::from).to_vec();
+    use Permission::{Admin, Call, Publish, Register, Subscribe, Tap};
+    let allows = [Publish, Subscribe, Call, Register, Admin, Tap].map(i32::from).to_vec();
     Role { name: ADMIN.into(), allows, namespaces: vec!["*".into()], ..Role::default() }
 });
 
@@ -77,7 +80,7 @@ impl State {
         if role.name == ADMIN {
             return Err(not_now("the role admin is built in and allows everything; choose another name"));
         }
-        check_role(&role)?;
+        check_role(&role, self.level())?;
         if role.namespaces.is_empty() {
             role.namespaces.push(names::namespace_or_default("").to_owned());
         }
@@ -223,16 +226,27 @@ impl State {
     }
 }
 
-fn check_role(role: &Role) -> Result<(), Error> {
+/// Returns the lowest feature level at which all nodes understand a role. An older node would ignore `methods`, and permit more.
+pub(super) fn level_of_role(role: &Role) -> u32 {
+    if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) { 2 } else { METHOD_ROLES }
+}
+
+/// Validates a role in a cluster at feature level `level`. Below [`METHOD_ROLES`] the result must be that of older releases.
+fn check_role(role: &Role, level: u32) -> Result<(), Error> {
     names::check("role", &role.name).map_err(invalid)?;
-    let is_one = |allowed: &i32| Permission::try_from(*allowed).is_ok_and(|it| it != Permission::Unspecified);
-    if role.allows.is_empty() || !role.allows.iter().all(is_one) {
+    let (last_permission, choices) = match level {
+        METHOD_ROLES.. => (Permission::Tap, "4 (register), 5 (admin) or 6 (tap)"),
+        _ => (Permission::Admin, "4 (register) or 5 (admin)"),
+    };
+    let is_known = |allowed: &i32| (1..=i32::from(last_permission)).contains(allowed);
+    if role.allows.is_empty() || !role.allows.iter().all(is_known) {
         return Err(invalid(format!(
-            "the role {:?} must allow something: 1 (publish), 2 (subscribe), 3 (call), 4 (register) or 5 (admin)",
+            "the role {:?} must allow something: 1 (publish), 2 (subscribe), 3 (call), {choices}",
             role.name
         )));
     }
-    let patterns = || role.namespaces.iter().chain(&role.topics).chain(&role.services);
+    check_methods(role)?;
+    let patterns = || role.namespaces.iter().chain(&role.topics).chain(&role.services).chain(&role.methods);
     if patterns().count() > PATTERNS_MAX || role.allows.len() > PATTERNS_MAX {
         return Err(invalid(format!("a role has at most {PATTERNS_MAX} patterns; split it into several roles")));
     }
@@ -243,6 +257,30 @@ fn check_role(role: &Role) -> Result<(), Error> {
             Err(invalid(format!("the pattern {} is not 1 to {SERVICE_CHARS_MAX} bytes long", names::shown(wrong))))
         }
     }
+}
+
+fn check_methods(role: &Role) -> Result<(), Error> {
+    if role.methods.is_empty() {
+        return Ok(());
+    }
+    if !role.allows.contains(&Permission::Call.into()) {
+        return Err(invalid(
+            "methods: they limit the permission call, which the role lacks; allow call, or remove them",
+        ));
+    }
+    if role.allows.contains(&Permission::Tap.into()) {
+        return Err(invalid("methods: the permission tap covers all methods of a service; move it to a separate role"));
+    }
+    if !role.topics.is_empty() && role.services.is_empty() {
+        return Err(invalid("methods: the role names topics but no services, so it permits no calls; name a service"));
+    }
+    for method in &role.methods {
+        if method.trim().is_empty() {
+            return Err(invalid("methods: a pattern is empty; to permit all methods, name none"));
+        }
+        MethodPattern::parse(method).map_err(|error| invalid(format!("methods: {error}")))?;
+    }
+    Ok(())
 }
 
 /// Checks whom a role is granted to: everybody, the handlers of a topic, a group or a principal.

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, Grant, ListGrantsRequest, ListQuotasRequest,
+    CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, ErrorCode, Grant, ListGrantsRequest, ListQuotasRequest,
     ListRolesRequest, ListTokensRequest, Quota, RevokeTokenRequest, Role,
 };
 
 use crate::client::Client;
 use crate::error::Error;
+
+/// The feature level from which nodes enforce [`Role::methods`].
+const METHOD_ROLES_LEVEL: u32 = 3;
 
 /// Manages roles, grants, tokens and quotas. Requires an administrator. Created by [`Client::access`].
 ///
@@ -45,12 +48,21 @@ impl Access {
         Access { client }
     }
 
-    /// Creates or replaces a role.
+    /// Creates or replaces a role. [`Role::methods`] limits its calls to some methods or HTTP paths.
     ///
     /// # Errors
     ///
-    /// `FailedPrecondition` if the cluster would be left without an administrator.
+    /// - `FailedPrecondition` if the cluster would be left without an administrator.
+    /// - `FeatureLevel` if the role has methods and the cluster runs below feature level 3.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
+        // An older node would drop the field, and store a role that permits every method.
+        if !role.methods.is_empty() && self.client.cluster().status().await?.feature_level < METHOD_ROLES_LEVEL {
+            let message = format!(
+                "methods: limiting a role to methods requires feature level {METHOD_ROLES_LEVEL}; upgrade all nodes, then \
+                 run `weft cluster upgrade finalize`"
+            );
+            return Err(Error::refused(ErrorCode::FeatureLevel, message));
+        }
         let set = |channel, role| async move { AccessClient::new(channel).set_role(role).await };
         self.client.rpc("set a role", role, set).await
     }

@@ -267,3 +267,38 @@ fn access_does_not_change() {
     let state = RegistryState { roles: vec![writer], grants, tokens: vec![record], ..RegistryState::default() };
     golden("registry-access", &[commands.concat(), state.encode_to_vec()].concat());
 }
+
+#[test]
+fn methods_and_tapping_need_level_3() {
+    let limited = |methods: &[&str], allows: &[Permission]| {
+        let methods = methods.iter().map(|method| (*method).to_owned()).collect();
+        Role { methods, topics: Vec::new(), ..role("limited", allows) }
+    };
+    let commands = [set(limited(&["Get", "GET /cart"], &[Permission::Call])), set(role("tapper", &[Permission::Tap]))];
+    let proposed = commands.clone().map(super::super::command);
+    assert!(proposed.iter().all(|command| command.level == 3));
+    golden("registry-method-roles", &proposed.map(|command| command.encode_to_vec()).concat());
+
+    let mut log = upgraded();
+    // An older node proposes an unknown permission at level 2, and all releases must reject it alike.
+    let entry = log.run_level(2, commands[1].clone());
+    assert!(matches!(entry, Outcome::Error(_)), "{entry:?}");
+    for id in 1..=3 {
+        log.ok(register(NodeRecord { generation: 3, level_max: 3, ..node(id, &format!("n{id}"), "a") }));
+    }
+    log.ok(Command::SetFeatureLevel(SetFeatureLevel { level: 3 }));
+    for command in commands {
+        log.ok(command);
+    }
+    assert_eq!(log.state.role("limited").expect("it was set").methods, ["Get", "GET /cart"]);
+
+    for wrong in [
+        limited(&[""], &[Permission::Call]),
+        limited(&["GET  cart"], &[Permission::Call]),
+        limited(&["Get"], &[Permission::Publish]),
+        limited(&["Get"], &[Permission::Call, Permission::Tap]),
+        Role { topics: vec!["orders".into()], ..limited(&["Get"], &[Permission::Call]) },
+    ] {
+        log.refused_with(set(wrong), ErrorCode::InvalidArgument, "methods: ");
+    }
+}

@@ -1,0 +1,44 @@
+//! Checks a call against its caller's roles.
+
+use weft_cluster::access::{self, On};
+use weft_cluster::registry::names;
+use weft_cluster::route::{self, CallTarget};
+use weft_cluster::view::ClusterView;
+use weft_proto::v1::{Error, Permission};
+
+use super::{CallProxy, CallSpec, Protocol};
+
+/// Checks that the caller may call the method. `path` is the request's path. Routing rejects unknown services later.
+///
+/// # Errors
+/// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+pub(super) fn allowed(view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+    let Ok(service) = route::service(view, call.namespace, call.service) else {
+        return access::check(view, &call.caller, Permission::Call, On::Anything);
+    };
+    let name = &service.record().name;
+    // Calling any method with JSON requires the service's descriptors.
+    if is_reflection(call, path) {
+        return access::check(view, &call.caller, Permission::Call, On::Service(call.namespace, name));
+    }
+    let path = if name.starts_with(names::HTTP) { path } else { "" };
+    let target = CallTarget { service: call.service, method: call.method, path };
+    access::check_call(view, &call.caller, call.namespace, name, &target)
+}
+
+/// Returns whether a call is a gRPC reflection request, which a node sends to an instance on behalf of a client.
+pub(super) fn is_reflection(call: &CallSpec<'_>, path: &str) -> bool {
+    path.starts_with("/grpc.reflection.") && names::is_grpc(call.service)
+}
+
+impl<P: Protocol> CallProxy<P> {
+    /// Returns whether roles keep the caller from calling some of the service's methods.
+    pub fn is_limited_to_methods(&self, call: &CallSpec<'_>) -> bool {
+        if !self.router.enforces_access {
+            return false;
+        }
+        let view = self.router.view.borrow();
+        let service = route::service(&view, call.namespace, call.service);
+        service.is_ok_and(|service| !access::may_call_all(&view, &call.caller, call.namespace, &service.record().name))
+    }
+}
