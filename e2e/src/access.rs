@@ -3,6 +3,7 @@
 
 mod certificates;
 mod doors;
+mod identity;
 mod instances;
 mod jwt;
 mod login;
@@ -22,7 +23,7 @@ use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
 use weft_sdk::{Ack, Client, ErrorCode, StartAt, Token, event};
 
 use self::instances::Instances;
-use self::visit::Ports;
+use self::visit::{Ports, Shown, Visit};
 use crate::frame;
 use crate::report::Report;
 
@@ -89,6 +90,10 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         let instances = Instances::start(&ask).await?;
         weft(&["--server", &nodes[1], "--token-file", admin, "grant", "add", "admin", certificates::HOLDER])?;
         at_an_edge(cluster, admin, &instances, report).await?;
+        identity::handlers(&ask, &instances).await?;
+        let administrator = Shown::Token(std::fs::read_to_string(admin)?.trim().to_owned());
+        let visit = Visit::new(&Ports::of(cluster, 0), administrator, &instances.served);
+        identity::client_certificate(&ask, &authorities.own, visit).await?;
         // All three wait until a token or a certificate has come to its end.
         let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
         let certified = tokio::spawn(certified);
@@ -129,6 +134,9 @@ async fn at_an_edge(cluster: &mut Cluster, admin: &str, instances: &Instances, r
     let connect = |node: usize| Client::builder().servers([&nodes[node]]).token(token.clone()).connect();
     let (here, elsewhere) = (connect(edge).await?, connect(0).await?);
     matrix::check(Ports::of(cluster, edge), (&here.access(), &elsewhere.access()), instances, report).await?;
+    identity::methods(Ports::of(cluster, edge), &here.access(), instances, report).await?;
+    identity::principals(cluster, 0, &elsewhere.access(), instances).await?;
+    identity::principals(cluster, edge, &here.access(), instances).await?;
     matrix::quota(cluster, edge, &here.access(), instances).await?;
     let members = elsewhere.cluster().members().await?;
     let member = members.iter().find(|member| member.client_address == nodes[edge]).context("it is a member")?;

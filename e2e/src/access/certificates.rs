@@ -28,7 +28,7 @@ const LIVES: [Duration; 2] = [TTL, Duration::from_secs(60)];
 
 /// The authority that has signed the certificate of the ports and those of their clients, and another one.
 pub(super) struct Authorities {
-    own: String,
+    pub(super) own: String,
     foreign: String,
 }
 
@@ -47,6 +47,10 @@ impl Authorities {
     pub(super) fn variables(&self) -> Vec<(String, String)> {
         let file = |name: &str| format!("{}/{name}", self.own);
         let mut all = vec![("WEFT_THRIFT__TLS__CLIENT_CA".to_owned(), file("ca.pem"))];
+        all.extend(
+            [("CERT", "ports.pem"), ("KEY", "ports.key")]
+                .map(|(key, name)| (format!("WEFT_CALLS__TLS_{key}"), file(name))),
+        );
         for port in ["API", "ADMIN"] {
             let keys = [("CERT", file("ports.pem")), ("KEY", file("ports.key")), ("CLIENT_CA", file("ca.pem"))];
             let keys = keys.into_iter().chain([("PLAIN", "true".to_owned())]);

@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt;
 use tokio::time::sleep;
-use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Unspecified};
+use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Tap, Unspecified};
 use weft_proto::v1::{self, publish_answer, publish_result, publish_stream_request, subscribe_request};
 use weft_sdk::event;
 use weft_thrift_wire::Tree;
@@ -40,13 +40,15 @@ const fn door(name: &'static str, needs: Permission, visit: Visiting) -> Door {
 }
 
 /// Those of the client port and of the Thrift port.
-pub(super) const FOR_CLIENTS: [Door; 22] = [
+pub(super) const FOR_CLIENTS: [Door; 24] = [
     door("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
     door("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
     door("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
     door("gRPC consumer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, "grpc"))),
     door("gRPC register, renew", Register, |visit| Box::pin(grpc_register(visit))),
     door("gRPC watch members", Unspecified, |visit| Box::pin(grpc_watch(visit))),
+    door("gRPC watch slots", Register, |visit| Box::pin(grpc_watch_slots(visit))),
+    door("gRPC tap", Tap, |visit| Box::pin(grpc_tap(visit))),
     door("gRPC call", Call, |visit| Box::pin(grpc_call(visit))),
     door("gRPC-Web call", Call, |visit| Box::pin(web_call(visit))),
     door("JSON call", Call, |visit| Box::pin(json_call(visit))),
@@ -122,9 +124,18 @@ async fn grpc_subscribe(visit: Visit, group: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the instance of the gRPC service, which any role may look up.
+async fn grpc_instance(visit: &Visit) -> Result<v1::Instance> {
+    let request = v1::DescribeServiceRequest { service: GRPC.into(), ..Default::default() };
+    let mut service: v1::ServiceDescription =
+        visit.grpc().await?.unary("weft.v1.Services/DescribeService", request).await?;
+    service.instances.pop().context("the service has an instance")
+}
+
 async fn grpc_register(visit: Visit) -> Result<()> {
     let grpc = visit.grpc().await?;
-    let (service, address) = ("vault.Leased".into(), "127.0.0.1:1".into());
+    let service = "vault.Leased".into();
+    let address = grpc_instance(&visit).await?.address;
     let request = v1::RegisterInstanceRequest { service, address, ttl_ms: 300_000, ..Default::default() };
     let v1::RegisterInstanceResponse { instance, .. } =
         grpc.unary("weft.v1.Services/RegisterInstance", request).await?;
@@ -139,6 +150,24 @@ async fn grpc_register(visit: Visit) -> Result<()> {
 async fn grpc_watch(visit: Visit) -> Result<()> {
     let mut call = visit.grpc().await?.begin("weft.v1.Cluster/WatchMembers", &[()], true).await?;
     while call.next::<v1::WatchMembersResponse>().await?.is_some() {
+        visit.is_in();
+    }
+    Ok(())
+}
+
+async fn grpc_watch_slots(visit: Visit) -> Result<()> {
+    let request = v1::WatchSlotsRequest { instance: grpc_instance(&visit).await?.id, ..Default::default() };
+    let mut call = visit.grpc().await?.begin("weft.v1.Ownership/WatchSlots", &[request], true).await?;
+    while call.next::<v1::SlotsUpdate>().await?.is_some() {
+        visit.is_in();
+    }
+    Ok(())
+}
+
+async fn grpc_tap(visit: Visit) -> Result<()> {
+    let request = v1::TapServiceRequest { service: GRPC.into(), ..Default::default() };
+    let mut call = visit.grpc().await?.begin("weft.v1.Traffic/TapService", &[request], true).await?;
+    while call.next::<v1::TapBatch>().await?.is_some() {
         visit.is_in();
     }
     Ok(())

@@ -1,12 +1,13 @@
 //! Instances of services in each protocol. They note whose call has come, and never answer it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use anyhow::Result;
+use anyhow::{Context, Result};
+use http::HeaderMap;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
+use super::TIMEOUT;
 use super::visit::{Served, Visit};
 
 /// The service of gRPC, and that of Thrift. That of HTTP has the path `/vault`.
@@ -24,7 +25,8 @@ pub(super) fn mark(visit: &Visit) -> String {
 #[derive(Clone, Default)]
 pub(super) struct Instances {
     pub(super) served: Served,
-    has_token: Arc<AtomicBool>,
+    /// The text of each call, once for each part of it that has arrived.
+    calls: watch::Sender<Vec<String>>,
 }
 
 impl Instances {
@@ -54,15 +56,35 @@ impl Instances {
 
     /// Whether a node has passed on a token of its own.
     pub(super) fn has_token(&self) -> bool {
-        self.has_token.load(Ordering::Relaxed)
+        self.find("weft_").is_some()
+    }
+
+    /// Returns a call that contains `text`.
+    pub(super) fn find(&self, text: &str) -> Option<String> {
+        self.calls.borrow().iter().rfind(|call| call.contains(text)).cloned()
+    }
+
+    /// Waits for a call that contains `text`.
+    pub(super) async fn received(&self, text: &str) -> Result<String> {
+        let mut calls = self.calls.subscribe();
+        let _ = timeout(TIMEOUT, calls.wait_for(|calls| calls.iter().any(|call| call.contains(text)))).await;
+        self.find(text).with_context(|| format!("no instance has received a call with {text}"))
     }
 
     async fn hold_streams(self, stream: TcpStream) -> Result<()> {
         let (mut connection, mut held) = (h2::server::handshake(stream).await?, Vec::new());
-        while let Some(call) = connection.accept().await.transpose()? {
-            let values = call.0.headers().values().map(|value| String::from_utf8_lossy(value.as_bytes()));
-            self.note(&format!("{} {}", call.0.uri(), values.collect::<String>()));
-            held.push(call);
+        while let Some((request, respond)) = connection.accept().await.transpose()? {
+            let head = format!("{}\n{}", request.uri(), lines(request.headers()));
+            self.note(&head);
+            held.push(respond);
+            let instances = self.clone();
+            tokio::spawn(async move {
+                let mut body = request.into_body();
+                while let Some(Ok(_)) = body.data().await {}
+                if let Ok(Some(trailers)) = body.trailers().await {
+                    instances.note(&(head + &lines(&trailers)));
+                }
+            });
         }
         Ok(())
     }
@@ -76,8 +98,12 @@ impl Instances {
     }
 
     fn note(&self, call: &str) {
-        self.has_token.fetch_or(call.contains("weft_"), Ordering::Relaxed);
+        self.calls.send_modify(|calls| calls.push(call.to_owned()));
         let numbers = call.split("Visit").skip(1).filter_map(|rest| rest.split_once('x')?.0.parse::<u32>().ok());
         self.served.send_modify(|served| served.extend(numbers));
     }
+}
+
+fn lines(headers: &HeaderMap) -> String {
+    headers.iter().map(|(name, value)| format!("{name}: {}\n", value.as_bytes().escape_ascii())).collect()
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use weft_e2e::cluster::{Cluster, weft};
-use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Unspecified};
+use weft_proto::v1::Permission::{self, Admin, Call, Publish, Register, Subscribe, Tap, Unspecified};
 use weft_proto::v1::{Quota, Role};
 use weft_sdk::{Access, ErrorCode};
 
@@ -21,7 +21,7 @@ pub(super) const UNKNOWN: Outcome = Outcome::Refused(ErrorCode::Unauthenticated)
 pub(super) const DENIED: Outcome = Outcome::Refused(ErrorCode::PermissionDenied);
 /// For how long a token is good that is shown when it is over.
 const SHORT: Duration = Duration::from_secs(4);
-const ALL: [Permission; 5] = [Publish, Subscribe, Call, Register, Admin];
+const ALL: [Permission; 6] = [Publish, Subscribe, Call, Register, Admin, Tap];
 
 /// `here`: administers at the node of `ports`, which so knows each token when it is made. `elsewhere`: at another one.
 pub(super) async fn check(
@@ -114,13 +114,13 @@ fn without_role(door: &Door) -> Outcome {
 }
 
 /// One for all namespaces.
-fn role(name: &str, allows: &[Permission]) -> Role {
+pub(super) fn role(name: &str, allows: &[Permission]) -> Role {
     let allows = allows.iter().map(|allowed| i32::from(*allowed)).collect();
     Role { name: name.into(), allows, namespaces: vec!["*".into()], ..Role::default() }
 }
 
 /// The token of somebody who has this role alone, and its name.
-async fn holder(access: &Access, role: Role) -> Result<String> {
+pub(super) async fn holder(access: &Access, role: Role) -> Result<String> {
     let name = access.set_role(role).await.context("set a role")?.name;
     access.grant(&name, &name).await.context("grant a role")?;
     Ok(access.create_token(&name, Vec::new(), None).await.context("make a token")?.text)

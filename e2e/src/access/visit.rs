@@ -32,6 +32,10 @@ const REFUSALS: [(ErrorCode, u16, &str); 3] = [
     (ErrorCode::Overloaded, 429, "8"),
 ];
 
+/// Spellings of the headers that only nodes may set. Every request of a visit has them, with the value [`FORGED`].
+pub(super) const FORGED_HEADERS: [&str; 4] = ["weft-principal", "Weft_Principal", "weft-slot", "weft.epoch"];
+pub(super) const FORGED: &str = "forged-by-the-client";
+
 /// What has come of a visit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -133,6 +137,7 @@ impl Visit {
     /// The head of a request to the client port.
     pub(super) fn request(&self, method: &str, target: &str) -> request::Builder {
         let request = Request::builder().method(method).uri(target).header("host", &self.ports.client);
+        let request = FORGED_HEADERS.into_iter().fold(request, |request, name| request.header(name, FORGED));
         self.token()
             .into_iter()
             .fold(request, |request, token| request.header("authorization", format!("Bearer {token}")))
@@ -160,6 +165,7 @@ impl Visit {
 
     pub(super) async fn thrift(&self) -> Result<Thrift> {
         let mut info = vec![("weft-timeout-ms".into(), "600000".into())];
+        info.extend(FORGED_HEADERS.map(|name| (name.into(), FORGED.into())));
         info.extend(self.token().map(|token| ("weft-token".into(), token.to_owned().into())));
         Ok(Thrift { io: self.connect(&self.ports.thrift).await?, header: Header { info, ..Header::default() } })
     }
@@ -224,14 +230,26 @@ pub(super) struct Call {
 impl Grpc {
     /// Sends the first messages of a call, and waits for the head of its answer. `is_all`: no more of them come.
     pub(super) async fn begin(&self, method: &str, first: &[impl prost::Message], is_all: bool) -> Result<Call> {
-        let request = self.visit.request("POST", &format!("http://{}/{method}", self.visit.ports.client));
-        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(())?;
-        let (answer, mut send) = self.send.clone().ready().await?.send_request(request, false)?;
+        let (answer, mut send) = self.open(method).await?;
         // A call that is refused at once takes no more; its answer says why.
         let _ = send.send_data(first.iter().flat_map(framed).collect(), is_all);
         let (head, answer) = answer.await?.into_parts();
         check_status(&head.headers)?;
         Ok(Call { send, answer, read: BytesMut::new() })
+    }
+
+    /// Makes a call that has trailers and no message.
+    pub(super) async fn send_trailers(&self, method: &str, trailers: HeaderMap) -> Result<()> {
+        let (response, mut send) = self.open(method).await?;
+        // If the call is already rejected, the response has the reason.
+        let _ = send.send_trailers(trailers);
+        check_status(response.await?.headers())
+    }
+
+    async fn open(&self, method: &str) -> Result<(h2::client::ResponseFuture, h2::SendStream<Bytes>)> {
+        let request = self.visit.request("POST", &format!("http://{}/{method}", self.visit.ports.client));
+        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(())?;
+        Ok(self.send.clone().ready().await?.send_request(request, false)?)
     }
 
     pub(super) async fn unary<A: prost::Message + Default>(
@@ -281,9 +299,14 @@ pub(super) struct Thrift {
 impl Thrift {
     /// Calls `SERVICE:METHOD`, and waits for a result that is no failure.
     pub(super) async fn call(&mut self, name: &str, arguments: Vec<(i16, Tree)>) -> Result<()> {
-        let (protocol, limits) = (Protocol::Binary, Limits::default());
-        let call =
-            Head { protocol, kind: MessageType::Call, name, seqid: 0 }.join(&Tree::Struct(arguments).write(protocol));
+        let head = Head { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 };
+        self.send(head.join(&Tree::Struct(arguments).write(head.protocol))).await
+    }
+
+    /// The same for an encoded call in the binary protocol.
+    pub(super) async fn send(&mut self, call: Vec<u8>) -> Result<()> {
+        let protocol = Protocol::Binary;
+        let limits = Limits::default();
         self.io.write_all(&Envelope::Header(self.header.clone()).wrap(call)).await?;
         self.io.flush().await?;
         let (mut messages, mut read) = (Messages::new(Transport::Header, limits), BytesMut::new());

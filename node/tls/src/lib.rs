@@ -9,6 +9,7 @@
 mod accept;
 mod ahead;
 mod authority;
+mod client_certificate;
 mod config;
 mod credentials;
 mod expiring;
@@ -23,6 +24,7 @@ use std::path::PathBuf;
 pub use accept::{ServerTls, begins_tls};
 pub use ahead::Ahead;
 pub use authority::{Authority, Issued, Keys};
+pub use client_certificate::ClientCertificate;
 pub use config::{ServerTlsConfig, TlsConfig};
 pub use credentials::{
     Certificate, Credentials, check, credentials, load, load_server, name_of, roots, roots_in, server_faults,

@@ -10,7 +10,7 @@ use weft_cluster::access::is_token;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::registry::names::{THRIFT, THRIFT_OWN};
 use weft_cluster::route;
-use weft_mesh::{CallSpec, ThriftClientInfo, ThriftRequest};
+use weft_mesh::{CallSpec, ThriftClientInfo, ThriftRequest, is_trusted_header};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 use weft_thrift_wire::{Envelope, Head, Headers, MessageType};
@@ -176,7 +176,8 @@ fn is_forwarded(name: &[u8], value: &[u8]) -> bool {
     if name.eq_ignore_ascii_case(b"authorization") {
         return !String::from_utf8_lossy(value).split_whitespace().any(is_token);
     }
-    ![HOPS, TOKEN, ThriftClientInfo::HEADER].iter().any(|internal| name.eq_ignore_ascii_case(internal.as_bytes()))
+    let internal = [HOPS, TOKEN, ThriftClientInfo::HEADER];
+    !internal.iter().any(|internal| name.eq_ignore_ascii_case(internal.as_bytes())) && !is_trusted_header(name)
 }
 
 /// Returns the value of the first header with this name.
@@ -223,6 +224,7 @@ mod tests {
             ("authorization", "Bearer of-the-service"),
             ("Weft-Token", "weft_1_ab"),
             (":client", "123456789"),
+            ("Weft_Principal", "admin"),
         ];
         let info: Headers = sent.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let expected: Headers = vec![info[1].clone(), (HOPS.into(), "1".into())];

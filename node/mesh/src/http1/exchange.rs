@@ -20,6 +20,7 @@ use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use crate::failure::CallError;
 use crate::relay::{beside, relay};
+use crate::trusted::TrustedHeaders;
 
 /// How long the head of an answer waits for the beginning of a body whose length it gives.
 const HEAD_WAIT: Duration = Duration::from_millis(500);
@@ -30,13 +31,14 @@ const STREAM_HEAD_WAIT: Duration = Duration::from_millis(20);
 pub(super) async fn carry(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let carried = match upgrade::is_asked(request.head()) {
         // They stay for long, and are as many as their clients' connections. A box of its own takes no room in other calls.
-        true => Box::pin(upgrade::carry(pool, request, client, on_head)).await,
-        false => ask(pool, request, client, on_head).await,
+        true => Box::pin(upgrade::carry(pool, request, trusted, client, on_head)).await,
+        false => ask(pool, request, trusted, client, on_head).await,
     };
     if let Err(CallError::Failed(failed)) = &carried
         && (failed.unreachable || !failed.not_sent)
@@ -49,11 +51,12 @@ pub(super) async fn carry(
 async fn ask(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let _place = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
-    let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
+    let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
     frame(&mut head, request.is_empty());
     let interim = interim::subscribe(&mut head);
     let whole = request.take_whole();
@@ -107,13 +110,19 @@ impl BodySource<Http1Pool> for Driven {
     }
 }
 
-/// The head as the instance gets it, with what is `left` of the deadline.
-pub(super) fn to_instance(head: &HttpRequest, left: Option<Duration>, pool: &Http1Pool) -> http::Request<()> {
+/// Builds the request for the instance. `left` is the time until the deadline.
+pub(super) fn to_instance(
+    head: &HttpRequest,
+    trusted: TrustedHeaders<'_>,
+    left: Option<Duration>,
+    pool: &Http1Pool,
+) -> http::Request<()> {
     let mut request = http::Request::new(());
     *request.method_mut() = head.0.method().clone();
     // The connection has been made: only the path is sent.
     *request.uri_mut() = head.0.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
     *request.headers_mut() = head.0.headers().clone();
+    trusted.write_http(request.headers_mut());
     if let Some(target) = head.0.extensions().get::<RawTarget>() {
         request.extensions_mut().insert(target.clone());
     }

@@ -17,6 +17,7 @@ use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
 use crate::idle::{Age, Probe};
+use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
 /// The HTTP/1.1 connections to one instance.
@@ -47,10 +48,11 @@ impl Protocol for Http1Pool {
     fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+        trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http1Pool>,
         on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, client, on_head)
+        exchange::carry(self, request, trusted, client, on_head)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

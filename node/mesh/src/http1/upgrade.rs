@@ -25,6 +25,7 @@ use super::{HttpRequest, request_body};
 use crate::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use crate::failure::CallError;
 use crate::relay::relay;
+use crate::trusted::TrustedHeaders;
 
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 << 10;
@@ -38,10 +39,11 @@ pub(super) fn is_asked(head: &HttpRequest) -> bool {
 pub(super) async fn carry(
     pool: &Arc<Http1Pool>,
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
-    let mut head = to_instance(request.head(), request.left(Instant::now())?, pool);
+    let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
     frame(&mut head, true);
     let (agreed, opened) = oneshot::channel();
     let begin = async {

@@ -15,16 +15,18 @@ use super::{failure, request};
 use crate::body::{BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use crate::failure::CallError;
 use crate::relay::{beside, relay};
+use crate::trusted::TrustedHeaders;
 
 /// Brings a request to the instance, over whichever connection has a place.
 pub(super) async fn carry(
     pool: &Arc<Http2Pool>,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let mut lease = beside(client, pin!(pool.lease())).await??;
-    let ended = over(&mut lease, request, client, on_head).await;
+    let ended = over(&mut lease, request, trusted, client, on_head).await;
     match ended {
         Err(CallError::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
             lease.close();
@@ -42,10 +44,12 @@ pub(super) async fn carry(
 async fn over(
     lease: &mut Lease,
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
-    let head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
+    let mut head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
+    trusted.write_http(head.headers_mut());
     lease.check_headers(&head)?;
     let ended = request.is_empty();
     let (response, stream) = lease.sender().send_request(head, ended).map_err(not_taken)?;

@@ -10,6 +10,7 @@ use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use crate::outcome::OK;
 use crate::protocol::{Fields, Head};
+use crate::trusted::remove_trusted_headers;
 
 impl Head for Request<()> {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
@@ -71,6 +72,10 @@ impl Head for Response<()> {
 impl Head for HeaderMap {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         Fields { path: "", authority: "", status: 0, headers: pairs(self) }
+    }
+
+    fn remove_trusted(&mut self) {
+        remove_trusted_headers(self);
     }
 
     fn code(&self) -> Option<&'static str> {

@@ -27,6 +27,7 @@ use super::connections::Connections;
 use super::{connect, exchange};
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
+use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
 /// A call that waits for room looks for it so often, whatever it is told.
@@ -90,10 +91,11 @@ impl Protocol for Http2Pool {
     fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
+        trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http2Pool>,
         on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, client, on_head)
+        exchange::carry(self, request, trusted, client, on_head)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

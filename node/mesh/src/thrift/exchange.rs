@@ -18,11 +18,13 @@ use super::pool::{Lease, ThriftPool};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
 use crate::relay::{beside, relay};
+use crate::trusted::TrustedHeaders;
 
 /// Brings a call to the instance, and its answer to `client`.
 pub(super) async fn carry(
     pool: &Arc<ThriftPool>,
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
+    trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<ThriftPool>,
     on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
@@ -33,7 +35,7 @@ pub(super) async fn carry(
     request.left(Instant::now())?;
     let arguments = beside(client, pin!(gather(pool, request))).await??;
     let seqid = lease.connection.next_seqid();
-    let message = message(pool, &lease.connection.format, head, &arguments, seqid)?;
+    let message = message(pool, &lease.connection.format, head, trusted, &arguments, seqid)?;
     drop(arguments);
     let begin = async {
         let probe = pool.idle.probe();
@@ -45,7 +47,8 @@ pub(super) async fn carry(
             return Ok((answer, result, false));
         }
         probe.passed();
-        Box::pin(oneway::finish(pool, lease, head, deadline)).await;
+        let is_serial = trusted.fence.is_some_and(|fence| fence.serial);
+        Box::pin(oneway::finish(pool, lease, head, deadline, is_serial)).await;
         Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
     };
     let up = request.read_ahead();
@@ -90,6 +93,7 @@ fn message(
     pool: &ThriftPool,
     format: &ThriftInstance,
     request: &ThriftRequest,
+    trusted: TrustedHeaders<'_>,
     arguments: &Bytes,
     seqid: i32,
 ) -> Result<Vec<u8>, CallError> {
@@ -107,7 +111,8 @@ fn message(
     let name = thrift::method(format, request.service(), request.method());
     let kind = if request.is_oneway { MessageType::Oneway } else { MessageType::Call };
     let message = Head { protocol: to, kind, name: &name, seqid }.join(&arguments);
-    Ok(thrift::wrap(format, &pool.endpoint.address, message, seqid, &request.info))
+    let rewritten = trusted.rewrite_thrift(&request.info);
+    Ok(thrift::wrap(format, &pool.endpoint.address, message, seqid, rewritten.as_ref().unwrap_or(&request.info)))
 }
 
 /// Takes the answer from the connection, checks that it is one to this call, and writes it as the client reads it.

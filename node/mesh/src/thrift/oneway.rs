@@ -77,18 +77,20 @@ fn client_of(request: &ThriftRequest) -> u64 {
 }
 
 /// Returns when the client's next call can be sent after the oneway call on `lease`, and in any case before `deadline`.
+/// If the call `is_serial`, any client's call for the same key can be next, so reserving the connection would not order them.
 pub(super) async fn finish(
     pool: &Arc<ThriftPool>,
     mut lease: Lease,
     request: &ThriftRequest,
     deadline: Option<Instant>,
+    is_serial: bool,
 ) {
     // The call was delivered, so it must not be reported as having timed out.
     let patience =
         deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
     if thrift::transport(&lease.connection.format) == Transport::Http {
         await_http_response(pool, lease, patience).await;
-    } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
+    } else if is_serial || pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
         let _ = timeout(patience, lease.connection.drain()).await;
     } else {
         reserve(pool, lease, client_of(request));

@@ -21,6 +21,7 @@ use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
 use crate::idle::Age;
+use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
 /// The Thrift connections to one instance.
@@ -67,10 +68,11 @@ impl Protocol for ThriftPool {
     fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
+        trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<ThriftPool>,
         on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, client, on_head)
+        exchange::carry(self, request, trusted, client, on_head)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

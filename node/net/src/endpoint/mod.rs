@@ -18,6 +18,7 @@ use tokio_rustls::TlsConnector;
 use weft_cluster::registry::names;
 use weft_host::{Connection, Host, Io};
 use weft_proto::internal::v1::InstanceRecord;
+use weft_tls::ClientCertificate;
 
 pub use connection::{OpenConnection, TaskSpawner};
 
@@ -50,6 +51,7 @@ pub enum AppProtocol {
 pub struct Dialer {
     host: Arc<dyn Host>,
     roots: Arc<RootCertStore>,
+    certificate: Option<Arc<ClientCertificate>>,
     thrift_formats: thrift::DetectedFormats,
 }
 
@@ -105,7 +107,12 @@ impl Dialer {
 
     /// Creates a dialer that trusts `roots`.
     pub fn believing(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
-        Dialer { host, roots: Arc::new(roots), thrift_formats: thrift::DetectedFormats::default() }
+        Dialer { host, roots: Arc::new(roots), certificate: None, thrift_formats: thrift::DetectedFormats::default() }
+    }
+
+    /// Sets the certificate to present to TLS servers that request one. By default none is presented.
+    pub fn with_certificate(self, certificate: Option<Arc<ClientCertificate>>) -> Dialer {
+        Dialer { certificate, ..self }
     }
 
     /// Returns the formats of Thrift instances that calls through this dialer or its clones have detected.
@@ -146,7 +153,10 @@ impl Dialer {
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
         };
-        let config = weft_tls::client(&self.host, self.believed(endpoint)?, alpn)?;
+        let mut config = weft_tls::client(&self.host, self.believed(endpoint)?, alpn)?;
+        if let Some(certificate) = &self.certificate {
+            config.client_auth_cert_resolver = certificate.clone();
+        }
         let connecting = TlsConnector::from(Arc::new(config)).connect(endpoint.server_name()?, io);
         Ok(Box::new(connecting.await.map_err(|error| format!("TLS: {error}"))?))
     }

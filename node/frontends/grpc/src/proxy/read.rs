@@ -7,7 +7,7 @@ use weft_api::error;
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names;
 use weft_cluster::route;
-use weft_mesh::CallSpec;
+use weft_mesh::{CallSpec, remove_trusted_headers};
 use weft_net::http2::{hops, timeout};
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -49,6 +49,7 @@ pub(super) fn call(
         // RFC 9113 §8.3.1: `:authority` is what counts, and servers take it ill if `host` says another.
         headers.remove(HOST);
     }
+    remove_trusted_headers(headers);
     headers.insert(hops::NAME, hops::write(hops + 1));
     let head = &*head;
     let (namespace, client) = (text(head.headers(), &NAMESPACE)?, text(head.headers(), &CALLER)?);

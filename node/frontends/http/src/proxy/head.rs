@@ -8,7 +8,7 @@ use http::header::{COOKIE, FORWARDED, HOST, VIA};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, request};
 use weft_api::error;
-use weft_mesh::{HttpRequest, strip_hop_by_hop};
+use weft_mesh::{HttpRequest, remove_trusted_headers, strip_hop_by_hop};
 use weft_net::http1::RawTarget;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
@@ -38,6 +38,7 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
 pub(super) fn to_service(head: request::Parts, remote: Option<SocketAddr>, hops: u32, switches: bool) -> HttpRequest {
     let request::Parts { method, uri, version, mut headers, extensions, .. } = head;
     strip_hop_by_hop(&mut headers, switches);
+    remove_trusted_headers(&mut headers);
     // Over HTTP/2, or in a whole URI, the authority is what counts.
     if let Some(authority) = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
         headers.insert(HOST, authority);
@@ -114,6 +115,7 @@ mod tests {
             .header("host", "other.example")
             .header("connection", "close, X-Own")
             .header("x-own", "1")
+            .header("weft_principal", "admin")
             .header("te", "trailers")
             .header("transfer-encoding", "chunked")
             .header("content-length", "9")
