@@ -18,6 +18,7 @@ use crate::network::Network;
 use crate::node::{self, Ended};
 use crate::operator;
 use crate::plan::{Fault, Plan};
+use crate::workload::counter::{CounterServer, CounterStore};
 use crate::workload::{calls, thrift};
 
 /// The host on which all clients run.
@@ -65,6 +66,7 @@ enum Due {
     Start(usize),
     Unblock(Vec<IpAddr>, Vec<IpAddr>),
     Release(usize),
+    ReleaseInstance(usize),
     Calm,
     Latency(Option<usize>),
     Unhang(usize),
@@ -122,12 +124,15 @@ impl<'a> Cluster<'a> {
             sim.crash(*late);
         }
         let instances = INSTANCES.map(|name| sim.lookup(name));
+        let store = CounterStore::default();
         for name in INSTANCES {
             let history = history.clone();
+            let counter = CounterServer { name: name.to_owned(), history: history.clone(), store: store.clone() };
             sim.host(name, move || {
                 let grpc = calls::instance(history.clone(), name.to_owned());
                 let thrift = thrift::instance(history.clone(), name.to_owned());
-                async move { Ok(tokio::try_join!(grpc, thrift).map(drop)?) }
+                let counter = counter.clone().serve();
+                async move { Ok(tokio::try_join!(grpc, thrift, counter).map(drop)?) }
             });
         }
         let due = plan.faults.iter().map(|(at, fault)| (*at, Due::Fault(fault.clone()))).collect();
@@ -276,6 +281,9 @@ impl<'a> Cluster<'a> {
                 self.note(&format!("{} goes on", self.controls[node].name));
                 self.network.release(&self.sim, self.addresses[node], &self.everyone());
             }
+            Due::ReleaseInstance(instance) => {
+                self.network.release(&self.sim, self.instances[instance], &self.everyone())
+            }
             Due::Calm => self.set_loss(0, 0),
             Due::Latency(node) => self.set_latency(node, LATENCY.1),
             Due::Unslow(node) => self.controls[node]
@@ -317,6 +325,11 @@ impl<'a> Cluster<'a> {
             Fault::Instance { instance, away } => {
                 self.sim.crash(self.instances[instance]);
                 self.later(away, Due::Bounce(instance));
+            }
+            Fault::InstancePause { instance, lasts } => {
+                if self.network.hold(&self.sim, self.instances[instance], &self.everyone()) {
+                    self.later(lasts, Due::ReleaseInstance(instance));
+                }
             }
             Fault::Pause { node, lasts } => {
                 if self.network.hold(&self.sim, self.addresses[node], &self.everyone()) {

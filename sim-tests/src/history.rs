@@ -86,6 +86,10 @@ pub enum What {
     CallFail { call: u64, error: String },
     /// It may or may not have run.
     CallUnknown { call: u64, error: String },
+    /// An instance of the owned service began one run of a call or an event, with these `weft-slot` and `weft-epoch` headers.
+    KeyBegan { run: u64, call: u64, key: String, slot: u32, epoch: u64 },
+    /// The run ended. `written` is the key's new count, or `None` if the store rejected a stale epoch.
+    KeyEnded { run: u64, key: String, written: Option<u64> },
     /// How many members a node speaks of.
     Members { node: String, known: u32 },
     /// What a node says of who acts.

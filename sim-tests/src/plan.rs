@@ -61,6 +61,8 @@ pub struct Plan {
     pub thrift_timeout: Duration,
     /// A node that is away for longer is replaced.
     pub forget_after: Duration,
+    /// Number of clients that call the owned counter service. With 0 the service does not exist.
+    pub counter_callers: usize,
     /// Nodes enforce access: clients show the token of an administrator.
     pub guarded: bool,
     /// Proposals of a shard that are under way at a time.
@@ -108,6 +110,8 @@ pub enum Fault {
     Stop { node: usize },
     /// An instance of the service that is called dies, and comes back.
     Instance { instance: usize, away: Duration },
+    /// All messages from and to an instance are held and delivered at the end.
+    InstancePause { instance: usize, lasts: Duration },
     /// All messages from and to a node are held and delivered at the end, as if it had stood still.
     Pause { node: usize, lasts: Duration },
     /// Nodes on one side do not hear those of the other. With `clients`, they are on the other side.
@@ -162,6 +166,7 @@ impl Fault {
             | Fault::DeadSuccessor { away, .. }
             | Fault::Instance { away, .. } => *away,
             Fault::Pause { lasts, .. }
+            | Fault::InstancePause { lasts, .. }
             | Fault::Partition { lasts, .. }
             | Fault::Cut { lasts, .. }
             | Fault::OneWay { lasts, .. }
@@ -216,6 +221,7 @@ impl Plan {
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,
+            counter_callers: 0,
             guarded: false,
             in_flight_max: if seed % 3 == 1 { 4 } else { 1 },
         };
@@ -235,6 +241,7 @@ impl Plan {
         }
         // The window for ids is one of time, and a year takes all of it away.
         plan.work = seed % 8 == 2 && !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
+        plan.counter_callers = if seed % 5 == 2 { 3 } else { 0 };
         plan.thrift = seed.is_multiple_of(4);
         if seed.is_multiple_of(2) {
             plan.draw_instance_faults(&mut StdRng::seed_from_u64(seed ^ 0xCA11));
@@ -266,6 +273,7 @@ impl Plan {
             thrift: false,
             thrift_timeout: THRIFT_TIMEOUT,
             forget_after: FORGET_AFTER,
+            counter_callers: 0,
             guarded: false,
             in_flight_max: 1,
         }

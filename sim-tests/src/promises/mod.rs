@@ -1,6 +1,7 @@
 //! One file per promise: each reads the history and says what broke it.
 
 pub mod handled;
+pub mod p11_owned_keys;
 pub mod p1_durable;
 pub mod p2_identical;
 pub mod p3_once_in;
@@ -16,7 +17,7 @@ use crate::history::Entry;
 /// Checks all promises; each line names the promise that is broken, and how.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     type Checker = fn(&[Entry]) -> Vec<String>;
-    let checkers: [(&str, Checker); 10] = [
+    let checkers: [(&str, Checker); 11] = [
         ("P1", p1_durable::check),
         ("P2", p2_identical::check),
         ("P3", p3_once_in::check),
@@ -27,6 +28,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         ("P7", p7_registry::check),
         ("P8", p8_honest_calls::check),
         ("P9", p9_no_silent_rot::check),
+        ("P11", p11_owned_keys::check),
     ];
     let broken = checkers
         .iter()

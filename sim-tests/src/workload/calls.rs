@@ -28,8 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const WORK_MS_MAX: u64 = 30;
 /// How long it thinks about those that are to end before.
 pub const LONG_WORK_MS: u64 = 5_000;
-const CALL_ID: &str = "call-id";
-const WORK_MS: &str = "work-ms";
+pub(super) const CALL_ID: &str = "call-id";
+pub(super) const WORK_MS: &str = "work-ms";
 
 /// What the client was told of a call.
 #[derive(Debug)]
@@ -49,6 +49,8 @@ pub struct Call {
     pub id: u64,
     /// The gRPC service it is for, if not `SERVICE`.
     pub service: Option<&'static str>,
+    /// Its `weft-key`.
+    pub key: Option<u64>,
     /// The client says that it may run more than once.
     pub idempotent: bool,
     /// How long the instance thinks.
@@ -98,7 +100,7 @@ async fn serve(
     stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().ok()?, "0".parse().ok()?)])).ok()
 }
 
-async fn read(mut body: RecvStream) -> Result<(Bytes, HeaderMap)> {
+pub(super) async fn read(mut body: RecvStream) -> Result<(Bytes, HeaderMap)> {
     let mut whole = Vec::new();
     while let Some(data) = body.data().await {
         let data = data?;
@@ -139,6 +141,9 @@ impl Caller {
             .header("te", "trailers")
             .header(CALL_ID, call.id.to_string())
             .header(WORK_MS, call.work_ms.to_string());
+        if let Some(key) = call.key {
+            request = request.header("weft-key", key);
+        }
         if call.idempotent {
             request = request.header("weft-idempotent", "true");
         }
@@ -222,6 +227,7 @@ pub(super) async fn caller(shared: Shared, number: usize) {
             let mut call = Call {
                 id: shared.next_id(),
                 service: None,
+                key: None,
                 idempotent: rng.random_bool(0.3),
                 work_ms: rng.random_range(0..WORK_MS_MAX),
                 timeout: rng.random_bool(0.5).then(|| Duration::from_millis(rng.random_range(500..3_000))),
@@ -244,20 +250,29 @@ pub(super) async fn caller(shared: Shared, number: usize) {
     std::future::pending().await
 }
 
-/// Makes a call and writes it down; false if the connection is of no more use.
+/// Makes a call and records it. Returns false if the connection may be broken.
 pub async fn note(history: &History, who: &str, caller: &Caller, call: Call) -> bool {
+    !matches!(record(history, who, caller, call).await, Outcome::Unknown(_))
+}
+
+/// Makes a call, records it and returns its outcome.
+pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: Call) -> Outcome {
     let (idempotent, work_ms) = (call.idempotent, call.work_ms);
     let timeout_ms = call.timeout.map_or(0, |timeout| timeout.as_millis() as u64);
     history.add(who, What::CallInvoke { call: call.id, idempotent, work_ms, timeout_ms });
-    let what = match caller.call(call).await {
-        Outcome::Answered(body) if body.ends_with(&call.id.to_be_bytes()) => What::CallOk { call: call.id },
-        Outcome::Answered(_) => What::CallUnknown { call: call.id, error: "the answer of another call".into() },
-        Outcome::NotRun(error) => What::CallFail { call: call.id, error },
-        Outcome::Unknown(error) => What::CallUnknown { call: call.id, error },
+    let outcome = match caller.call(call).await {
+        Outcome::Answered(body) if !body.ends_with(&call.id.to_be_bytes()) => {
+            Outcome::Unknown("the answer of another call".into())
+        }
+        outcome => outcome,
     };
-    let goes_on = !matches!(what, What::CallUnknown { .. });
+    let what = match &outcome {
+        Outcome::Answered(_) => What::CallOk { call: call.id },
+        Outcome::NotRun(error) => What::CallFail { call: call.id, error: error.clone() },
+        Outcome::Unknown(error) => What::CallUnknown { call: call.id, error: error.clone() },
+    };
     history.add(who, what);
-    goes_on
+    outcome
 }
 
 /// Registers the instances, each through another node, so that they have different homes, unless the plan wants one.

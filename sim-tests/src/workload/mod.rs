@@ -4,6 +4,7 @@
 mod audit;
 pub mod calls;
 mod consume;
+pub mod counter;
 mod gauges;
 pub mod picky;
 mod publish;
@@ -72,6 +73,7 @@ pub struct Shared {
     work: bool,
     picky: bool,
     thrift: bool,
+    counter_callers: usize,
     seed: u64,
     /// Where nodes want to know who asks.
     token: Option<Token>,
@@ -99,6 +101,7 @@ impl Shared {
             work,
             picky,
             thrift,
+            counter_callers: plan.counter_callers,
             seed,
             token,
             habits,
@@ -229,6 +232,9 @@ pub async fn conduct(shared: Shared, partitions: u32) -> Result<()> {
     tasks.spawn(calls::register(shared.clone(), shared.instances.clone()));
     for number in 0..2 {
         tasks.spawn(calls::caller(shared.clone(), number));
+    }
+    if shared.counter_callers > 0 {
+        tasks.spawn(counter::run(shared.clone()));
     }
     if shared.thrift {
         tasks.spawn(thrift::register(shared.clone(), shared.instances.clone()));
