@@ -17,8 +17,10 @@ const KEYED_LOAD_PERCENT: u64 = 125;
 /// What is known of an instance at the moment of a choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// False: it has just failed, or this call has been there. Chosen only if all others are the same.
+    /// False if the instance is ejected, unreachable or already tried. It is then chosen only if no instance is open.
     pub open: bool,
+    /// Whether many of its recent calls failed. Fast failures keep `in_flight` low, which must not attract calls.
+    pub failing: bool,
     /// Relative share, from 1.
     pub weight: u32,
     /// Calls on their way to it from this node.
@@ -65,10 +67,12 @@ fn by_load(balance: Balance, count: usize, look: &impl Fn(usize) -> Candidate, t
     let open = |index: usize| look(index).open;
     let (high, low) = ((rng >> 32) as u32, rng as u32);
     match balance {
-        Balance::RoundRobin => next_open(count, (turn % count as u64) as usize, open),
+        Balance::RoundRobin => in_turn(count, turn, open),
         Balance::Random => any_open(count, high, low, open),
         Balance::Weighted => by_weight(count, look, rng),
-        Balance::Unspecified | Balance::LeastRequest | Balance::Keyed => least_of_two(count, look, high, low),
+        Balance::Unspecified | Balance::LeastRequest | Balance::Keyed | Balance::Owned => {
+            least_of_two(count, look, high, low)
+        }
     }
 }
 
@@ -101,6 +105,17 @@ pub(super) fn keyed_score(key: u64, weight: u32, hash: u64) -> f64 {
 /// A number below `count`, as random as `rng`.
 fn scaled(rng: u32, count: usize) -> usize {
     ((u64::from(rng) * count as u64) >> 32) as usize
+}
+
+/// Round robin. The turns of closed instances rotate among the open ones, so that no neighbour gets a double share.
+fn in_turn(count: usize, turn: u64, open: impl Fn(usize) -> bool) -> Option<usize> {
+    let (round, index) = (turn / count as u64, (turn % count as u64) as usize);
+    if open(index) {
+        return Some(index);
+    }
+    let open_indexes = || (0..count).filter(|index| open(*index));
+    let position = round.wrapping_add(index as u64).checked_rem(open_indexes().count() as u64)?;
+    open_indexes().nth(position as usize)
 }
 
 /// The first open one at or after `from`, around the end.
@@ -140,6 +155,10 @@ fn least_of_two(count: usize, look: &impl Fn(usize) -> Candidate, high: u32, low
 }
 
 fn is_better(one: Candidate, other: Candidate) -> bool {
+    // A failing instance keeps at most its random share. With no calls at all, it could be neither ejected nor cleared.
+    if one.failing && !other.failing {
+        return false;
+    }
     let cost = |it: Candidate, weight: u32, latency: u64| {
         u128::from(latency) * u128::from(it.in_flight + 1) * u128::from(weight.max(1))
     };

@@ -1,4 +1,4 @@
-//! How long an instance takes to answer: a moving average that fades while nothing is asked.
+//! The moving averages by which instances are scored: latency and failure rate.
 
 /// The average halves each time so many microseconds have passed without a sample: an instance that was slow, however slow, is soon
 /// tried again.
@@ -36,4 +36,30 @@ impl Latency {
         let average = if self.average_us == 0 { new } else { (old * (all - share) + new * share) / all };
         Latency { average_us: u64::try_from(average).unwrap_or(u64::MAX).max(1), at_us: now_us }
     }
+}
+
+/// A moving average of an instance's failure rate over about its last eight calls, in thousandths.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FailureRate(pub u32);
+
+impl FailureRate {
+    /// Returns the average after another call.
+    #[must_use]
+    pub fn with(self, failed: bool) -> FailureRate {
+        FailureRate((self.0 * 7 + if failed { 1_000 } else { 0 }) / 8)
+    }
+
+    /// Returns whether more than a tenth of the recent calls failed.
+    pub fn is_failing(self) -> bool {
+        self.0 > 100
+    }
+}
+
+/// A call's wait counts against an instance only if it exceeds the latency of its peers by this factor.
+const OVERDUE_FACTOR: u64 = 4;
+
+/// Returns whether a call that missed its deadline after `waited_us` would have met it at the instance's peers. If not,
+/// or if their latency is unknown (0), the client's deadline may just be too short.
+pub fn is_overdue(waited_us: u64, peers_latency_us: u64) -> bool {
+    peers_latency_us > 0 && waited_us / OVERDUE_FACTOR >= peers_latency_us
 }

@@ -1,11 +1,11 @@
 //! How calls spread over instances, and which are made again.
 
 use proptest::prelude::*;
-use weft_proto::v1::Balance;
+use weft_proto::v1::{Balance, RetryPolicy};
 
 use super::*;
 
-const FRESH: Candidate = Candidate { open: true, weight: 100, in_flight: 0, latency_us: 0, hash: 0 };
+const FRESH: Candidate = Candidate { open: true, failing: false, weight: 100, in_flight: 0, latency_us: 0, hash: 0 };
 
 fn random(seed: &mut u64) -> u64 {
     *seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -31,9 +31,11 @@ fn each_way_of_balancing_gives_its_shares() {
     let busy = Candidate { in_flight: 9, latency_us: 1_000, ..FRESH };
     let slow = Candidate { latency_us: 20_000, ..FRESH };
     let quick = Candidate { latency_us: 1_000, ..FRESH };
+    let failing = Candidate { failing: true, latency_us: 10, ..FRESH };
     let table: &[(Balance, &[Candidate], &[f64])] = &[
         (Balance::RoundRobin, &[FRESH, FRESH, FRESH, FRESH], &[0.25, 0.25, 0.25, 0.25]),
         (Balance::RoundRobin, &[FRESH, closed], &[1.0, 0.0]),
+        (Balance::RoundRobin, &[FRESH, closed, FRESH], &[0.5, 0.0, 0.5]),
         (Balance::Random, &[FRESH, FRESH, FRESH], &[0.33, 0.33, 0.33]),
         (Balance::Random, &[FRESH, closed, FRESH], &[0.5, 0.0, 0.5]),
         (Balance::Weighted, &[FRESH, heavy], &[0.25, 0.75]),
@@ -46,6 +48,9 @@ fn each_way_of_balancing_gives_its_shares() {
         (Balance::LeastRequest, &[busy, slow], &[1.0, 0.0]),
         (Balance::LeastRequest, &[quick, slow, quick], &[0.5, 0.0, 0.5]),
         (Balance::LeastRequest, &[quick, closed, slow], &[1.0, 0.0, 0.0]),
+        // A failing instance never wins a comparison, but can lose one.
+        (Balance::LeastRequest, &[busy, failing, busy], &[0.33, 0.33, 0.33]),
+        (Balance::LeastRequest, &[quick, Candidate { failing: true, ..slow }], &[1.0, 0.0]),
         // Nothing is known of one: only calls in flight count.
         (Balance::Unspecified, &[FRESH, busy], &[1.0, 0.0]),
         (Balance::Unspecified, &[closed, closed], &[0.5, 0.5]),
@@ -192,6 +197,36 @@ fn only_what_did_not_run_or_may_run_twice_is_retried() {
 }
 
 #[test]
+fn calls_that_are_not_idempotent_use_only_the_attempt_limit() {
+    let policy = RetryPolicy { attempts_max: 5, attempt_timeout_ms: 70, hedge_after_ms: 9, ..RetryPolicy::default() };
+    let settings = |policy, idempotent| {
+        let plan = RetryPlan::new(policy, idempotent, 3);
+        (plan.attempts_max, plan.attempt_timeout_ms(), plan.hedge_after_ms(), plan.repeats_instances())
+    };
+    assert_eq!(settings(Some(&policy), true), (5, Some(70), Some(9), true));
+    assert_eq!(settings(Some(&policy), false), (5, None, None, false));
+    assert_eq!(settings(None, true), (3, None, None, false));
+}
+
+#[test]
+fn backoff_doubles_with_jitter_within_the_deadline() {
+    let plan = RetryPlan::new(None, true, 3);
+    assert_eq!([1, 2, 3, 5, 100].map(|attempts| plan.backoff_us(attempts, None, 0) / 500), [25, 50, 100, 250, 250]);
+    assert_eq!(plan.backoff_us(1, None, 12_500), 25_000);
+    assert_eq!(plan.backoff_us(1, Some(8_000), 0), 2_000);
+}
+
+#[test]
+fn one_failure_is_forgotten_after_two_successes() {
+    let rate = FailureRate::default().with(true);
+    assert_eq!(
+        [rate, rate.with(false), rate.with(false).with(false)].map(FailureRate::is_failing),
+        [true, true, false]
+    );
+    assert_eq!((0..100).fold(rate, |rate, _| rate.with(false)), FailureRate(0));
+}
+
+#[test]
 fn paths_name_a_service_and_a_method() {
     let table = [
         ("/shop.Cart/Get", Some(("shop.Cart", "Get"))),
@@ -224,6 +259,7 @@ proptest! {
         let balance = Balance::try_from(balance).expect("in range");
         let look = |index: usize| Candidate {
             open: open[index],
+            failing: flights[index] % 3 == 0,
             weight: weights[index],
             in_flight: flights[index],
             latency_us: latencies[index],

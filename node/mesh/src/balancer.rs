@@ -1,68 +1,69 @@
-//! The load-balancing pool of each service, and per-instance statistics.
+//! The load-balancing pool (rotation) of each service.
 
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_cluster::registry::Service;
-use weft_cluster::route::{self, Budget, Candidate, Latency};
+use weft_cluster::route::{self, Budget, Subsets};
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::Error;
 
 use super::callers::{CallerStats, Callers};
 use super::config::CallsConfig;
+use super::ejection::Ejections;
+use super::instance_stats::InstanceStats;
 use super::metrics::{MeshMetrics, Times};
+use super::overload::{OverloadState, ServiceLimits};
 use super::sampling::Turns;
+use super::stats::{CallStats, ServiceMeter};
 
-/// What this node has seen of an instance. The parts are read and written one by one: a choice may be a sample behind.
-#[derive(Debug, Default)]
-pub(super) struct InstanceStats {
-    in_flight: AtomicU32,
-    latency_us: AtomicU64,
-    latency_at_us: AtomicU64,
-    /// Left out until then.
-    out_until_us: AtomicU64,
-}
-
-/// What this node counts for a service.
+/// This node's state for a service, which outlives views.
 pub(super) struct Tally {
-    /// Calls, retries left out.
+    /// The number of calls, without retries.
     pub(super) calls: AtomicU64,
     budget: Mutex<Budget>,
     pub(super) calls_metric: Counter,
     pub(super) retries_metric: Counter,
     pub(super) times: Times,
     pub(super) callers: Callers,
-    /// Of calls of which it is noted where they go.
+    /// Samples choices for `weft why`.
     pub(super) choices: Turns,
+    pub(super) ejections: Ejections,
+    pub(super) overload: OverloadState,
+    pub(super) meter: Arc<ServiceMeter>,
 }
 
 /// An instance in a rotation.
 pub(super) struct Member {
     pub(super) instance: Arc<InstanceRecord>,
     pub(super) home: NodeId,
-    hash: u64,
+    pub(super) hash: u64,
     pub(super) seen: Arc<InstanceStats>,
 }
 
 /// The instances of a service as of one view.
 pub(super) struct Rotation {
-    view: Arc<ClusterView>,
+    pub(super) view: Arc<ClusterView>,
     pub(super) service: Service,
     pub(super) members: Vec<Member>,
+    pub(super) subsets: Subsets,
+    /// `None` if the service has neither limits nor a circuit breaker.
+    pub(super) limits: Option<ServiceLimits>,
     pub(super) tally: Arc<Tally>,
 }
 
 type ByName<T> = BTreeMap<String, BTreeMap<String, Arc<T>>>;
 
-/// The rotations of all services that are called here; made again when the view has changed.
+/// The rotations of all services that are called through this node. Each is rebuilt when the view changes.
 pub(super) struct Rotations {
     metrics: MeshMetrics,
     config: CallsConfig,
+    stats: CallStats,
     /// By namespace and gRPC service.
     made: RwLock<ByName<Rotation>>,
     /// By namespace and service.
@@ -71,8 +72,8 @@ pub(super) struct Rotations {
 }
 
 impl Rotations {
-    pub(super) fn new(config: CallsConfig, metrics: MeshMetrics) -> Self {
-        Rotations { metrics, config, made: RwLock::default(), tallies: Mutex::default(), seen: Mutex::default() }
+    pub(super) fn new(config: CallsConfig, metrics: MeshMetrics, stats: CallStats) -> Self {
+        Rotations { metrics, config, stats, made: RwLock::default(), tallies: Mutex::default(), seen: Mutex::default() }
     }
 
     /// The rotation of a gRPC service.
@@ -100,15 +101,20 @@ impl Rotations {
     }
 
     fn make(&self, view: &Arc<ClusterView>, service: &Service) -> Rotation {
+        let tally = self.tally(service);
         let mut seen = self.seen.lock();
+        let new_stats = |instance: &InstanceRecord| Arc::new(InstanceStats::new(self.stats.instance(instance)));
         let member = |instance: &Arc<InstanceRecord>| Member {
             instance: instance.clone(),
             home: NodeId(instance.home),
             hash: route::key_hash(instance.address.as_bytes()),
-            seen: seen.entry(InstanceId(instance.id)).or_default().clone(),
+            seen: seen.entry(InstanceId(instance.id)).or_insert_with(|| new_stats(instance)).clone(),
         };
-        let members = route::callable(view, service).map(member).collect();
-        Rotation { view: view.clone(), service: service.clone(), members, tally: self.tally(service) }
+        let members: Vec<Member> = route::callable(view, service).map(member).collect();
+        drop(seen);
+        let subsets = Subsets::new(view, service, members.iter().map(|member| &*member.instance));
+        let limits = ServiceLimits::new(service, &tally.overload, &tally.meter);
+        Rotation { view: view.clone(), service: service.clone(), members, subsets, limits, tally }
     }
 
     fn tally(&self, service: &Service) -> Arc<Tally> {
@@ -126,6 +132,9 @@ impl Rotations {
                 times: self.metrics.times(label),
                 callers: Callers::default(),
                 choices: Turns::default(),
+                ejections: Ejections::default(),
+                overload: OverloadState::default(),
+                meter: self.stats.service(record),
             })
         });
         tally.clone()
@@ -138,8 +147,8 @@ impl Rotations {
         of.flat_map(|(service, tally)| tally.callers.of(service)).collect()
     }
 
-    /// Forgets what is not registered any more.
-    pub(super) fn sweep(&self, view: &ClusterView) {
+    /// Evaluates outlier detection, and forgets the services and instances that are no longer registered.
+    pub(super) fn sweep(&self, view: &ClusterView, now_us: u64) {
         let keep = |namespace: &String, grpc_service: &String| {
             view.registry.service_of_grpc(namespace, grpc_service).is_some()
         };
@@ -154,8 +163,15 @@ impl Rotations {
             }
         }
         retain(&mut tallies, known);
-        drop(tallies);
-        self.seen.lock().retain(|id, _| view.registry.instance(*id).is_some());
+        let mut seen = self.seen.lock();
+        for (namespace, of) in tallies.iter() {
+            for (name, tally) in of {
+                if let Some(service) = view.registry.service(namespace, name) {
+                    tally.ejections.evaluate(view, service, &seen, now_us);
+                }
+            }
+        }
+        seen.retain(|id, _| view.registry.instance(*id).is_some());
     }
 }
 
@@ -167,25 +183,12 @@ fn retain<T>(by_name: &mut ByName<T>, keep: impl Fn(&String, &String) -> bool) {
 }
 
 impl Rotation {
-    /// Chooses an instance that is not among `tried`, if there is one, for a call with this key: its place among the members.
-    ///
-    /// # Errors
-    /// `NO_INSTANCE`.
-    pub(super) fn choose(&self, key: Option<u64>, tried: &[InstanceId], rng: u64, now_us: u64) -> Result<usize, Error> {
-        let look = |index: usize| {
-            let member = &self.members[index];
-            let fresh = !tried.contains(&member.id());
-            let (open, hash) = (fresh && !member.seen.is_out(now_us), member.hash);
-            Candidate { open, hash, ..member.seen.look(&member.instance, now_us) }
-        };
-        let turn = self.tally.calls.load(Ordering::Relaxed);
-        let chosen = route::choose(self.service.record().balance(), key, self.members.len(), look, turn, rng);
-        chosen.ok_or_else(|| route::no_instance(&self.view, &self.service))
-    }
-
-    /// Whether all of its instances are among `tried`.
-    pub(super) fn is_tried(&self, tried: &[InstanceId]) -> bool {
-        self.members.iter().all(|member| tried.contains(&member.id()))
+    /// Returns the mean latency of the other members that are not ejected, or 0 if it is unknown.
+    pub(super) fn peers_latency_us(&self, member: &Member) -> u64 {
+        let peers = self.members.iter().filter(|peer| peer.id() != member.id() && !peer.seen.is_ejected());
+        let known = peers.map(|peer| peer.seen.latency().average_us).filter(|latency_us| *latency_us > 0);
+        let (count, sum_us) = known.fold((0, 0), |(count, sum_us), latency_us| (count + 1, sum_us + latency_us));
+        u64::checked_div(sum_us, count).unwrap_or(0)
     }
 }
 
@@ -199,49 +202,5 @@ impl Tally {
     /// Takes one retry from the budget, if one is left.
     pub(super) fn may_retry(&self, now_us: u64) -> bool {
         self.budget.lock().take(now_us / 1_000, self.calls.load(Ordering::Relaxed))
-    }
-}
-
-impl InstanceStats {
-    fn look(&self, instance: &InstanceRecord, now_us: u64) -> Candidate {
-        let in_flight = self.in_flight.load(Ordering::Relaxed);
-        Candidate { open: true, weight: instance.weight, in_flight, latency_us: self.latency().at(now_us), hash: 0 }
-    }
-
-    fn latency(&self) -> Latency {
-        let (average, at) = (self.latency_us.load(Ordering::Relaxed), self.latency_at_us.load(Ordering::Relaxed));
-        Latency { average_us: average, at_us: at }
-    }
-
-    fn is_out(&self, now_us: u64) -> bool {
-        now_us < self.out_until_us.load(Ordering::Relaxed)
-    }
-
-    /// Its answer has begun after so long.
-    pub(super) fn answered(&self, now_us: u64, took_us: u64) {
-        let latency = self.latency().with(now_us, took_us);
-        self.latency_us.store(latency.average_us, Ordering::Relaxed);
-        self.latency_at_us.store(latency.at_us, Ordering::Relaxed);
-        self.out_until_us.store(0, Ordering::Relaxed);
-    }
-
-    /// It could not be reached. Answers whether that is news.
-    pub(super) fn leave_out(&self, now_us: u64, until_us: u64) -> bool {
-        self.out_until_us.swap(until_us, Ordering::Relaxed) <= now_us
-    }
-
-    /// Counts a call on its way.
-    pub(super) fn enter(&self) -> InFlight<'_> {
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight(self)
-    }
-}
-
-/// A call on its way to an instance.
-pub(super) struct InFlight<'a>(&'a InstanceStats);
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use weft_proto::v1::ErrorCode;
 
 use super::failure::CallError;
-use super::protocol::Protocol;
+use super::protocol::{Head, Protocol};
 
 /// Bytes of a request that are kept until its answer begins, so that it can be sent again. A request that is all here
 /// and not larger goes to another node as one frame.
@@ -156,6 +156,14 @@ async fn carry_and_stay<P: Protocol>(
     }
 }
 
+/// Keeps a client from setting in its trailers the headers that only nodes may set.
+fn without_trusted_headers<P: Protocol>(mut part: BodyPart<P>) -> BodyPart<P> {
+    if let BodyPart::Trailers(trailers) = &mut part {
+        trailers.remove_trusted();
+    }
+    part
+}
+
 /// What is known of the end of a body whose beginning is kept.
 enum End<T> {
     /// More may come.
@@ -224,11 +232,16 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
         }
     }
 
-    /// Takes what has come already, without waiting.
+    /// Buffers the part of the body that has arrived, without waiting.
     pub(super) fn gather(&mut self) -> Result<(), CallError> {
-        while matches!(self.end, End::Open) && self.kept_bytes < KEPT_BYTES_MAX {
-            let Some(part) = self.source.next().now_or_never() else { return Ok(()) };
-            self.keep(part?);
+        self.buffer().now_or_never().unwrap_or(Ok(()))
+    }
+
+    /// Buffers the body until it ends or the buffer is full. Cancel-safe.
+    pub(super) async fn buffer(&mut self) -> Result<(), CallError> {
+        while matches!(self.end, End::Open) && self.kept_bytes < KEPT_BYTES_MAX && !self.lost {
+            let part = without_trusted_headers(self.source.next().await?);
+            self.keep(part);
         }
         Ok(())
     }
@@ -294,7 +307,7 @@ impl<P: Protocol, S: BodySource<P>> BodySource<P> for ReplayableRequest<'_, P, S
         if let Some(part) = self.next_kept() {
             return Ok(part);
         }
-        let part = self.source.next().await?;
+        let part = without_trusted_headers(self.source.next().await?);
         if self.lost {
             return Ok(part);
         }

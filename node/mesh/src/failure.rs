@@ -1,5 +1,7 @@
 //! Errors of proxied calls.
 
+use std::time::Duration;
+
 use weft_cluster::errors::{error, over};
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -59,6 +61,13 @@ impl CallError {
     /// It may have run, but its answer is over a limit of the configuration.
     pub(super) fn over(limit: &str, max: u64, message: impl Into<String>) -> CallError {
         let error = over(ErrorCode::OutcomeUnknown, limit, max, message);
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
+    }
+
+    /// The instance did not respond within the retry policy's attempt timeout.
+    pub(super) fn attempt_timed_out(timeout: Duration) -> CallError {
+        let message = format!("the instance did not respond within the attempt timeout of {timeout:?}");
+        let error = error(ErrorCode::Deadline, message);
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, homeless: false })
     }
 

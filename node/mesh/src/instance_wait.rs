@@ -1,48 +1,111 @@
-//! Measures an instance's latency from the last request byte, so that a slow upload does not count against the instance.
+//! Lets a call wait while its service has no instance that this node can reach.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::Arc;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
+use weft_cluster::errors::{error, over};
+use weft_cluster::route;
+use weft_cluster::view::ClusterView;
+use weft_proto::v1::{Error, ErrorCode, Retry};
 
-use super::body::{BodyPart, BodySource};
+use super::body::CallClient;
+use super::call::CallSpec;
 use super::failure::CallError;
-use super::protocol::Protocol;
+use super::relay::beside;
+use super::{CallRouter, Protocol};
 
-/// When the newest piece of a request's body was passed on.
-pub(super) struct LastPassed {
-    came: Instant,
-    /// After `came`.
-    after_us: AtomicU64,
+/// How much one call has waited.
+#[derive(Default)]
+pub(super) struct InstanceWait {
+    /// When it stops waiting.
+    until: Option<Instant>,
+    /// Whether this node's view contains everything that the registry did when the call arrived.
+    caught_up: bool,
 }
 
-impl LastPassed {
-    pub(super) fn new() -> LastPassed {
-        LastPassed { came: Instant::now(), after_us: AtomicU64::new(0) }
+impl CallRouter {
+    /// Waits until it is worth routing a call again after `view` has rejected it.
+    ///
+    /// # Errors
+    /// `rejection`, if the view is up to date or the wait takes too long.
+    pub(super) async fn wait_for_instance<P: Protocol>(
+        &self,
+        view: &Arc<ClusterView>,
+        call: &CallSpec<'_>,
+        wait: &mut InstanceWait,
+        rejection: Error,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
+        if route::is_settling(view, call.namespace, call.service) {
+            return self.wait_for_view(view, call, wait, as_temporary(rejection).into(), client).await;
+        }
+        if std::mem::replace(&mut wait.caught_up, true) {
+            return Err(rejection.into());
+        }
+        match beside(client, pin!(self.catch_up(call.deadline))).await?? {
+            true => Ok(()),
+            false => Err(as_temporary(rejection).into()),
+        }
     }
 
-    pub(super) fn elapsed(&self) -> Duration {
-        self.came.elapsed().saturating_sub(Duration::from_micros(self.after_us.load(Ordering::Relaxed)))
+    /// Waits until `view` has been replaced.
+    ///
+    /// # Errors
+    /// `failure` if that takes too long or too many calls are waiting; `Gone` if the client cancels.
+    pub(super) async fn wait_for_view<P: Protocol>(
+        &self,
+        view: &Arc<ClusterView>,
+        call: &CallSpec<'_>,
+        wait: &mut InstanceWait,
+        failure: CallError,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
+        let now = Instant::now();
+        let until = *wait.until.get_or_insert_with(|| {
+            let until = now + self.shared.config.instance_wait;
+            call.deadline.map_or(until, |deadline| deadline.min(until))
+        });
+        let Some(_waiting) = self.wait_in_line().filter(|_| now < until) else { return Err(failure) };
+        let mut views = self.view.clone();
+        let changed = pin!(timeout_at(until, async { views.wait_for(|new| !Arc::ptr_eq(new, view)).await.is_ok() }));
+        match beside(client, changed).await? {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(failure),
+        }
+    }
+
+    /// Waits until this node's view contains everything that the registry does now. Returns false if that takes longer than
+    /// `calls.instance_wait` or passes `deadline`.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if too many calls are waiting.
+    pub(super) async fn catch_up(&self, deadline: Option<Instant>) -> Result<bool, Error> {
+        let config = &self.shared.config;
+        let Some(_waiting) = self.wait_in_line() else {
+            let max = config.waiting_max;
+            let message = format!("the queue of calls waiting for an instance is full (calls.waiting_max is {max})");
+            return Err(over(ErrorCode::Overloaded, "calls.waiting_max", max as u64, message));
+        };
+        let until = Instant::now() + config.instance_wait;
+        let mut views = self.view.clone();
+        let caught_up = timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), async {
+            let index = self.news.index().await.ok()?;
+            let has = |view: &Arc<ClusterView>| view.registry.applied().map_or(0, |at| at.index) >= index;
+            views.wait_for(has).await.ok().map(drop)
+        });
+        Ok(matches!(caught_up.await, Ok(Some(()))))
     }
 }
 
-/// A request's body that keeps `passed` up to date.
-pub(super) struct Watched<'a, S> {
-    pub(super) source: S,
-    pub(super) passed: &'a LastPassed,
-}
-
-impl<P: Protocol, S: BodySource<P>> BodySource<P> for Watched<'_, S> {
-    fn next(&mut self) -> impl Future<Output = Result<BodyPart<P>, CallError>> + Send {
-        self.source.next()
-    }
-
-    fn release(&mut self, bytes: usize) {
-        self.passed.after_us.store(self.passed.came.elapsed().as_micros() as u64, Ordering::Relaxed);
-        self.source.release(bytes);
-    }
-
-    fn read_ahead(&mut self) -> impl Future<Output = CallError> + Send {
-        self.source.read_ahead()
+/// Makes a rejection retryable, because it comes from a copy of the registry that may be out of date.
+fn as_temporary(rejection: Error) -> Error {
+    match rejection.retry() {
+        Retry::Never => {
+            let message =
+                format!("{}, as far as this node knows: the registry's leader is not responding", rejection.message);
+            error(ErrorCode::NotReady, message)
+        }
+        _ => rejection,
     }
 }

@@ -1,114 +1,170 @@
-//! The result code and duration of a call, for metrics and traces.
+//! Records the result and duration of a call, for metrics, statistics, traces and circuit breakers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
 use weft_cluster::errors::reason;
-use weft_proto::v1::ErrorCode;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::registry::names;
+use weft_cluster::route::{Outcome, ResponseStatus};
+use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
 
-use super::balancer::Tally;
-use super::body::{BodyPart, BodySink, CallClient};
+use super::CallRouter;
+use super::attempt::AttemptState;
+use super::balancer::{Rotation, Tally};
+use super::call::CallSpec;
 use super::failure::CallError;
-use super::protocol::{Head, Protocol};
+use super::overload::Admission;
+use super::stats::TappedCall;
+use super::verdict::{Verdict, is_at_deadline};
 
-/// The code of a call that its instance has answered without a complaint.
+/// The code of a successful call.
 pub(crate) const OK: &str = "OK";
-/// Of one that its client has given up.
+/// The code of a call that its client cancelled.
 const CANCELLED: &str = "CANCELLED";
-/// Of one that its instance has reset.
+/// The code of a call that its instance reset.
 const RESET: &str = "RESET";
 
-/// A client of which it is known what the instance has told it.
-pub(super) struct Told<'a, C> {
-    client: &'a mut C,
-    code: &'static str,
+/// The attempts of a call so far.
+#[derive(Default)]
+pub(super) struct AttemptHistory {
+    pub(super) attempts: u32,
+    /// The instances that further attempts avoid, in the order in which they were tried.
+    pub(super) tried: Vec<InstanceId>,
+    /// The current attempt, or the one that determined the call's result.
+    pub(super) last: AttemptState,
+    /// Whether an attempt that was not the last may have run.
+    pub(super) may_have_run: bool,
 }
 
-impl<'a, C> Told<'a, C> {
-    /// Nothing yet.
-    pub(super) fn new(client: &'a mut C) -> Self {
-        Told { client, code: OK }
+impl AttemptHistory {
+    pub(super) fn mark_tried(&mut self, instance: Option<InstanceId>) {
+        let untried = instance.filter(|instance| !self.tried.contains(instance));
+        self.tried.extend(untried);
     }
+}
 
-    /// How the call has ended: a code of the instance's protocol, or of docs/reference/errors.md.
-    pub(super) fn code(&self, ended: &Result<(), CallError>) -> &'static str {
-        match ended {
-            Ok(()) => self.code,
-            Err(CallError::Gone) => CANCELLED,
-            Err(CallError::Reset(_)) => RESET,
-            Err(CallError::Failed(failed)) => reason(failed.error.code()),
+/// A call in progress. It is recorded once, also if its future is dropped.
+pub(super) struct CallRecord<'a> {
+    router: &'a CallRouter,
+    pub(super) call: &'a CallSpec<'a>,
+    pub(super) path: &'a str,
+    pub(super) began: Instant,
+    span: Option<TraceSpan>,
+    /// The counters of its service, once that is known.
+    tally: Option<Arc<Tally>>,
+    /// See `Selection::turn`.
+    pub(super) turn: u64,
+    pub(super) admission: Option<Admission>,
+    /// Whether a limit or an open circuit rejected the call.
+    pub(super) is_over_limit: bool,
+    pub(super) history: AttemptHistory,
+    is_finished: bool,
+}
+
+impl<'a> CallRecord<'a> {
+    pub(super) fn new(router: &'a CallRouter, call: &'a CallSpec<'a>, path: &'a str, span: Option<TraceSpan>) -> Self {
+        CallRecord {
+            router,
+            call,
+            path,
+            began: Instant::now(),
+            span,
+            tally: None,
+            turn: 0,
+            admission: None,
+            is_over_limit: false,
+            history: AttemptHistory::default(),
+            is_finished: false,
         }
     }
-}
 
-/// Times a call until it is over, also one that is given up: then it is dropped.
-pub(super) struct Timed {
-    began: Instant,
-    deadline: Option<Instant>,
-    code: Option<&'static str>,
-    span: Option<TraceSpan>,
-    /// Its service's, once that is known: the call is counted there.
-    pub(super) tally: Option<Arc<Tally>>,
-}
-
-impl Timed {
-    /// Begins now. `span`: what is seen of it in its trace.
-    pub(super) fn new(deadline: Option<Instant>, span: Option<TraceSpan>) -> Timed {
-        Timed { began: Instant::now(), deadline, code: None, span, tally: None }
+    /// Counts the call for its service. Returns false if it has been counted already.
+    pub(super) fn count_once(&mut self, rotation: &Rotation) -> bool {
+        if self.tally.is_some() {
+            return false;
+        }
+        let tally = self.tally.insert(rotation.tally.clone());
+        self.turn = tally.calls.fetch_add(1, Ordering::Relaxed);
+        tally.calls_metric.inc();
+        if self.call.client_name().is_some_and(|client| !tally.callers.note(client)) {
+            self.router.shared.metrics.callers_left_out.inc();
+        }
+        true
     }
 
-    /// It is over.
-    pub(super) fn ended(&mut self, code: &'static str) {
-        self.code = Some(code);
-    }
-}
-
-impl Drop for Timed {
-    fn drop(&mut self) {
+    /// Records the call's result, which is `None` if its future was dropped.
+    pub(super) fn finish(&mut self, result: Option<&Result<(), CallError>>) {
+        self.is_finished = true;
         let now = Instant::now();
-        let given_up = || match self.deadline {
-            Some(deadline) if deadline <= now => reason(ErrorCode::Deadline),
-            _ => CANCELLED,
+        let is_late = result.is_none() && self.call.deadline.is_some_and(|deadline| deadline <= now);
+        let AttemptState { instance, response } = self.history.last;
+        let code = match result {
+            Some(Ok(())) => response.status.map_or(OK, ResponseStatus::label),
+            None if is_late => reason(ErrorCode::Deadline),
+            None | Some(Err(CallError::Gone)) => CANCELLED,
+            Some(Err(CallError::Reset(_))) => RESET,
+            Some(Err(CallError::Failed(failed))) => reason(failed.error.code()),
         };
-        let code = self.code.unwrap_or_else(given_up);
+        let verdict = Verdict::of(result, &response, is_at_deadline(self.began, self.call.deadline, now));
+
+        if let Some(admission) = self.admission.take() {
+            admission.finish(match verdict {
+                // A fault was injected, or there was no instance.
+                _ if self.history.attempts == 0 => Outcome::Neutral,
+                Verdict::Success => Outcome::Success,
+                Verdict::Failure | Verdict::MissedDeadline => Outcome::Failure,
+                Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
+            });
+        }
         if let Some(tally) = &self.tally {
             tally.times.note(code, (now - self.began).as_secs_f64());
+            let latency = response.began.unwrap_or(now) - self.began;
+            let result = self.call_result(verdict, result);
+            tally.meter.record(result, latency);
+            if tally.meter.is_tapped() {
+                let path = if self.call.service.starts_with(names::HTTP) { self.path } else { "" };
+                let attempts = self.history.attempts;
+                tally.meter.tap(TappedCall { call: self.call, path, instance, attempts, result, code, latency });
+            }
         }
         if let Some(span) = self.span.as_mut().filter(|_| code != OK) {
             span.failed(code);
         }
-    }
-}
-
-impl<P: Protocol, C: CallClient<P>> BodySink<P> for Told<'_, C> {
-    fn put(&mut self, part: BodyPart<P>) -> impl Future<Output = Result<(), CallError>> + Send {
-        if let BodyPart::Trailers(trailers) = &part {
-            self.code = trailers.code().unwrap_or(self.code);
+        match result {
+            Some(Err(CallError::Failed(failed))) => self.note_failure(&failed.error.message, now),
+            _ if is_late => self.note_failure("its deadline passed", now),
+            _ => {}
         }
-        self.client.put(part)
     }
 
-    fn due(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
-        self.client.due()
+    /// For its client, a call has also failed if Weft found no instance for it or aborted it on purpose.
+    fn call_result(&self, verdict: Verdict, result: Option<&Result<(), CallError>>) -> CallResult {
+        use ErrorCode::{Deadline, NoInstance, NoOwner, NotOwner, NotReady, OutcomeUnknown, Unreachable};
+        match result {
+            _ if self.is_over_limit => CallResult::Rejected,
+            Some(Err(CallError::Failed(failed))) => match failed.error.code() {
+                Deadline | NoInstance | NoOwner | NotOwner | NotReady | OutcomeUnknown | Unreachable => {
+                    CallResult::Failure
+                }
+                _ => verdict.call_result(),
+            },
+            _ => verdict.call_result(),
+        }
     }
 
-    fn attend(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
-        self.client.attend()
+    fn note_failure(&mut self, cause: &str, now: Instant) {
+        self.history.mark_tried(self.history.last.instance);
+        self.router.note_failure(self.call, &self.history.tried, cause, now);
     }
 }
 
-impl<P: Protocol, C: CallClient<P>> CallClient<P> for Told<'_, C> {
-    fn head(&mut self, head: P::Response, end: bool) -> impl Future<Output = Result<(), CallError>> + Send {
-        self.code = head.code().unwrap_or(OK);
-        self.client.head(head, end)
-    }
-
-    fn interim(&mut self, head: P::Response) -> impl Future<Output = Result<(), CallError>> + Send {
-        self.client.interim(head)
-    }
-
-    fn is_answered(&self) -> bool {
-        self.client.is_answered()
+impl Drop for CallRecord<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.finish(None);
+        }
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use weft_cluster::caller::Trace;
+use weft_cluster::route::ResponseStatus;
 use weft_proto::internal::v1::{CallHeader, CallProtocol, InstanceRecord};
 
 use super::PoolContext;
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::failure::CallError;
+use super::trusted::TrustedHeaders;
 
 /// A protocol for calls: its connection pool for one instance, and its header types.
 pub trait Protocol: Sized + Send + Sync + 'static {
@@ -32,6 +34,7 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
+        trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Self>,
         on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send;
@@ -56,8 +59,27 @@ pub trait Head: Sized + Send + Sync {
         None
     }
 
-    /// Returns the call's result code, if these response headers or trailers contain it.
-    fn code(&self) -> Option<&'static str> {
+    /// Returns a request's path, without its query.
+    fn path(&self) -> &str {
+        let path = self.fields().path;
+        path.split_once('?').map_or(path, |(path, _)| path)
+    }
+
+    /// Returns the first value of a header. `name` must be in lower case.
+    fn header(&self, name: &str) -> Option<&[u8]> {
+        self.fields().headers.find(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+    }
+
+    /// Removes the headers that only nodes may set from a request's trailers.
+    fn remove_trusted(&mut self) {}
+
+    /// Returns the call's status, if these response headers or trailers contain it. Without one, a call is a success.
+    fn response_status(&self) -> Option<ResponseStatus> {
+        None
+    }
+
+    /// Returns the status in the first data of the response to this request, if the protocol puts it there.
+    fn status_in_response(&self, _data: &[u8]) -> Option<ResponseStatus> {
         None
     }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_cluster::ids::InstanceId;
 use weft_cluster::route;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::DecisionRecord;
@@ -13,15 +14,14 @@ use weft_proto::v1::Balance;
 use super::CallRouter;
 use super::balancer::{Member, Rotation};
 use super::call::CallSpec;
-use super::failure::CallError;
-use super::proxy::Tries;
+use super::selection::Choice;
 
-/// Between two calls of a service of which it is noted where they go.
+/// Minimum time between two recorded choices of one service.
 const CHOICES_EVERY: Duration = Duration::from_secs(10);
-/// Between two failed ones, of whatever service.
+/// Minimum time between two recorded failures, across all services.
 const FAILURES_EVERY: Duration = Duration::from_millis(50);
 
-/// Lets one pass in a while.
+/// Lets one event pass per interval.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     next_us: AtomicU64,
@@ -36,13 +36,15 @@ impl Turns {
 }
 
 impl CallRouter {
-    /// Notes where a call goes first, and why there, if its service has a turn.
-    pub(super) fn note_choice(&self, call: &CallSpec<'_>, rotation: &Rotation, chosen: usize, now_us: u64) {
+    /// Records the first instance of a sampled call, and why it was chosen.
+    pub(super) fn note_choice(&self, call: &CallSpec<'_>, rotation: &Rotation, choice: Choice, now_us: u64) {
         if !rotation.tally.choices.take(now_us, CHOICES_EVERY) {
             return;
         }
-        let (view, member) = (self.view.borrow().clone(), &rotation.members[chosen]);
+        let view = self.view.borrow().clone();
+        let member = &rotation.members[choice.index];
         let why = match (rotation.members.len(), rotation.service.record().balance()) {
+            _ if choice.is_probe => "it is ejected, and this call probes it".to_owned(),
             (1, _) => "it is the only available instance".to_owned(),
             (count, Balance::Keyed) if call.key.is_some() => {
                 format!("selected from {count} instances by the call's key")
@@ -56,8 +58,20 @@ impl CallRouter {
         self.note(&view, call, text);
     }
 
-    /// Notes that an instance gets no calls for a while.
-    pub(super) fn note_left_out(&self, call: &CallSpec<'_>, member: &Member, why: &str) {
+    /// Records a sample of the calls that got no response.
+    pub(super) fn note_failure(&self, call: &CallSpec<'_>, tried: &[InstanceId], cause: &str, now: Instant) {
+        if !self.failures.take(self.micros(now), FAILURES_EVERY) {
+            return;
+        }
+        let view = self.view.borrow().clone();
+        let address = |id: &InstanceId| view.registry.instance(*id).map(|instance| instance.address.as_str());
+        let tried: Vec<&str> = tried.iter().filter_map(address).collect();
+        let at = if tried.is_empty() { "no instance was tried".into() } else { format!("tried {}", tried.join(", ")) };
+        self.note(&view, call, format!("got no response to a call: {cause}; {at}"));
+    }
+
+    /// Records that an instance is avoided for `calls.instance_backoff`.
+    pub(super) fn note_unreachable(&self, call: &CallSpec<'_>, member: &Member, why: &str) {
         let (address, backoff) = (&member.instance.address, self.shared.config.instance_backoff);
         let text = format!("sends no calls to {address} for {backoff:?}: {why}");
         self.note(&self.view.borrow().clone(), call, text);
@@ -70,48 +84,6 @@ impl CallRouter {
         let trace = call.caller.trace.id().unwrap_or_default().to_owned();
         let method = if call.method.is_empty() { "-" } else { call.method }.to_owned();
         self.decisions.note(DecisionRecord { text, namespace, service, method, trace, ..DecisionRecord::default() });
-    }
-}
-
-/// A call that is not over. Who makes it drops it at its deadline.
-pub(super) struct Open<'a> {
-    router: &'a CallRouter,
-    call: &'a CallSpec<'a>,
-    pub(super) tries: Tries,
-    is_over: bool,
-}
-
-impl<'a> Open<'a> {
-    pub(super) fn new(router: &'a CallRouter, call: &'a CallSpec<'a>, tries: Tries) -> Open<'a> {
-        Open { router, call, tries, is_over: false }
-    }
-
-    /// It is over; a failure may be noted.
-    pub(super) fn end(&mut self, ended: &Result<(), CallError>) {
-        self.is_over = true;
-        if let Err(CallError::Failed(failed)) = ended {
-            self.note_failure(&failed.error.message);
-        }
-    }
-
-    fn note_failure(&self, why: &str) {
-        let router = self.router;
-        if !router.failures.take(router.now_us(), FAILURES_EVERY) {
-            return;
-        }
-        let view = router.view.borrow().clone();
-        let address = |id| view.registry.instance(id).map(|instance| instance.address.clone());
-        let tried: Vec<String> = self.tries.tried().filter_map(address).collect();
-        let at = if tried.is_empty() { "no instance was tried".into() } else { format!("tried {}", tried.join(", ")) };
-        router.note(&view, self.call, format!("got no response to a call: {why}; {at}"));
-    }
-}
-
-impl Drop for Open<'_> {
-    fn drop(&mut self) {
-        if !self.is_over && self.call.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            self.note_failure("its deadline passed");
-        }
     }
 }
 

@@ -2,20 +2,22 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+mod http_retries;
 mod line;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::ErrorCode;
 
 use super::body::{BodyPart, BodySource, ReplayableRequest};
 use super::buffered::Body;
-use super::instance_wait::{LastPassed, Watched};
 use super::testing::{MemoryNet, MeshTestNode, SERVICE, address, authority, pair, record, view};
+use super::upload::{TrackedBody, UploadProgress};
 use super::{CallError, CallSpec, CallerStats, CallsConfig, ServiceLabel};
 use line::{Line, Word, serve};
 
@@ -66,8 +68,8 @@ async fn calls_go_round_and_past_instances_that_do_not_answer() {
     for _ in 0..30 {
         assert!(call(&node, "Echo", false, "x").await.expect("answered").ends_with(" x"));
     }
-    // Nobody is at the third: one call is made again, then the first has its share, too.
-    assert_eq!((one.lock().len(), two.lock().len()), (20, 10));
+    // The third instance is unreachable: one call is retried, and then the others share its turns.
+    assert_eq!((one.lock().len(), two.lock().len()), (15, 15));
     let label = ServiceLabel { namespace: "default".into(), service: "echo".into() };
     assert_eq!(node.calls.metrics().retries.get_or_create(&label).get(), 1);
     let called = CallerStats { caller: "shop.Orders".into(), service: "echo".into(), made: 30 };
@@ -119,13 +121,14 @@ async fn calls_go_one_hop() {
 
 #[tokio::test(start_paused = true)]
 async fn an_instance_does_not_answer_for_the_time_that_a_request_took() {
-    let (passed, head) = (LastPassed::new(), Word("Echo".into()));
-    let source = Watched { source: Body(Some(Bytes::from_static(b"late"))), passed: &passed };
+    let upload = UploadProgress::new(Instant::now());
+    let head = Word("Echo".into());
+    let source = TrackedBody { source: Body(Some(Bytes::from_static(b"late"))), upload: &upload };
     let mut request = ReplayableRequest::<Line, _>::new(&head, None, source);
     tokio::time::advance(Duration::from_secs(10)).await;
-    assert_eq!(passed.elapsed(), Duration::from_secs(10));
+    assert_eq!((upload.idle_at(Instant::now()), upload.is_complete()), (Duration::from_secs(10), false));
     assert!(matches!(request.next().await, Ok(BodyPart::Data(..))));
     request.release(4);
     tokio::time::advance(Duration::from_millis(3)).await;
-    assert_eq!(passed.elapsed(), Duration::from_millis(3));
+    assert_eq!((upload.idle_at(Instant::now()), upload.is_complete()), (Duration::from_millis(3), true));
 }

@@ -17,7 +17,7 @@ use crate::buffered::Body;
 use crate::protocol::{Fields, Head, Protocol};
 use crate::relay::{beside, relay};
 use crate::testing::MemoryNet;
-use crate::{CallError, PoolContext};
+use crate::{CallError, PoolContext, TrustedHeaders};
 
 /// Connections to one instance, with one call on each.
 pub(super) struct Line {
@@ -56,6 +56,7 @@ impl Protocol for Line {
     async fn carry(
         self: &Arc<Self>,
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
+        _trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Self>,
         on_head: &mut (impl FnMut() + Send),
     ) -> Result<(), CallError> {

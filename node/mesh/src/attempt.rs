@@ -1,0 +1,218 @@
+//! One attempt of a call at one instance, and its effect on that instance's scores.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::route::{self, Outcome, RetryPlan};
+
+use super::balancer::{Member, Rotation};
+use super::body::{BodySource, CallClient, ReplayableRequest};
+use super::call::CallSpec;
+use super::failure::CallError;
+use super::response_gate::{HeldResponse, ResponseGate};
+use super::selection::{Choice, Selection};
+use super::trusted::TrustedHeaders;
+use super::upload::UploadProgress;
+use super::verdict::{ResponseProgress, Verdict, is_at_deadline};
+use super::{CallProxy, CallRouter, Protocol};
+
+/// Many clients keep their timeout to themselves and just disconnect. A call that is cancelled after this long without a
+/// response is therefore judged like one that missed its deadline.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+
+/// The inputs that all attempts of a call share while the view is the same.
+pub(super) struct AttemptContext<'a, P: Protocol> {
+    pub(super) router: &'a CallRouter,
+    pub(super) rotation: &'a Rotation,
+    pub(super) call: &'a CallSpec<'a>,
+    pub(super) head: &'a P::Request,
+    pub(super) upload: &'a UploadProgress,
+    pub(super) plan: RetryPlan<'a>,
+    /// See `Selection::turn`.
+    pub(super) turn: u64,
+}
+
+impl<P: Protocol> AttemptContext<'_, P> {
+    pub(super) fn attempt_timeout(&self) -> Option<Duration> {
+        self.plan.attempt_timeout_ms().map(|timeout_ms| Duration::from_millis(timeout_ms.into()))
+    }
+
+    pub(super) fn hedge_delay(&self) -> Option<Duration> {
+        self.plan.hedge_after_ms().map(|delay_ms| Duration::from_millis(delay_ms.into()))
+    }
+
+    pub(super) fn selection<'s>(&'s self, tried: &'s [InstanceId], now: Instant) -> Selection<'s, P::Request> {
+        let AttemptContext { rotation, call, head, turn, .. } = *self;
+        Selection { rotation, call, head, turn, tried, now_us: self.router.micros(now) }
+    }
+}
+
+/// Where and when an attempt starts.
+#[derive(Clone, Copy)]
+pub(super) struct AttemptStart {
+    /// The instance, or `None` for the owner of the call's key.
+    pub(super) choice: Option<Choice>,
+    /// Whether another attempt may follow, so that an error response must be held.
+    pub(super) may_retry: bool,
+    pub(super) at: Instant,
+}
+
+/// The state of an attempt. It belongs to the caller, so that it outlives a cancelled attempt.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AttemptState {
+    pub(super) instance: Option<InstanceId>,
+    pub(super) response: ResponseProgress,
+}
+
+/// The end of an attempt.
+pub(super) struct AttemptEnd<P: Protocol> {
+    pub(super) result: Result<(), CallError>,
+    /// The response that the client has not received. If `result` is `Ok`, it is complete and has a retryable status.
+    pub(super) held: Option<Box<HeldResponse<P>>>,
+}
+
+impl<P: Protocol> From<CallError> for AttemptEnd<P> {
+    fn from(error: CallError) -> Self {
+        AttemptEnd { result: Err(error), held: None }
+    }
+}
+
+impl<P: Protocol> CallProxy<P> {
+    /// Sends a call to one instance.
+    pub(super) async fn attempt(
+        &self,
+        context: &AttemptContext<'_, P>,
+        start: AttemptStart,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
+        state: &mut AttemptState,
+    ) -> AttemptEnd<P> {
+        let member = start.choice.map(|choice| &context.rotation.members[choice.index]);
+        *state = AttemptState { instance: member.map(Member::id), response: ResponseProgress::default() };
+        let mut recorder = AttemptRecorder { context, start, state, is_recorded: false };
+        let _in_flight = member.map(|member| member.seen.enter());
+
+        let AttemptState { instance, response } = &mut *recorder.state;
+        let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
+        let mut gate = ResponseGate::new(client, context, response, probed, start.may_retry, start.at);
+        let caller = &context.call.caller;
+        // The rarer paths are boxed, so that they do not enlarge the future of a local call.
+        let mut result = match (request.left(start.at), member) {
+            (Err(late), _) => Err(late),
+            (Ok(_), Some(member)) if member.home == self.router.me => {
+                self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate, || {}).await
+            }
+            (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate, || {})).await,
+            (Ok(_), None) => Box::pin(self.call_owner(context.call, request, &mut gate, &mut || {}, instance)).await,
+        };
+        let held = gate.take_held();
+        drop(gate);
+
+        if recorder.state.response.timed_out {
+            result = Err(CallError::attempt_timed_out(context.attempt_timeout().unwrap_or_default()));
+        }
+        recorder.record(Some(&result));
+        AttemptEnd { result, held }
+    }
+}
+
+/// Records an attempt once, also if its future is dropped.
+struct AttemptRecorder<'a, P: Protocol> {
+    context: &'a AttemptContext<'a, P>,
+    start: AttemptStart,
+    state: &'a mut AttemptState,
+    is_recorded: bool,
+}
+
+impl<P: Protocol> Drop for AttemptRecorder<'_, P> {
+    fn drop(&mut self) {
+        if !self.is_recorded {
+            self.record(None);
+        }
+    }
+}
+
+impl<P: Protocol> AttemptRecorder<'_, P> {
+    fn record(&mut self, result: Option<&Result<(), CallError>>) {
+        self.is_recorded = true;
+        let AttemptContext { router, rotation, call, upload, .. } = *self.context;
+        let member = match self.start.choice {
+            Some(choice) => Some(&rotation.members[choice.index]),
+            None => rotation.members.iter().find(|member| Some(member.id()) == self.state.instance),
+        };
+        let Some(member) = member else { return };
+
+        let now = Instant::now();
+        let response = &self.state.response;
+        let verdict = Verdict::of(result, response, is_at_deadline(upload.began(), call.deadline, now));
+        let latency = response.began.unwrap_or(now) - self.start.at;
+        member.seen.meter.record(verdict.call_result(), latency);
+        if response.began.is_some() {
+            router.shared.metrics.head_seconds.observe(latency.as_secs_f64());
+        }
+
+        let now_us = router.micros(now);
+        if let Some(Err(CallError::Failed(failed))) = result
+            && failed.unreachable
+            && member.seen.mark_unreachable(now_us, now_us + router.shared.config.instance_backoff.as_micros() as u64)
+        {
+            router.note_unreachable(call, member, &failed.error.message);
+        }
+        // An instance is not slow while it waits for the rest of the request.
+        let upload_idle = match response.began {
+            Some(_) => response.upload_idle,
+            None if upload.is_complete() => upload.idle_at(now),
+            None => Duration::ZERO,
+        };
+        self.score(member, verdict, latency.min(upload_idle), now_us);
+    }
+
+    fn score(&self, member: &Member, verdict: Verdict, waited: Duration, now_us: u64) {
+        let rotation = self.context.rotation;
+        let waited_us = waited.as_micros() as u64;
+        let responded = self.state.response.began.is_some();
+        let is_overdue = || route::is_overdue(waited_us, rotation.peers_latency_us(member));
+        let outcome = match verdict {
+            Verdict::Success => Outcome::Success,
+            Verdict::Failure => Outcome::Failure,
+            Verdict::MissedDeadline if is_overdue() => Outcome::Failure,
+            Verdict::Cancelled if !responded && self.is_abandoned(waited) && is_overdue() => Outcome::Failure,
+            Verdict::MissedDeadline | Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
+        };
+
+        let ejections = &rotation.tally.ejections;
+        if self.start.choice.is_some_and(|choice| choice.is_probe) {
+            ejections.finish_probe(rotation, member, outcome, now_us);
+        } else if outcome == Outcome::Failure {
+            ejections.record_failure(rotation, member, verdict != Verdict::Failure, now_us);
+        }
+        match outcome {
+            Outcome::Success => member.seen.record_success(),
+            Outcome::Failure => member.seen.record_failure(),
+            Outcome::Neutral => {}
+        }
+
+        let is_sample = match verdict {
+            Verdict::Success => true,
+            Verdict::Cancelled if responded => true,
+            Verdict::Rejected => false,
+            // Without a good response, the wait is only a lower bound: it can worsen a score but never improve it.
+            Verdict::Failure | Verdict::MissedDeadline | Verdict::Cancelled => {
+                let own_us = member.seen.latency().average_us;
+                let known_us = if own_us > 0 { own_us } else { rotation.peers_latency_us(member) };
+                known_us > 0 && waited_us > known_us
+            }
+        };
+        if is_sample {
+            member.seen.record_latency(now_us, waited_us);
+        }
+    }
+
+    /// Returns whether a cancelled attempt took too long for its client or lost to its hedge. Keyed calls are exempt:
+    /// one client's long polls all go to one instance, which its peers cannot be compared with.
+    fn is_abandoned(&self, waited: Duration) -> bool {
+        let limit = self.context.hedge_delay().map_or(ABANDONED_AFTER, |delay| delay.min(ABANDONED_AFTER));
+        self.context.call.key.is_none() && waited >= limit
+    }
+}

@@ -1,0 +1,58 @@
+//! The checks that a call passes before it is routed: loops, quotas and revoked access.
+
+use tokio::time::Instant;
+use weft_cluster::caller::Proof;
+use weft_cluster::quota;
+use weft_cluster::registry::names::shown;
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::CallRouter;
+use super::authorization::allowed;
+use super::call::CallSpec;
+use super::failure::CallError;
+
+impl CallRouter {
+    /// Resolves when the caller is not, or no longer, allowed to make the call.
+    pub(super) async fn denied(&self, call: &CallSpec<'_>, path: &str) -> Error {
+        let mut view = self.view.clone();
+        loop {
+            if let Err(denial) = allowed(&view.borrow_and_update(), call, path) {
+                self.audit.note(&call.caller, "call", || format!("service {}", shown(call.service)), Some(&denial));
+                return denial;
+            }
+            if view.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Counts a call against its namespace's quota, and also its connection if this is the first call on it.
+    pub(super) fn check_quota(&self, call: &CallSpec<'_>, path: &str, now: Instant) -> Result<(), Error> {
+        let view = self.view.borrow();
+        let caller = &call.caller;
+        let counts = view.registry.quota(call.namespace).is_some() || caller.via.is_new();
+        // Handler deliveries are exempt. A denied caller is rejected later, and must not use up the quota of others.
+        if !counts || caller.proof == Proof::Node || (self.enforces_access && allowed(&view, call, path).is_err()) {
+            return Ok(());
+        }
+        let now = now.into_std();
+        let connected = quota::connect(&self.limits, &view, caller, call.namespace, now);
+        let taken = connected.and_then(|()| quota::call(&self.limits, &view, call.namespace, now));
+        taken.inspect_err(|_| {
+            self.shared.metrics.over_quota.inc();
+        })
+    }
+
+    pub(super) fn check_hops(&self, call: &CallSpec<'_>) -> Result<(), CallError> {
+        let hops_max = self.shared.config.hops_max;
+        if call.hops < hops_max {
+            return Ok(());
+        }
+        let message = format!(
+            "call loop detected: the hop count is {} (calls.hops_max is {hops_max}); an instance of {} is a Weft node \
+             or calls itself",
+            call.hops, call.service,
+        );
+        Err(CallError::refused(ErrorCode::Loop, message))
+    }
+}

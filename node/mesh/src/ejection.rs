@@ -1,0 +1,107 @@
+//! Runs a service's outlier detector, and publishes its decisions to balancing and to operators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::registry::Service;
+use weft_cluster::route::{self, EjectionChange, InstanceFailure, Outcome, OutlierDetector, OutlierSettings};
+use weft_cluster::view::ClusterView;
+
+use super::balancer::{Member, Rotation};
+use super::instance_stats::InstanceStats;
+
+/// The outlier detection of a service. Successful calls other than probes never take its lock.
+#[derive(Default)]
+pub(super) struct Ejections {
+    detector: Mutex<OutlierDetector>,
+    ejected: AtomicUsize,
+}
+
+fn settings(service: &Service) -> OutlierSettings {
+    OutlierSettings::new(service.outlier_detection(), !service.is_owned())
+}
+
+impl Ejections {
+    pub(super) fn is_any_ejected(&self) -> bool {
+        self.ejected.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn record_failure(&self, rotation: &Rotation, member: &Member, missed_deadline: bool, now_us: u64) {
+        let mut detector = self.detector.lock();
+        let instance = member.id();
+        let failure = InstanceFailure { instance, earlier_successes: member.seen.take_successes(), missed_deadline };
+        let change = detector.record_failure(&settings(&rotation.service), rotation.members.len(), failure, now_us);
+        if change.is_some() {
+            self.publish(&detector, instance, &member.seen, change, now_us);
+        }
+    }
+
+    /// Makes a call the member's only probe, if one is due.
+    pub(super) fn start_probe(&self, member: &Member, now_us: u64) -> bool {
+        if !member.seen.is_probe_due(now_us) {
+            return false;
+        }
+        let mut detector = self.detector.lock();
+        let started = detector.start_probe(member.id(), now_us);
+        self.publish(&detector, member.id(), &member.seen, None, now_us);
+        started
+    }
+
+    pub(super) fn probe_responded(&self, member: &Member, now_us: u64) {
+        self.detector.lock().probe_responded(member.id(), now_us);
+    }
+
+    pub(super) fn finish_probe(&self, rotation: &Rotation, member: &Member, outcome: Outcome, now_us: u64) {
+        let mut detector = self.detector.lock();
+        let change = detector.finish_probe(&settings(&rotation.service), member.id(), outcome, now_us);
+        self.publish(&detector, member.id(), &member.seen, change, now_us);
+    }
+
+    /// Compares the failure rates of the service's instances, about once per second.
+    pub(super) fn evaluate(
+        &self,
+        view: &ClusterView,
+        service: &Service,
+        stats: &BTreeMap<InstanceId, Arc<InstanceStats>>,
+        now_us: u64,
+    ) {
+        let mut detector = self.detector.lock();
+        if !detector.is_evaluation_due(now_us) {
+            return;
+        }
+        let instances = route::callable(view, service).map(|instance| InstanceId(instance.id));
+        let pool: Vec<_> = instances.map(|id| (id, stats.get(&id).map_or(0, |stats| stats.take_successes()))).collect();
+        for change in detector.evaluate(&settings(service), &pool, now_us) {
+            if let Some(stats) = stats.get(&change.instance) {
+                self.publish(&detector, change.instance, stats, Some(change), now_us);
+            }
+        }
+    }
+
+    /// Must be called under the detector's lock, so that changes are published in order.
+    fn publish(
+        &self,
+        detector: &OutlierDetector,
+        instance: InstanceId,
+        stats: &InstanceStats,
+        change: Option<EjectionChange>,
+        now_us: u64,
+    ) {
+        match change {
+            Some(EjectionChange { ejected_for_us: Some(duration_us), reason, .. }) => {
+                stats.meter.ejected(Duration::from_micros(duration_us), &reason.to_string());
+            }
+            Some(EjectionChange { ejected_for_us: None, reason, .. }) => {
+                stats.begin_slow_start(now_us);
+                stats.meter.readmitted(&reason.to_string());
+            }
+            None => {}
+        }
+        stats.set_probe_at(detector.probe_at_us(instance));
+        self.ejected.store(detector.ejected().count(), Ordering::Relaxed);
+    }
+}

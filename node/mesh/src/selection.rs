@@ -1,0 +1,157 @@
+//! Selects the instance for an attempt, among those that traffic policies allow.
+
+use weft_cluster::ids::InstanceId;
+use weft_cluster::rng;
+use weft_cluster::route::{self, Availability};
+use weft_proto::v1::{Balance, Error};
+
+use super::balancer::{Member, Rotation};
+use super::call::CallSpec;
+use super::protocol::Head;
+
+/// The instance for an attempt.
+#[derive(Clone, Copy)]
+pub(super) struct Choice {
+    /// The index in `Rotation::members`.
+    pub(super) index: usize,
+    /// Whether the instance is ejected, and the attempt decides on its readmission.
+    pub(super) is_probe: bool,
+}
+
+/// The instances that are left for another attempt, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Alternatives {
+    /// The call has tried every instance.
+    None,
+    /// Those that it has not tried are ejected or unreachable.
+    Impaired,
+    Available,
+}
+
+/// The conditions for being chosen, from the strictest. The first that some instance meets applies, so ejection and slow
+/// start never leave a call without an instance.
+#[derive(Clone, Copy)]
+enum Requirement {
+    Warm,
+    Available,
+    AvailableOrTried,
+    Untried,
+}
+
+/// One call's view of a rotation.
+pub(super) struct Selection<'a, H> {
+    pub(super) rotation: &'a Rotation,
+    pub(super) call: &'a CallSpec<'a>,
+    pub(super) head: &'a H,
+    /// The call's number among those of its service. It is the same for all attempts, which keeps them in one subset.
+    pub(super) turn: u64,
+    pub(super) tried: &'a [InstanceId],
+    pub(super) now_us: u64,
+}
+
+impl<'a, H: Head> Selection<'a, H> {
+    /// Chooses an instance. `roll` is random.
+    ///
+    /// # Errors
+    /// `NO_INSTANCE`.
+    pub(super) fn choose(&self, roll: u64) -> Result<Choice, Error> {
+        let Selection { rotation, now_us, .. } = *self;
+        let pool = self.eligible()?;
+        let balance = rotation.service.record().balance();
+        let key = self.call.key.filter(|_| balance == Balance::Keyed);
+        let ejections = &rotation.tally.ejections;
+        // A retry is never a probe: the call has been delayed enough.
+        let may_probe = self.tried.is_empty() && ejections.is_any_ejected();
+        // Scores must not keep an instance from being probed, but a keyed call probes only the instance of its key.
+        if may_probe && key.is_none() {
+            let mut indexes = (0..pool.len()).map(|position| pool.index(position));
+            if let Some(index) = indexes.find(|index| ejections.start_probe(&rotation.members[*index], now_us)) {
+                return Ok(Choice { index, is_probe: true });
+            }
+        }
+
+        let mut chosen = None;
+        for requirement in
+            [Requirement::Warm, Requirement::Available, Requirement::AvailableOrTried, Requirement::Untried]
+        {
+            let is_open = |member: &Member| {
+                self.meets(member, requirement, key.unwrap_or(roll)) || (may_probe && member.seen.is_probe_due(now_us))
+            };
+            let look = |position: usize| {
+                let member = &rotation.members[pool.index(position)];
+                member.seen.candidate(is_open(member), member.instance.weight, member.hash, now_us)
+            };
+            chosen = route::choose(balance, key, pool.len(), look, self.turn + 1, roll).map(|it| pool.index(it));
+            if chosen.is_none_or(|index| is_open(&rotation.members[index])) {
+                break;
+            }
+        }
+        let index = chosen.ok_or_else(|| route::no_instance(&rotation.view, &rotation.service))?;
+        Ok(Choice { index, is_probe: may_probe && ejections.start_probe(&rotation.members[index], now_us) })
+    }
+
+    pub(super) fn alternatives(&self) -> Alternatives {
+        let Ok(pool) = self.eligible() else { return Alternatives::None };
+        let members = (0..pool.len()).map(|position| &self.rotation.members[pool.index(position)]);
+        let rank = |member| match self.meets(member, Requirement::Available, 0) {
+            true => Alternatives::Available,
+            false => Alternatives::Impaired,
+        };
+        members.filter(|member| !self.tried.contains(&member.id())).map(rank).max().unwrap_or(Alternatives::None)
+    }
+
+    fn meets(&self, member: &Member, requirement: Requirement, roll: u64) -> bool {
+        let is_untried = !self.tried.contains(&member.id());
+        let is_available = !member.seen.is_ejected() && !member.seen.is_unreachable(self.now_us);
+        match requirement {
+            Requirement::Warm => {
+                // Mixed twice, because `mix(key ^ hash)` is already the instance's rank for the key.
+                let roll = || rng::mix(rng::mix(roll ^ member.hash));
+                is_untried && is_available && member.seen.is_warm_for(self.now_us, roll)
+            }
+            Requirement::Available => is_untried && is_available,
+            Requirement::AvailableOrTried => is_available,
+            Requirement::Untried => is_untried,
+        }
+    }
+
+    fn eligible(&self) -> Result<EligibleMembers<'a>, Error> {
+        let availability = |index: usize| {
+            let member = &self.rotation.members[index];
+            let is_waiting = member.seen.is_ejected() && !member.seen.is_probe_due(self.now_us);
+            if member.seen.is_unreachable(self.now_us) {
+                Availability::Unreachable
+            } else if is_waiting || self.tried.contains(&member.id()) {
+                Availability::Avoided
+            } else {
+                Availability::Available
+            }
+        };
+        let subset = self.rotation.eligible(self.call, self.head, self.turn, &availability)?;
+        Ok(subset.map_or(EligibleMembers::All(self.rotation.members.len()), EligibleMembers::Subset))
+    }
+}
+
+/// The members that a call may go to.
+#[derive(Clone, Copy)]
+enum EligibleMembers<'a> {
+    All(usize),
+    Subset(&'a [usize]),
+}
+
+impl EligibleMembers<'_> {
+    fn len(self) -> usize {
+        match self {
+            EligibleMembers::All(count) => count,
+            EligibleMembers::Subset(indexes) => indexes.len(),
+        }
+    }
+
+    /// Returns the index in `Rotation::members`.
+    fn index(self, position: usize) -> usize {
+        match self {
+            EligibleMembers::All(_) => position,
+            EligibleMembers::Subset(indexes) => indexes[position],
+        }
+    }
+}
