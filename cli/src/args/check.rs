@@ -42,11 +42,12 @@ pub(crate) struct Top {
     /// Print one sample and exit.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Refresh interval, at least 200ms. Rates are averaged over it.
+    /// Refresh interval, at least 200ms. Event rates are averaged over it, and calls over the last 10s.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_time)]
     pub(crate) interval: Duration,
-    #[command(flatten)]
-    pub(crate) nodes: Nodes,
+    /// Ignored: calls are summed over all nodes.
+    #[arg(long = "admin-listen", value_name = "ADDR", value_delimiter = ',', value_parser = parse_listen, hide = true)]
+    _admin_listen: Vec<SocketAddr>,
 }
 
 #[derive(Debug, Args)]

@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use weft_cluster::operate::check::{self, Finding, Verdict};
-use weft_proto::v1::MemberState;
+use weft_cluster::operate::check_traffic;
+use weft_cluster::registry::names::ALL_NAMESPACES;
+use weft_proto::v1::{GetTrafficRequest, MemberState};
 use weft_sdk::{ClusterStatus, ErrorCode, Member};
 
 use super::admin_port::AdminPort;
@@ -38,7 +40,8 @@ pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> R
         eprintln!("weft: run this command on a node's machine, and set --admin-listen to its admin port");
     }
     let bad = found.iter().filter(|it| it.finding.verdict == Verdict::Bad);
-    let bad: Vec<&str> = bad.map(|it| it.finding.about).collect();
+    let mut bad: Vec<&str> = bad.map(|it| it.finding.about).collect();
+    bad.dedup();
     if bad.is_empty() { Ok(()) } else { Err(Failure::failed(format!("failed checks: {}", bad.join(", ")))) }
 }
 
@@ -50,8 +53,10 @@ pub(super) async fn look(
     nodes: &[SocketAddr],
     target: &Target,
 ) -> (Vec<Found>, Vec<String>) {
-    let of_cluster = check::cluster(status, members).into_iter().chain(access(members, target).await);
-    let mut found: Vec<Found> = of_cluster.map(|finding| Found { node: String::new(), finding }).collect();
+    let mut of_cluster = check::cluster(status, members);
+    of_cluster.extend(access(members, target).await);
+    of_cluster.extend(services(target).await);
+    let mut found: Vec<Found> = of_cluster.into_iter().map(|finding| Found { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
         let metrics = async { AdminPort::open(*listen, target, Some(status.cluster_id)).await?.page("/metrics").await };
@@ -65,6 +70,13 @@ pub(super) async fn look(
         }
     }
     (found, unseen)
+}
+
+/// Checks the recent calls of all namespaces. A node of an older version has no statistics, and gives no finding.
+async fn services(target: &Target) -> Vec<Finding> {
+    let Ok(client) = target.connect().await else { return Vec::new() };
+    let request = GetTrafficRequest { namespace: ALL_NAMESPACES.to_owned(), ..GetTrafficRequest::default() };
+    client.traffic().report(request).await.map(|report| check_traffic(&report)).unwrap_or_default()
 }
 
 /// Asks each node for the roles, as a stranger. One that cannot be reached from here, or not without a certificate, says nothing.

@@ -3,11 +3,11 @@
 mod counts;
 mod keys;
 mod screen;
+mod services;
 mod terminal;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,15 +15,16 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use weft_sdk::traffic::GetTrafficRequest;
 use weft_sdk::{Client, ClusterStatus, GroupFlow, Member, Service};
 
-use super::admin_port::AdminPort;
 use super::args::Top;
+use super::call_stats::CallReport;
 use super::cluster;
 use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
-use counts::{Counts, Stored, add_calls};
+use counts::{Counts, Stored};
 
 /// Topics that are looked at each time; the first by name.
 const TOPICS_MAX: usize = 100;
@@ -40,6 +41,7 @@ struct Picture {
     members: Vec<Member>,
     flows: Vec<(String, GroupFlow)>,
     services: Vec<Service>,
+    calls: CallReport,
     counts: Counts,
 }
 
@@ -54,46 +56,28 @@ struct Table {
 struct Seen {
     status: ClusterStatus,
     tables: [Table; TABLES],
+    /// Problems of services, and gaps in their statistics.
+    call_notices: Vec<String>,
     trouble: Option<String>,
 }
 
 impl Seen {
     fn of(picture: &Picture, before: &Counts) -> Seen {
-        Seen { status: picture.status.clone(), tables: tables(picture, before), trouble: None }
-    }
-}
-
-/// A node whose calls are counted.
-struct Node {
-    listen: SocketAddr,
-    /// For as long as it answers.
-    port: Option<AdminPort>,
-}
-
-impl Node {
-    /// `None`: it does not answer, or is of another cluster.
-    async fn metrics(&mut self, target: &Target, cluster_id: u64) -> Option<String> {
-        let port = match self.port.take() {
-            Some(port) => port,
-            None => AdminPort::open(self.listen, target, Some(cluster_id)).await.ok()?,
-        };
-        let page = port.page("/metrics").await.ok()?;
-        self.port = Some(port);
-        Some(page)
+        let call_notices = [picture.calls.problems(), picture.calls.notes()].concat();
+        Seen { status: picture.status.clone(), tables: tables(picture, before), call_notices, trouble: None }
     }
 }
 
 pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let is_live = !top.once && !output.json && terminal::is_there();
     let client = if is_live { target.connect_silently().await? } else { target.connect().await? };
-    let mut nodes: Vec<Node> = top.nodes.admin_listen.iter().map(|&listen| Node { listen, port: None }).collect();
     let interval = top.interval.max(INTERVAL_MIN);
-    let first = look(&client, target, &mut nodes).await?;
+    let first = look(&client).await?;
     if is_live {
         let (seen, shown) = watch::channel(Seen::of(&first, &first.counts));
         return tokio::select! {
             ended = terminal::show(shown) => ended,
-            never = follow(&client, target, &mut nodes, (first.counts, interval), &seen) => match never {},
+            never = follow(&client, first.counts, interval, &seen) => match never {},
         };
     }
     let mut before = first.counts;
@@ -103,7 +87,7 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::reader_gone() => return Ok(()),
         }
-        let picture = look(&client, target, &mut nodes).await?;
+        let picture = look(&client).await?;
         print(&picture, &before, output)?;
         output.flush()?;
         if top.once {
@@ -114,21 +98,15 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
 }
 
 /// Looks again and again, whatever comes of it, and tells the screen.
-async fn follow(
-    client: &Client,
-    target: &Target,
-    nodes: &mut [Node],
-    (mut before, interval): (Counts, Duration),
-    seen: &watch::Sender<Seen>,
-) -> Infallible {
+async fn follow(client: &Client, mut before: Counts, interval: Duration, seen: &watch::Sender<Seen>) -> Infallible {
     let tell = |trouble: String| seen.send_modify(|seen| seen.trouble = Some(trouble));
     loop {
         sleep(interval).await;
-        let mut looking = pin!(look(client, target, nodes));
+        let mut looking = pin!(look(client));
         let looked = loop {
             match timeout(TELL_AFTER, &mut looking).await {
                 Ok(looked) => break looked,
-                Err(_) => tell(client.waits_for().unwrap_or_else(|| "an admin port has not responded yet".into())),
+                Err(_) => tell(client.waits_for().unwrap_or_else(|| "a node has not responded yet".into())),
             }
         };
         match looked {
@@ -141,7 +119,7 @@ async fn follow(
     }
 }
 
-async fn look(client: &Client, target: &Target, nodes: &mut [Node]) -> Result<Picture, Failure> {
+async fn look(client: &Client) -> Result<Picture, Failure> {
     let status = client.cluster().status().await?;
     let members = client.cluster().members().await?;
     let topics: Vec<String> =
@@ -156,12 +134,10 @@ async fn look(client: &Client, target: &Target, nodes: &mut [Node]) -> Result<Pi
         flows.extend(groups.into_iter().map(|flow| (topic.clone(), flow)));
         stored.insert(topic, of_topic);
     }
-    let mut calls = BTreeMap::new();
-    for page in join_all(nodes.iter_mut().map(|node| node.metrics(target, status.cluster_id))).await {
-        add_calls(&page.unwrap_or_default(), &target.namespace, &mut calls);
-    }
+    let counts = Counts { at: Instant::now(), topics: stored };
     let services = client.services().list().await?;
-    Ok(Picture { status, members, flows, services, counts: Counts { at: Instant::now(), topics: stored, calls } })
+    let calls = CallReport::request(client, GetTrafficRequest { details: true, ..GetTrafficRequest::default() }).await;
+    Ok(Picture { status, members, flows, services, calls, counts })
 }
 
 fn print(picture: &Picture, before: &Counts, output: &mut Output) -> Result<(), Failure> {
@@ -172,6 +148,7 @@ fn print(picture: &Picture, before: &Counts, output: &mut Output) -> Result<(), 
         output.table(table.columns, table.rows)?;
         output.line("")?;
     }
+    picture.calls.print_notes();
     Ok(())
 }
 
@@ -193,19 +170,12 @@ fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
         let counts = [flow.waiting.to_string(), flow.consumers.to_string()];
         [topic.clone(), flow.group.clone(), arrive, consumed].into_iter().chain(counts).collect()
     });
-    let services = picture.services.iter().map(|service| {
-        let healthy = format!("{} of {}", service.instances_healthy, service.instances);
-        let called = picture.counts.calls(before, &service.name);
-        let took = called.map_or_else(|| "?".to_owned(), |(_, _, ms)| format!("{ms:.1} ms"));
-        let (calls, failed) = (per_s(called.map(|it| it.0)), per_s(called.map(|it| it.1)));
-        vec![service.name.clone(), healthy, calls, failed, took]
-    });
     let table = |title, columns, rows| Table { title, columns, rows };
     [
         table("nodes", &["node", "state", "owned", "replicas", "instances"][..], nodes.collect()),
         table("topics", &["topic", "events", "stored", "size"], topics.collect()),
         table("groups", &["topic", "group", "arrivals", "consumed", "waiting", "consumers"], groups.collect()),
-        table("services", &["service", "healthy", "calls", "failed", "latency"], services.collect()),
+        table("services", services::COLUMNS, services::rows(&picture.services, &picture.calls)),
     ]
 }
 
@@ -225,13 +195,7 @@ fn picture_json(picture: &Picture, before: &Counts) -> Value {
             "consumed_per_s": flow.consumed_per_s, "waiting": flow.waiting, "consumers": flow.consumers,
         })
     });
-    let services = picture.services.iter().map(|service| {
-        let called = counts.calls(before, &service.name);
-        json!({
-            "name": service.name, "instances": service.instances, "healthy": service.instances_healthy,
-            "calls_per_s": called.map(|it| it.0), "failed_per_s": called.map(|it| it.1), "call_ms": called.map(|it| it.2),
-        })
-    });
+    let services = picture.services.iter().map(|service| services::json(service, &picture.calls));
     json!({
         "nodes": Value::from_iter(picture.members.iter().map(cluster::member_json)),
         "topics": Value::from_iter(topics), "groups": Value::from_iter(groups), "services": Value::from_iter(services),

@@ -121,7 +121,10 @@ fn health(seen: &Seen) -> Line<'_> {
 fn notices(seen: &Seen) -> Vec<Line<'_>> {
     match &seen.trouble {
         Some(trouble) => vec![Line::from(format!("retrying: {}", cell(trouble))).red()],
-        None => seen.status.problems.iter().map(|problem| Line::from(cell(problem)).yellow()).collect(),
+        None => {
+            let problems = seen.status.problems.iter().chain(&seen.call_notices);
+            problems.map(|problem| Line::from(cell(problem)).yellow()).collect()
+        }
     }
 }
 
@@ -149,7 +152,7 @@ mod tests {
             ..ClusterStatus::default()
         };
         let tables = [table("nodes", 1), table("topics", 30), table("groups", 0), table("services", 0)];
-        Seen { status, tables, trouble: None }
+        Seen { status, tables, call_notices: Vec::new(), trouble: None }
     }
 
     /// The lines of a screen of this size, without the rules.

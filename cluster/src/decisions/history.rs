@@ -8,8 +8,9 @@ use crate::ids::{Millis, NodeId};
 
 /// The longest text that is kept of a decision.
 const TEXT_BYTES_MAX: usize = 512;
-/// Calls have one part in so many of the room: a service that fails pushes no election out.
-const PARTS_FOR_CALLS: usize = 4;
+/// Calls get one of this many parts of the capacity, and decisions about services get another. A flood of failed calls
+/// therefore evicts no ejection, and a flood of ejections evicts no election.
+const PARTS: usize = 4;
 /// The most bytes that one node answers a question with.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
@@ -17,6 +18,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug)]
 pub struct History {
     of_calls: Kept,
+    of_services: Kept,
     others: Kept,
 }
 
@@ -30,16 +32,20 @@ struct Kept {
 impl History {
     /// An empty one that keeps at most `bytes_max` bytes of decisions.
     pub fn new(bytes_max: usize) -> History {
-        let for_calls = bytes_max / PARTS_FOR_CALLS;
+        let part = bytes_max / PARTS;
         let kept = |bytes_max| Kept { records: VecDeque::new(), bytes: 0, bytes_max };
-        History { of_calls: kept(for_calls), others: kept(bytes_max - for_calls) }
+        History { of_calls: kept(part), of_services: kept(part), others: kept(bytes_max - 2 * part) }
     }
 
     /// Keeps one more, and forgets the oldest where there is no room for it.
     pub fn note(&mut self, now: Millis, record: DecisionRecord) {
         let mut record = DecisionRecord { at_ms: now.0, ..record };
         record.text.truncate(record.text.floor_char_boundary(TEXT_BYTES_MAX));
-        let kept = if record.method.is_empty() { &mut self.others } else { &mut self.of_calls };
+        let kept = match (record.method.is_empty(), record.service.is_empty()) {
+            (false, _) => &mut self.of_calls,
+            (true, false) => &mut self.of_services,
+            (true, true) => &mut self.others,
+        };
         kept.bytes += bytes_of(&record);
         kept.records.push_back(record);
         while kept.bytes > kept.bytes_max {
@@ -50,13 +56,14 @@ impl History {
 
     /// What it holds now, in bytes.
     pub fn bytes(&self) -> usize {
-        self.of_calls.bytes + self.others.bytes
+        self.of_calls.bytes + self.of_services.bytes + self.others.bytes
     }
 
     /// What matters to a question, oldest first. If that is too much for one answer, the newest of it. `me`: whose decisions
     /// these are.
     pub fn about(&self, asked: &AskDecisions, me: NodeId) -> Vec<DecisionRecord> {
-        let mut found: Vec<&DecisionRecord> = self.of_calls.records.iter().chain(&self.others.records).collect();
+        let parts = [&self.of_calls, &self.of_services, &self.others];
+        let mut found: Vec<&DecisionRecord> = parts.into_iter().flat_map(|part| &part.records).collect();
         found.retain(|record| matters(record, asked, me));
         found.sort_by_key(|record| record.at_ms);
         let mut bytes = 0;

@@ -234,7 +234,9 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
         .map(|instance| {
             let home = NodeId(instance.home);
             match (instance.healthy, view.usable(home)) {
-                (true, true) => format!("{} receives calls; its home node is {}", instance.address, view.name_of(home)),
+                (true, true) => {
+                    format!("{} passes its health check; its home node is {}", instance.address, view.name_of(home))
+                }
                 (true, false) => {
                     format!(
                         "{} receives no calls: its home node {} is not responding",

@@ -117,6 +117,20 @@ fn the_newest_stay_within_bytes_and_calls_push_out_nothing_else() {
 }
 
 #[test]
+fn ejections_outlast_failed_calls_and_evict_no_election() {
+    let mut history = History::new(16 << 10);
+    history.note(Millis(1), of_shard(1, "owns it"));
+    for at in 2..1_000 {
+        history.note(Millis(at), DecisionRecord { text: "ejects".into(), method: String::new(), ..of_call("") });
+    }
+    for at in 1_000..2_000 {
+        history.note(Millis(at), of_call("t"));
+    }
+    let kept = history.about(&AskDecisions { node: ME.0, ..Default::default() }, ME);
+    assert_eq!(texts(&kept)[..2], ["owns it", "ejects"]);
+}
+
+#[test]
 fn a_question_gets_what_matters_to_it() {
     let mut history = History::new(1 << 20);
     let of_service = DecisionRecord { text: "health".into(), method: String::new(), ..of_call("") };
@@ -194,7 +208,7 @@ fn it_is_told_how_things_are_now() {
     assert!(now(&orphaned, "1").starts_with("shard 1 has no owner: the last owner, n1 (down), is not responding"));
     assert!(now(&view, "0").starts_with("shard 0 has no owner yet"));
     assert!(now(&view, "n1").starts_with("n1 is down; shards owned: 0"));
-    assert_eq!(now(&view, "shop.Cart"), "10.0.0.5:80 receives calls; its home node is n2");
+    assert_eq!(now(&view, "shop.Cart"), "10.0.0.5:80 passes its health check; its home node is n2");
     assert_eq!(now(&ill, "shop.Cart"), "10.0.0.5:80 receives no calls: connection refused");
 }
 

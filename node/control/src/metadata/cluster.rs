@@ -7,7 +7,7 @@ use futures::stream;
 use tokio::sync::watch;
 use weft_cluster::access;
 use weft_cluster::caller::Caller;
-use weft_cluster::decisions::EventPlace;
+use weft_cluster::decisions::{EventPlace, Question};
 use weft_cluster::ids::{Epoch, NodeId, RaftGroup, ShardId};
 use weft_cluster::operate::{self, Leader};
 use weft_cluster::view::ClusterView;
@@ -18,6 +18,7 @@ use weft_proto::v1::{self, ErrorCode};
 use weft_replicas::ReplicaManager;
 
 use super::topics::TopicAdmin;
+use super::traffic::TrafficAdmin;
 use super::{MetadataStore, unexpected};
 
 /// A plan for an older version of the shard table is made anew so often.
@@ -75,12 +76,18 @@ pub struct ClusterAdmin {
     store: MetadataStore,
     backend: Arc<dyn ClusterBackend>,
     topics: TopicAdmin,
+    traffic: Option<TrafficAdmin>,
 }
 
 impl ClusterAdmin {
     /// Creates the API. `topics` is used to explain the state of individual events.
     pub fn new(store: MetadataStore, backend: Arc<dyn ClusterBackend>, topics: TopicAdmin) -> ClusterAdmin {
-        ClusterAdmin { store, backend, topics }
+        ClusterAdmin { store, backend, topics, traffic: None }
+    }
+
+    /// Adds ejections, failures and open circuits to the explanations of services.
+    pub fn with_traffic(self, traffic: TrafficAdmin) -> ClusterAdmin {
+        ClusterAdmin { traffic: Some(traffic), ..self }
     }
 
     /// Returns this node's view of the cluster.
@@ -118,8 +125,16 @@ impl ClusterAdmin {
         caller: &Caller,
         request: &v1::ListDecisionsRequest,
     ) -> Result<v1::ListDecisionsResponse, v1::Error> {
-        self.view()?;
-        let mut told = self.backend.explain(request).await?;
+        let view = self.view()?;
+        let service_states = async {
+            match (&self.traffic, Question::read(&view, &request.namespace, &request.about)) {
+                (Some(traffic), Ok(Question::Service { namespace, name })) => traffic.states(namespace, name).await,
+                _ => Vec::new(),
+            }
+        };
+        let (told, service_states) = tokio::join!(self.backend.explain(request), service_states);
+        let mut told = told?;
+        told.now.extend(service_states);
         if let Some(event) = EventPlace::read(&request.about) {
             let (name, namespace) = (event.topic.to_owned(), request.namespace.clone());
             let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;

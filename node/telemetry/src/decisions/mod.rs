@@ -72,6 +72,16 @@ impl DecisionLog {
         self.note(DecisionRecord { text: text.into(), node: node.0, ..DecisionRecord::default() });
     }
 
+    /// Records a decision about a service, such as an ejection. `text` begins with a verb whose subject is this node.
+    pub fn of_service(&self, namespace: &str, service: &str, text: impl Into<String>) {
+        self.note(DecisionRecord {
+            text: text.into(),
+            namespace: namespace.to_owned(),
+            service: service.to_owned(),
+            ..DecisionRecord::default()
+        });
+    }
+
     /// Returns a callback that records changes of peer status.
     pub fn on_verdict(&self) -> OnVerdict {
         let decisions = self.clone();

@@ -1,0 +1,21 @@
+//! The arguments of `weft tap`.
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  weft tap shop.Cart
+  weft tap http:shop --method 'POST /cart' --errors --json")]
+pub(crate) struct Tap {
+    /// Service name.
+    pub(crate) service: String,
+    /// Show only calls whose method or HTTP path contains this text.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) method: Option<String>,
+    /// Show only failed and rejected calls.
+    #[arg(long)]
+    pub(crate) errors: bool,
+    /// Exit after this many calls.
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+}

@@ -1,0 +1,49 @@
+//! The services in `weft top`, each followed by its subsets and by its instances with recent calls.
+
+use serde_json::{Value, json};
+use weft_sdk::Service;
+use weft_sdk::traffic::{InstanceTraffic, TrafficStats};
+
+use crate::call_stats::{CallReport, SUMMARY_COLUMNS, cells};
+use crate::output::plural;
+
+pub(super) const COLUMNS: &[&str] =
+    &["service", "healthy", SUMMARY_COLUMNS[0], SUMMARY_COLUMNS[1], SUMMARY_COLUMNS[2], SUMMARY_COLUMNS[3]];
+
+pub(super) fn rows(services: &[Service], calls: &CallReport) -> Vec<Vec<String>> {
+    let row = |name: String, state: String, stats: Option<TrafficStats>| -> Vec<String> {
+        [name, state].into_iter().chain(cells(stats)).collect()
+    };
+    let mut rows = Vec::new();
+    for service in services {
+        rows.push(row(service.name.clone(), calls.health_cell(service), calls.stats(&service.name)));
+        let Some(traffic) = calls.service(&service.name) else { continue };
+        for subset in &traffic.subsets {
+            rows.push(row(format!("  {}", subset.subset), plural(subset.instances, "instance"), subset.stats));
+        }
+        for instance in &traffic.instances {
+            rows.push(row(format!("  {}", instance.address), state(instance).to_owned(), instance.stats));
+        }
+    }
+    rows
+}
+
+fn state(instance: &InstanceTraffic) -> &'static str {
+    match (instance.ejected_by.is_empty(), instance.failing) {
+        (false, _) => "ejected",
+        (true, true) => "failing",
+        (true, false) => "",
+    }
+}
+
+pub(super) fn json(service: &Service, calls: &CallReport) -> Value {
+    let stats = calls.stats(&service.name);
+    let failed_per_s = |stats: TrafficStats| {
+        stats.calls_per_second * (stats.failures + stats.rejections) as f64 / stats.calls.max(1) as f64
+    };
+    json!({
+        "name": service.name, "instances": service.instances, "healthy": service.instances_healthy,
+        "calls_per_s": stats.map(|stats| stats.calls_per_second), "failed_per_s": stats.map(failed_per_s),
+        "call_ms": stats.map(|stats| stats.mean_us as f64 / 1_000.0), "traffic": calls.json(&service.name),
+    })
+}

@@ -1,0 +1,48 @@
+//! The `weft.v1.Traffic` service: call statistics and taps.
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+use weft_api::{caller, status};
+use weft_control::metadata::traffic::TrafficAdmin;
+use weft_proto::v1;
+use weft_proto::v1::traffic_server::{self, TrafficServer};
+
+/// Implements `weft.v1.Traffic`.
+pub struct TrafficService {
+    traffic: TrafficAdmin,
+    stop: CancellationToken,
+}
+
+impl TrafficService {
+    /// Creates the service. Taps end when `stop` is cancelled, so that they do not delay a shutdown.
+    pub fn new(traffic: TrafficAdmin, stop: CancellationToken) -> TrafficService {
+        TrafficService { traffic, stop }
+    }
+
+    /// Returns the gRPC service.
+    pub fn service(self) -> TrafficServer<TrafficService> {
+        TrafficServer::new(self)
+    }
+}
+
+#[tonic::async_trait]
+impl traffic_server::Traffic for TrafficService {
+    async fn get_traffic(
+        &self,
+        request: Request<v1::GetTrafficRequest>,
+    ) -> Result<Response<v1::TrafficReport>, Status> {
+        self.traffic.report(request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    type TapServiceStream = BoxStream<'static, Result<v1::TapBatch, Status>>;
+
+    async fn tap_service(
+        &self,
+        request: Request<v1::TapServiceRequest>,
+    ) -> Result<Response<Self::TapServiceStream>, Status> {
+        let batches = self.traffic.tap(caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(batches.map_err(status).take_until(self.stop.clone().cancelled_owned()).boxed()))
+    }
+}

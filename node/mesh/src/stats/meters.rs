@@ -1,0 +1,204 @@
+//! The handles through which calls, outlier detection and circuit breakers report what happens.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_cluster::call_stats::{Taps, tapped_method};
+use weft_cluster::ids::InstanceId;
+use weft_cluster::registry::Service;
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{CallResult, CallSummary};
+
+use super::StatsContext;
+use super::counters::CallCounters;
+use crate::call::CallSpec;
+use crate::metrics::ServiceLabel;
+
+/// Only a call can readmit an instance or close a circuit. If none comes for this long after it could, the state is no longer
+/// reported.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A finished call, for the taps on its service.
+pub(crate) struct TappedCall<'a> {
+    pub(crate) call: &'a CallSpec<'a>,
+    /// The path of an HTTP call.
+    pub(crate) path: &'a str,
+    /// The last instance that was tried.
+    pub(crate) instance: Option<InstanceId>,
+    pub(crate) attempts: u32,
+    pub(crate) result: CallResult,
+    pub(crate) code: &'static str,
+    pub(crate) latency: Duration,
+}
+
+/// Records the calls of this node's clients to one service.
+pub(crate) struct ServiceMeter {
+    context: Arc<StatsContext>,
+    name: ServiceLabel,
+    pub(super) counters: CallCounters,
+    is_tapped: AtomicBool,
+    taps: Mutex<Taps>,
+    /// Until when each open circuit is reported, by the `method` of its policy.
+    open_circuits: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl ServiceMeter {
+    pub(super) fn new(context: Arc<StatsContext>, name: ServiceLabel) -> ServiceMeter {
+        ServiceMeter {
+            context,
+            name,
+            counters: CallCounters::default(),
+            is_tapped: AtomicBool::new(false),
+            taps: Mutex::default(),
+            open_circuits: Mutex::default(),
+        }
+    }
+
+    /// Counts a call once, however many attempts it took.
+    pub(crate) fn record(&self, result: CallResult, latency: Duration) {
+        self.counters.record(result, latency);
+    }
+
+    /// Returns whether finished calls must be passed to [`ServiceMeter::tap`].
+    pub(crate) fn is_tapped(&self) -> bool {
+        self.is_tapped.load(Ordering::Relaxed)
+    }
+
+    /// Passes a finished call to the taps.
+    pub(crate) fn tap(&self, tapped: TappedCall<'_>) {
+        let context = &self.context;
+        let call = tapped.call;
+        let view = context.view();
+        let method = tapped_method(call.service, call.method, tapped.path);
+        let summary = || CallSummary {
+            at_ms: context.host.wall().0,
+            node: view.name_of(view.me),
+            caller: call.caller.principal.to_string(),
+            method: method.clone(),
+            instance: tapped
+                .instance
+                .and_then(|id| view.registry.instance(id))
+                .map(|instance| instance.address.clone())
+                .unwrap_or_default(),
+            attempts: tapped.attempts,
+            result: tapped.result.into(),
+            code: tapped.code.to_owned(),
+            latency_us: tapped.latency.as_micros() as u64,
+            trace: call.caller.trace.id().unwrap_or_default().to_owned(),
+        };
+        let dropped = self.taps.lock().record(&method, tapped.result, &summary);
+        context.metrics.tap_dropped.inc_by(dropped);
+    }
+
+    /// Reads or changes the taps.
+    pub(super) fn with_taps<T>(&self, change: impl FnOnce(&mut Taps) -> T) -> T {
+        let mut taps = self.taps.lock();
+        let result = change(&mut taps);
+        self.is_tapped.store(taps.count() > 0, Ordering::Relaxed);
+        result
+    }
+
+    /// Records that the circuit of the policy for `method` has opened, or stays open after a failed probe.
+    pub(crate) fn circuit_opened(&self, method: &str, open_for: Duration, reason: &str) {
+        let reported_until = Instant::now() + open_for + PROBE_WAIT_MAX;
+        let was_open = self.open_circuits.lock().insert(method.to_owned(), reported_until).is_some();
+        if !was_open {
+            let ServiceLabel { namespace, service } = &self.name;
+            tracing::warn!(namespace, service, method, reason, "opened a circuit");
+        }
+        self.context.metrics.circuit_opens.inc();
+        self.context.note(&self.name, format!("opens {} for {open_for:?}: {reason}", circuit_name(method)));
+    }
+
+    /// Records that the circuit of the policy for `method` has closed.
+    pub(crate) fn circuit_closed(&self, method: &str) {
+        self.open_circuits.lock().remove(method);
+        let ServiceLabel { namespace, service } = &self.name;
+        tracing::info!(namespace, service, method, "closed a circuit");
+        self.context.note(&self.name, format!("closes {}: a probe call succeeded", circuit_name(method)));
+    }
+
+    /// Returns the methods of the open circuits, and forgets those whose circuit breaker has been removed from `service`.
+    pub(super) fn open_circuits(&self, service: Option<&Service>, now: Instant) -> Vec<String> {
+        let policies = service.map_or(&[][..], |service| &service.record().policies);
+        let has_breaker = |method: &str| policies.iter().any(|it| it.method == method && it.circuit_breaker.is_some());
+        let mut circuits = self.open_circuits.lock();
+        circuits.retain(|method, reported_until| now < *reported_until && has_breaker(method));
+        circuits.keys().cloned().collect()
+    }
+}
+
+fn circuit_name(method: &str) -> String {
+    if method.is_empty() { "the circuit".to_owned() } else { format!("the circuit of {method}") }
+}
+
+struct Ejection {
+    reason: String,
+    reported_until: Instant,
+}
+
+/// Records the attempts of this node's clients at one instance.
+pub(crate) struct InstanceMeter {
+    context: Arc<StatsContext>,
+    pub(super) service: ServiceLabel,
+    address: String,
+    pub(super) counters: CallCounters,
+    ejection: Mutex<Option<Ejection>>,
+}
+
+impl InstanceMeter {
+    pub(super) fn new(context: Arc<StatsContext>, instance: &InstanceRecord) -> InstanceMeter {
+        InstanceMeter {
+            context,
+            service: ServiceLabel { namespace: instance.namespace.clone(), service: instance.service.clone() },
+            address: instance.address.clone(),
+            counters: CallCounters::default(),
+            ejection: Mutex::default(),
+        }
+    }
+
+    /// Counts an attempt.
+    pub(crate) fn record(&self, result: CallResult, latency: Duration) {
+        self.counters.record(result, latency);
+    }
+
+    /// Records that the instance is ejected, or stays ejected after a failed probe.
+    pub(crate) fn ejected(&self, duration: Duration, reason: &str) {
+        let ejection =
+            Ejection { reason: reason.to_owned(), reported_until: Instant::now() + duration + PROBE_WAIT_MAX };
+        let was_ejected = self.ejection.lock().replace(ejection).is_some();
+        let address = &self.address;
+        if !was_ejected {
+            let ServiceLabel { namespace, service } = &self.service;
+            tracing::warn!(namespace, service, address, reason, "ejected an instance");
+        }
+        self.context.metrics.ejections.inc();
+        self.context.note(&self.service, format!("ejects {address} for {duration:?}: {reason}"));
+    }
+
+    /// Records that the instance receives calls again.
+    pub(crate) fn readmitted(&self, reason: &str) {
+        *self.ejection.lock() = None;
+        let address = &self.address;
+        let ServiceLabel { namespace, service } = &self.service;
+        tracing::info!(namespace, service, address, reason, "readmitted an instance");
+        self.context.note(&self.service, format!("readmits {address}: {reason}"));
+    }
+
+    /// Returns why the instance is ejected, if it is.
+    pub(super) fn ejection_reason(&self, now: Instant) -> Option<String> {
+        let ejection = self.ejection.lock();
+        ejection.as_ref().filter(|ejection| now < ejection.reported_until).map(|ejection| ejection.reason.clone())
+    }
+}
+
+impl fmt::Debug for InstanceMeter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("InstanceMeter").field("address", &self.address).finish_non_exhaustive()
+    }
+}

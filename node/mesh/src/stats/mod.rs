@@ -1,0 +1,107 @@
+//! Call statistics and taps: recording on this node, and queries to all nodes.
+//!
+//! A call increments two counters of its service's meter, and two of its instance's. Once per second a task drains the counters
+//! into windows and Prometheus metrics. `cluster::call_stats` defines the windows and merges the responses of nodes.
+
+mod counters;
+mod gather;
+mod meters;
+mod metrics;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use weft_cluster::view::ClusterView;
+use weft_host::instants::interval;
+use weft_host::{Host, Tasks};
+use weft_link::Links;
+use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
+use weft_telemetry::decisions::DecisionLog;
+
+pub use gather::TapSession;
+pub(crate) use meters::{InstanceMeter, ServiceMeter, TappedCall};
+
+use crate::metrics::ServiceLabel;
+use metrics::StatsMetrics;
+use table::MeterTable;
+
+const DRAIN_EVERY: Duration = Duration::from_secs(1);
+
+/// The dependencies that all meters share.
+struct StatsContext {
+    host: Arc<dyn Host>,
+    tasks: Tasks,
+    links: Links,
+    view: watch::Receiver<Arc<ClusterView>>,
+    decisions: DecisionLog,
+    metrics: StatsMetrics,
+}
+
+impl StatsContext {
+    fn view(&self) -> Arc<ClusterView> {
+        self.view.borrow().clone()
+    }
+
+    fn note(&self, name: &ServiceLabel, text: String) {
+        self.decisions.of_service(&name.namespace, &name.service, text);
+    }
+}
+
+/// The statistics of the calls that this node's clients make, in all protocols. Cheap to clone.
+#[derive(Clone)]
+pub struct CallStats {
+    context: Arc<StatsContext>,
+    table: Arc<Mutex<MeterTable>>,
+}
+
+impl CallStats {
+    /// Creates empty statistics, and starts the task that drains the counters until the node stops.
+    pub(crate) fn start(parts: &crate::MeshParts) -> CallStats {
+        let context = Arc::new(StatsContext {
+            host: parts.host.clone(),
+            tasks: parts.tasks.clone(),
+            links: parts.links.clone(),
+            view: parts.view.clone(),
+            decisions: parts.decisions.clone(),
+            metrics: StatsMetrics::new(parts.telemetry.label_sets_max),
+        });
+        let table = Arc::new(Mutex::new(MeterTable::new(context.clone())));
+        let stats = CallStats { context, table };
+        parts.tasks.spawn("call statistics", stats.clone().drain_periodically());
+        stats
+    }
+
+    /// Registers the metrics.
+    pub fn register(&self, registry: &mut Registry) {
+        self.context.metrics.register(registry);
+    }
+
+    /// Brings the windows and metrics up to date. Otherwise they lag by up to a second.
+    pub fn refresh(&self) {
+        let view = self.context.view();
+        self.table.lock().tick(&view, Instant::now());
+    }
+
+    /// Returns the meter of a service. This takes a lock, so keep the result.
+    pub(crate) fn service(&self, service: &ServiceRecord) -> Arc<ServiceMeter> {
+        self.table.lock().service(&service.namespace, &service.name)
+    }
+
+    /// Returns the meter of an instance. This takes a lock, so keep the result.
+    pub(crate) fn instance(&self, instance: &InstanceRecord) -> Arc<InstanceMeter> {
+        self.table.lock().instance(instance)
+    }
+
+    async fn drain_periodically(self) {
+        let mut ticks = interval(DRAIN_EVERY);
+        loop {
+            ticks.tick().await;
+            self.refresh();
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Call statistics and taps cover three nodes and an edge node, whichever of them is asked.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use weft_proto::v1::RegisterInstanceRequest;
+use weft_sdk::traffic::{GetTrafficRequest, Tap, TapServiceRequest, TrafficReport};
+use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
+use weft_sim::cluster::INSTANCES;
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::calls::{Call, Caller, Outcome, PORT, SERVICE};
+use weft_sim::workload::{Phase, Shared};
+
+use super::instances::connect;
+use super::scenarios::{conduct, ms, plan, seeds};
+
+const EDGE: usize = 3;
+/// The successful calls through each node. Only those through the edge node are slow.
+const CALLS: [u64; 4] = [40, 30, 20, 10];
+const SLOW_MS: u64 = 400;
+/// Calls through the second node whose deadline passes.
+const TIMED_OUT: u64 = 2;
+const PAUSE_AT_MS: u64 = 20_000;
+
+async fn grant(admin: &Client, name: &str, allows: &[Permission], to: &str) -> anyhow::Result<()> {
+    let allows = allows.iter().map(|permission| i32::from(*permission)).collect();
+    admin.access().set_role(Role { name: name.into(), allows, ..Role::default() }).await?;
+    admin.access().grant(name, to).await?;
+    Ok(())
+}
+
+async fn report(client: &Client) -> anyhow::Result<TrafficReport> {
+    let request = GetTrafficRequest { service: SERVICE.into(), window_ms: 60_000, ..GetTrafficRequest::default() };
+    Ok(client.traffic().report(request).await?)
+}
+
+/// Connects to one node, and waits until its reports cover all nodes.
+async fn connect_to(shared: &Shared, node: usize, token: &Token) -> Client {
+    loop {
+        if let Ok(client) = shared.connect_as(node, token).await
+            && report(&client).await.is_ok_and(|report| report.nodes as usize == CALLS.len())
+        {
+            return client;
+        }
+        sleep(ms(100)).await;
+    }
+}
+
+async fn make_calls(shared: &Shared) -> anyhow::Result<()> {
+    for (node, count) in CALLS.into_iter().enumerate() {
+        let caller = Caller::connect(&shared.servers[node]).await?;
+        let call = Call { work_ms: if node == EDGE { SLOW_MS } else { 0 }, ..Call::default() };
+        for outcome in join_all((0..count).map(|_| caller.call(call))).await {
+            assert!(matches!(outcome, Outcome::Answered(_)), "{outcome:?}");
+        }
+    }
+    let caller = Caller::connect(&shared.servers[1]).await?;
+    for _ in 0..TIMED_OUT {
+        let outcome = caller.call(Call { work_ms: 5_000, timeout: Some(ms(200)), ..Call::default() }).await;
+        assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
+    }
+    Ok(())
+}
+
+/// Reads `count` calls from a tap, and returns how many came from each node.
+async fn tapped(tap: &mut Tap, count: u64) -> anyhow::Result<Vec<u64>> {
+    let mut by_node: BTreeMap<String, u64> = BTreeMap::new();
+    while by_node.values().sum::<u64>() < count {
+        let batch = timeout(ms(5_000), tap.next_batch()).await??;
+        assert_eq!(batch.dropped, 0);
+        for call in batch.calls {
+            assert_eq!((call.method.as_str(), call.caller.as_str()), ("sim.Echo/Echo", "anonymous"));
+            *by_node.entry(call.node).or_default() += 1;
+        }
+    }
+    Ok(by_node.into_values().collect())
+}
+
+fn assert_sums(report: &TrafficReport, total: u64) {
+    assert_eq!((report.nodes, report.missing_nodes.len()), (4, 0), "{report:?}");
+    let service = &report.services[0];
+    let stats = service.stats.unwrap_or_default();
+    assert_eq!((stats.calls, stats.failures), (total, TIMED_OUT), "{stats:?}");
+    // An average of the nodes' percentiles would put both near a quarter of the slow calls' latency.
+    assert!(stats.p50_us < 60_000, "{stats:?}");
+    assert!((SLOW_MS * 875..SLOW_MS * 1_400).contains(&stats.p99_us), "{stats:?}");
+
+    let by_instance: Vec<u64> = service.instances.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
+    let by_subset: Vec<u64> = service.subsets.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
+    assert_eq!(by_instance.iter().sum::<u64>(), total, "{service:?}");
+    assert_eq!(by_subset, by_instance, "each subset has one instance");
+}
+
+async fn operator(shared: Shared) -> turmoil::Result {
+    let admin = shared.connect_surely(0).await;
+    while grant(&admin, "client", &[Permission::Call, Permission::Register], "anonymous").await.is_err() {
+        sleep(ms(100)).await;
+    }
+    grant(&admin, "tapper", &[Permission::Tap], "olga").await?;
+    let token = Token::new(&admin.access().create_token("olga", Vec::new(), None).await?.text)?;
+    for (index, host) in INSTANCES.into_iter().enumerate() {
+        let request = RegisterInstanceRequest {
+            service: SERVICE.into(),
+            address: format!("{}:{PORT}", turmoil::lookup(host)),
+            metadata: [("version".to_owned(), format!("v{index}"))].into(),
+            ..RegisterInstanceRequest::default()
+        };
+        connect(&shared.servers[0]).await?.register_instance(request).await?;
+    }
+    shared.phase.send_replace(Phase::Storm);
+    let pause_at = Instant::now() + ms(PAUSE_AT_MS);
+    let clients = timeout(ms(15_000), join_all([0, 1, 2, EDGE].map(|node| connect_to(&shared, node, &token)))).await?;
+
+    let everything = TapServiceRequest { service: SERVICE.into(), ..TapServiceRequest::default() };
+    let mut all_calls = clients[0].traffic().tap(everything.clone()).await?;
+    let errors = TapServiceRequest { errors_only: true, ..everything.clone() };
+    let mut failed_calls = clients[EDGE].traffic().tap(errors).await?;
+    make_calls(&shared).await?;
+    let total = CALLS.iter().sum::<u64>() + TIMED_OUT;
+    assert_eq!(tapped(&mut all_calls, total).await?, [CALLS[0], CALLS[1] + TIMED_OUT, CALLS[2], CALLS[EDGE]]);
+    assert_eq!(tapped(&mut failed_calls, TIMED_OUT).await?, [TIMED_OUT]);
+    for client in &clients {
+        assert_sums(&report(client).await?, total);
+    }
+
+    admin.access().revoke("tapper", "olga").await?;
+    for mut tap in [all_calls, failed_calls] {
+        let ended = timeout(ms(1_000), tap.next_batch()).await?;
+        assert_eq!(ended.map_err(|error| error.code()), Err(ErrorCode::PermissionDenied));
+    }
+    let denied = clients[0].traffic().tap(everything).await.map(drop);
+    assert_eq!(denied.map_err(|error| error.code()), Err(ErrorCode::PermissionDenied));
+    sleep(ms(1_000)).await;
+    for node in 0..CALLS.len() {
+        assert_eq!(shared.gauge(node, "weft_calls_taps").await?, 0, "node {node} still collects calls");
+    }
+
+    assert!(Instant::now() < pause_at, "the calls must end before the third node is paused");
+    sleep_until(pause_at + ms(100)).await;
+    let partial = report(&admin).await?;
+    let missing: Vec<&str> = partial.missing_nodes.iter().map(|node| node.name.as_str()).collect();
+    // The edge node is missing too if it follows the paused node.
+    let lost = match missing[..] {
+        ["n3"] => CALLS[2],
+        ["n3", "n4"] => CALLS[2] + CALLS[EDGE],
+        _ => panic!("missing nodes: {missing:?}"),
+    };
+    assert_eq!(partial.services[0].stats.unwrap_or_default().calls, total - lost);
+    Ok(())
+}
+
+#[test]
+fn statistics_and_taps_add_up_the_calls_of_all_nodes() {
+    for seed in seeds([331, 332, 333]) {
+        let faults =
+            vec![(ms(100), Fault::Join { node: EDGE }), (ms(PAUSE_AT_MS), Fault::Pause { node: 2, lasts: ms(4_000) })];
+        conduct(Plan { nodes: 4, late: 1, edges: 1, guarded: true, ..plan(seed, ms(30_000), faults) }, operator);
+    }
+}
