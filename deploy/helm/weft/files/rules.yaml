@@ -60,6 +60,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of calls to {{ $labels.service }} are failing."}
+      - alert: WeftInstanceEjected
+        expr: max by (service) (max_over_time(weft_calls_instances_ejected{job="weft"}[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Instances of {{ $labels.service }} keep being ejected. Run `weft service describe {{ $labels.service }}`."}
+      - alert: WeftCircuitOpen
+        expr: max by (service) (weft_calls_circuits_open{job="weft"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "A circuit breaker is rejecting calls to {{ $labels.service }}. Run `weft why {{ $labels.service }}`."}
       - alert: WeftNodeRefused
         expr: increase(weft_link_refused_total{job="weft"}[10m]) > 0
         for: 10m
