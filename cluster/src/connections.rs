@@ -16,6 +16,11 @@ impl Connections {
         Connection(Arc::new(Open { all: self.clone(), namespace: OnceLock::new() }))
     }
 
+    /// Returns the number of connections that count toward a namespace.
+    pub(crate) fn count(&self, namespace: &str) -> u64 {
+        self.lock().get(namespace).copied().unwrap_or_default()
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, u64>> {
         self.0.lock()
     }
@@ -59,6 +64,11 @@ impl Via {
     /// Whether there is a connection that counts for no namespace yet.
     pub fn is_new(&self) -> bool {
         self.0.upgrade().is_some_and(|open| open.namespace.get().is_none())
+    }
+
+    /// Returns all connections of the node, unless this one has ended or the request has none.
+    pub(crate) fn connections(&self) -> Option<Connections> {
+        self.0.upgrade().map(|open| open.all.clone())
     }
 
     /// Has a new connection count for a namespace. False if `max` others do already: it stays new then.

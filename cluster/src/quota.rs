@@ -1,52 +1,87 @@
-//! Quotas of namespaces: how many connections the clients of this node have, how much of a rate they have taken, and what topics hold.
-//! Rates are counted without a lock, with time as an argument.
-//!
-//! Source: the generic cell rate algorithm, ITU-T I.371, Annex A: of each rate one number is kept, the time by which it is used up.
+//! Namespace quotas on connections, rates and stored bytes. `shared_limits` divides the first two among the nodes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use weft_proto::internal::v1::QuotaRecord;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, Quota};
 
 use crate::caller::Caller;
-use crate::errors::over;
-use crate::registry::limits::QUOTAS_MAX;
+use crate::errors::{over, with_retry_after};
 use crate::registry::names::{self, namespace_or_default};
-use crate::view::{ClusterView, MemberState};
+use crate::shared_limits::{LimitId, SharedLimit, SharedLimits};
+use crate::view::ClusterView;
 
-/// So much may be taken at once after a pause, as what a rate gives in that time.
-const BURST: Duration = Duration::from_secs(1);
-/// Before whoever has no connection left should try again: nobody knows when others end theirs.
+/// The retry time for a rejected connection. It is a guess, because other connections may close at any time.
 const CONNECT_AGAIN_MS: u32 = 1_000;
-/// Before whoever has no room left should publish again: topics let events go every few seconds, and it takes some more to be told.
+/// The retry time for a publish to a full namespace. Retention runs every few seconds, and the total is updated after it.
 const STORE_AGAIN_MS: u32 = 10_000;
-/// For so many looks in a row a namespace stays full for the sake of owners that do not answer.
+/// The number of consecutive polls for which a namespace stays full while a shard leader does not respond.
 const SILENT_LOOKS_MAX: u32 = 12;
 
-/// Has the connection of a request count for a namespace, if it counts for none yet. Those that are there when a quota is set stay.
+fn quota_of<'a>(view: &'a ClusterView, namespace: &str) -> Option<&'a Quota> {
+    view.registry.quota(namespace)?.quota.as_ref()
+}
+
+/// Counts a request's connection toward a namespace, unless it already counts toward one. A new quota closes no connections.
 ///
 /// # Errors
-/// `OVERLOADED`: as many do as the namespace's quota allows at this node. The connection may be used for others.
-pub fn connect(view: &ClusterView, caller: &Caller, namespace: &str) -> Result<(), Error> {
+/// `OVERLOADED` if the namespace has reached its connection quota. The connection can still be used for other namespaces.
+pub fn connect(
+    limits: &SharedLimits,
+    view: &ClusterView,
+    caller: &Caller,
+    namespace: &str,
+    now: Instant,
+) -> Result<(), Error> {
     let namespace = namespace_or_default(namespace);
-    // What is no name is refused in its turn.
+    let Some(connections) = caller.via.connections() else { return Ok(()) };
+    // An invalid name is rejected later, with a better error.
     if !caller.via.is_new() || names::check("namespace", namespace).is_err() {
         return Ok(());
     }
-    let quota = view.registry.quota(namespace).and_then(|record| record.quota.as_ref());
-    let max = quota.map_or(0, |quota| u64::from(quota.connections_max));
-    let of_node = if max == 0 { u64::MAX } else { share(view, max) };
-    if caller.via.count_for(namespace, of_node) {
+    let max = quota_of(view, namespace).map_or(0, |quota| quota.connections_max);
+    let node_max = limits.connections_max(view, connections, SharedLimit::connections(namespace, max), now);
+    if caller.via.count_for(namespace, node_max) {
         return Ok(());
     }
     let message = format!(
-        "namespace {namespace} has reached its connection quota of {max}, which is divided among the nodes; close \
-             connections or raise the quota (`weft namespace quota set`)"
+        "namespace {namespace} has reached its connection quota of {max}; close connections or raise the quota (`weft \
+         namespace quota set`)"
     );
-    let refusal = over(ErrorCode::Overloaded, "quota.connections_max", max, message);
+    let refusal = over(ErrorCode::Overloaded, "quota.connections_max", max.into(), message);
     Err(Error { retry_after_ms: CONNECT_AGAIN_MS, ..refusal })
+}
+
+/// Charges a publish to its namespace's quota, and returns how long it must wait.
+///
+/// # Errors
+/// `OVERLOADED` if the wait would exceed `wait_max`. Nothing is charged then.
+pub fn publish(
+    limits: &SharedLimits,
+    view: &ClusterView,
+    namespace: &str,
+    bytes: usize,
+    wait_max: Duration,
+    now: Instant,
+) -> Result<Duration, Error> {
+    let namespace = namespace_or_default(namespace);
+    let rate = quota_of(view, namespace).map_or(0, |quota| quota.publish_bytes_per_second);
+    let Some(limit) = SharedLimit::new(LimitId::of(&["publish", namespace]), rate) else { return Ok(Duration::ZERO) };
+    let taken = limits.take_bytes(view, limit, bytes, wait_max, now);
+    taken.map_err(|wait| exceeded(namespace, "publish_bytes_per_second", (rate, "published bytes"), wait))
+}
+
+/// Charges a call to its namespace's quota.
+///
+/// # Errors
+/// `OVERLOADED` if the quota is used up.
+pub fn call(limits: &SharedLimits, view: &ClusterView, namespace: &str, now: Instant) -> Result<(), Error> {
+    let namespace = namespace_or_default(namespace);
+    let rate = quota_of(view, namespace).map_or(0, |quota| quota.calls_per_second.into());
+    let Some(limit) = SharedLimit::new(LimitId::of(&["calls", namespace]), rate) else { return Ok(()) };
+    let taken = limits.take_call(view, &[(limit, ())], now);
+    taken.map_err(|((), wait)| exceeded(namespace, "calls_per_second", (rate, "calls"), wait))
 }
 
 /// Whether a namespace that stores so many bytes may store no more.
@@ -98,75 +133,6 @@ impl Silent {
     }
 }
 
-/// What is taken of one rate in each namespace that has a quota, by the slots that the registry gives them.
-#[derive(Debug)]
-pub struct Rates(Box<[AtomicU64]>);
-
-impl Default for Rates {
-    fn default() -> Rates {
-        Rates((0..QUOTAS_MAX).map(|_| AtomicU64::new(0)).collect())
-    }
-}
-
-impl Rates {
-    /// Takes the bytes of a publish at `now_us`, and says how long it has to wait for them. Nothing is taken of what would wait
-    /// longer than `wait_max`.
-    ///
-    /// # Errors
-    /// `OVERLOADED`, with the namespace's quota and how long it is used up.
-    pub fn publish(
-        &self,
-        view: &ClusterView,
-        namespace: &str,
-        (bytes, now_us): (usize, u64),
-        wait_max: Duration,
-    ) -> Result<Duration, Error> {
-        let Some(record) = view.registry.quota(namespace) else { return Ok(Duration::ZERO) };
-        let rate = record.quota.as_ref().map_or(0, |quota| quota.publish_bytes_per_second);
-        let taken = self.take(record.slot, now_us, (bytes as u64, share(view, rate)), wait_max);
-        taken.map_err(|left| exceeded(namespace, "publish_bytes_per_second", (rate, "published bytes"), left))
-    }
-
-    /// Takes one call at `now_us`.
-    ///
-    /// # Errors
-    /// As of `publish`.
-    pub fn call(&self, view: &ClusterView, namespace: &str, now_us: u64) -> Result<(), Error> {
-        let Some(record) = view.registry.quota(namespace) else { return Ok(()) };
-        let rate = record.quota.as_ref().map_or(0, |quota| quota.calls_per_second.into());
-        let taken = self.take(record.slot, now_us, (1, share(view, rate)), Duration::ZERO);
-        taken.map(drop).map_err(|left| exceeded(namespace, "calls_per_second", (rate, "calls"), left))
-    }
-
-    /// Takes an amount of a rate for each second (0: there is none), and returns how long to wait for it.
-    ///
-    /// # Errors
-    /// That is too long, and nothing is taken: how long it would be.
-    fn take(
-        &self,
-        slot: u32,
-        now_us: u64,
-        (amount, rate): (u64, u64),
-        wait_max: Duration,
-    ) -> Result<Duration, Duration> {
-        if rate == 0 {
-            return Ok(Duration::ZERO);
-        }
-        // The registry gives no slot beyond them.
-        let used_up = &self.0[slot as usize % self.0.len()];
-        let cost = amount.saturating_mul(1_000_000) / rate;
-        let wait = |at: u64| Duration::from_micros(at.saturating_sub(now_us)).saturating_sub(BURST);
-        let take = |at: u64| (wait(at) <= wait_max).then(|| at.max(now_us).saturating_add(cost));
-        used_up.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).map(wait).map_err(wait)
-    }
-}
-
-/// The part of a quota that a node gives its own clients: all nodes that are up give the same.
-fn share(view: &ClusterView, max: u64) -> u64 {
-    let up = view.members.values().filter(|member| member.state == MemberState::Alive).count().max(1) as u64;
-    max.div_ceil(up)
-}
-
 fn no_room(namespace: &str, max: u64) -> Error {
     let namespace = namespace_or_default(namespace);
     let message = format!(
@@ -177,15 +143,14 @@ fn no_room(namespace: &str, max: u64) -> Error {
     Error { retry_after_ms: STORE_AGAIN_MS, ..refusal }
 }
 
-/// `left`: until there is room again.
-fn exceeded(namespace: &str, limit: &str, (max, what): (u64, &str), left: Duration) -> Error {
-    let (namespace, seconds) = (namespace_or_default(namespace), left.as_secs() + 1);
+/// Returns the error for a rate quota that admits nothing for `wait`.
+fn exceeded(namespace: &str, limit: &str, (max, unit): (u64, &str), wait: Duration) -> Error {
+    let seconds = wait.as_secs().saturating_add(1);
     let message = format!(
-        "namespace {namespace} has used up its quota of {max} {what} per second, which is divided among the \
-             nodes; retry in {seconds} s or raise the quota (`weft namespace quota set`)"
+        "namespace {namespace} has used up its quota of {max} {unit} per second; retry in {seconds} s or raise the \
+         quota (`weft namespace quota set`)"
     );
-    let retry_after_ms = u32::try_from(left.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX);
-    Error { retry_after_ms, ..over(ErrorCode::Overloaded, format!("quota.{limit}"), max, message) }
+    with_retry_after(over(ErrorCode::Overloaded, format!("quota.{limit}"), max, message), wait)
 }
 
 #[cfg(test)]
@@ -193,14 +158,12 @@ mod tests {
     use std::sync::Arc;
 
     use weft_proto::internal::v1::RegistryState;
-    use weft_proto::v1::Quota;
 
     use super::*;
     use crate::connections::Connections;
     use crate::ids::NodeId;
     use crate::registry::State;
-
-    const SECOND: u64 = 1_000_000;
+    use crate::tests::origin;
 
     /// What a node knows that is alone, and whose namespace `shop` has this quota and stores so many bytes.
     fn view(quota: Quota, stored_bytes: u64) -> ClusterView {
@@ -214,6 +177,8 @@ mod tests {
     #[test]
     fn a_namespace_has_as_many_connections_as_its_quota_allows() {
         let (all, view) = (Connections::default(), view(Quota { connections_max: 1, ..Quota::default() }, 0));
+        let limits = SharedLimits::default();
+        let connect = |view, caller: &Caller, namespace| connect(&limits, view, caller, namespace, origin());
         let connections = [all.open(), all.open()];
         let [first, second] = connections.each_ref().map(|it| Caller { via: it.via(), ..Caller::anonymous() });
         let twice = [connect(&view, &first, "shop"), connect(&view, &first, "shop")];
@@ -268,7 +233,7 @@ mod tests {
 
     #[test]
     fn who_is_refused_is_told_which_quota_and_until_when() {
-        let refused = exceeded("", "calls_per_second", (7, "calls"), Duration::from_micros(94_000_001));
+        let refused = exceeded("default", "calls_per_second", (7, "calls"), Duration::from_micros(94_000_001));
         let told = (refused.code(), &*refused.limit, refused.limit_max, refused.retry_after_ms);
         assert_eq!(told, (ErrorCode::Overloaded, "quota.calls_per_second", 7, 94_001));
         let words = "namespace default has used up its quota of 7 calls per second";
@@ -276,18 +241,29 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_gives_what_it_says_and_no_more() {
-        let rates = Rates::default();
-        let take = |now_us, amount, wait_max| rates.take(3, now_us, (amount, 100), wait_max);
-        let (now, tenth) = (10 * SECOND, SECOND / 10);
-        let taken = (0..20).filter(|_| take(now, 10, Duration::ZERO).is_ok()).count();
-        assert_eq!(taken, 11, "what a second gives, and one more that begins within it");
-        assert_eq!(take(now + tenth, 10, Duration::ZERO), Ok(Duration::ZERO), "a tenth of a second later");
-        let wait = Duration::from_millis(100);
-        assert_eq!(take(now + tenth, 100, wait), Ok(wait));
-        let left = Duration::from_millis(1_100);
-        assert_eq!(take(now + tenth, 1, wait), Err(left), "what would wait too long takes nothing");
-        assert_eq!(take(now + SECOND + 2 * tenth, 1, Duration::ZERO), Ok(Duration::ZERO), "and there is room by then");
-        assert_eq!(rates.take(3, now, (1_000, 0), Duration::ZERO), Ok(Duration::ZERO), "there is no such quota");
+    fn a_publish_waits_for_the_debt_of_earlier_ones() {
+        let limits = SharedLimits::default();
+        let view = view(Quota { publish_bytes_per_second: 1_000, ..Quota::default() }, 0);
+        let start = origin();
+        let publish_at = |ms, namespace, bytes| {
+            let now = start + Duration::from_millis(ms);
+            let wait = publish(&limits, &view, namespace, bytes, Duration::from_secs(1), now);
+            wait.map(|wait| wait.as_millis()).map_err(|error| error.retry_after_ms)
+        };
+        assert_eq!(publish_at(0, "shop", 1_500), Ok(0), "a publish may exceed the burst");
+        assert_eq!(publish_at(0, "shop", 1_000), Ok(500));
+        assert_eq!(publish_at(0, "shop", 1_000), Err(1_500));
+        assert_eq!(publish_at(1_500, "shop", 1), Ok(0), "the rejected publish was not charged");
+        assert_eq!(publish_at(1_500, "bank", 1 << 30), Ok(0), "the namespace has no quota");
+    }
+
+    #[test]
+    fn a_namespace_can_make_one_second_of_calls_at_once() {
+        let limits = SharedLimits::default();
+        let view = view(Quota { calls_per_second: 5, ..Quota::default() }, 0);
+        let start = origin();
+        let admitted = |now| (0..20).filter(|_| call(&limits, &view, "shop", now).is_ok()).count();
+        assert_eq!(admitted(start), 5);
+        assert_eq!(admitted(start + Duration::from_millis(500)), 2);
     }
 }

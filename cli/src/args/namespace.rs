@@ -14,7 +14,7 @@ pub(crate) enum Namespace {
 pub(crate) enum Quota {
     /// Replace all quotas of a namespace. Omitted quotas are unlimited.
     ///
-    /// Rate and connection limits apply to the whole cluster and are divided equally among its nodes.
+    /// Rate and connection limits apply to the whole cluster, whichever nodes the clients use.
     #[command(
         after_help = "Example:
   weft namespace quota set shop --topics 100 --publish-bytes 50MB/s --calls 1000/s",

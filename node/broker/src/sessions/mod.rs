@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc::Sender;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::ProtocolError;
 use weft_api::checks;
@@ -41,8 +40,8 @@ use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
-use weft_cluster::quota::Rates;
 use weft_cluster::registry::COMPRESSION;
+use weft_cluster::shared_limits::SharedLimits;
 use weft_host::{Host, Stage};
 use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
 use weft_proto::v1::{
@@ -86,8 +85,8 @@ pub(crate) struct Inner {
     /// Everybody may do everything.
     is_open: bool,
     audit: AuditLog,
-    /// What clients have taken of the quotas of their namespaces, since this moment.
-    quotas: (Rates, Instant),
+    /// This node's shares of the namespace quotas.
+    limits: Arc<SharedLimits>,
     names: Arc<observer_names::Names>,
     schemas: schemas::Schemas,
     plain: PlainBatches,
@@ -127,7 +126,7 @@ impl SessionManager {
                 inboxes,
                 is_open,
                 audit,
-                quotas: (Rates::default(), Instant::now()),
+                limits: Arc::default(),
                 names,
                 schemas,
                 plain,
@@ -140,6 +139,12 @@ impl SessionManager {
     /// Returns the metrics.
     pub fn metrics(&self) -> &SessionMetrics {
         &self.inner.metrics
+    }
+
+    /// Returns this node's shares of the cluster-wide limits. The mesh must use the same ones, because a connection counts toward
+    /// one quota whether it publishes or calls.
+    pub fn limits(&self) -> &Arc<SharedLimits> {
+        &self.inner.limits
     }
 
     /// Returns the error that ends streams at shutdown.

@@ -36,12 +36,13 @@ fn is_compacted(topic: &TopicRecord) -> bool {
 }
 
 impl SessionManager {
-    /// Has the caller's connection count for a namespace.
+    /// Counts the caller's connection toward a namespace.
     ///
     /// # Errors
-    /// `OVERLOADED`: as many do as its quota allows.
+    /// `OVERLOADED` if the namespace has reached its connection quota.
     pub(super) fn connect(&self, caller: &Caller, namespace: &str) -> Result<(), Error> {
-        quota::connect(&self.inner.forward.view(), caller, namespace).inspect_err(|_| {
+        let view = self.inner.forward.view();
+        quota::connect(&self.inner.limits, &view, caller, namespace, Instant::now().into_std()).inspect_err(|_| {
             self.inner.metrics.over_quota.inc();
         })
     }
@@ -69,7 +70,7 @@ impl SessionManager {
         (bytes, wait_max): (usize, Duration),
         makes_room: impl FnOnce() -> bool,
     ) -> Result<Duration, Error> {
-        let ((rates, since), view) = (&self.inner.quotas, self.inner.forward.view());
+        let view = self.inner.forward.view();
         // What nodes publish by themselves comes of what was taken before.
         if view.registry.quota(namespace).is_none() || caller.proof == Proof::Node {
             return Ok(Duration::ZERO);
@@ -79,8 +80,7 @@ impl SessionManager {
         {
             return Err(refusal);
         }
-        let taken = (bytes, u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX));
-        rates.publish(&view, namespace, taken, wait_max)
+        quota::publish(&self.inner.limits, &view, namespace, bytes, wait_max, Instant::now().into_std())
     }
 
     /// Waits at most `wait_max` for a namespace's quota to admit a publish. See `quota` for `makes_room`.
@@ -196,9 +196,8 @@ mod tests {
 
     /// How long one more byte has to wait.
     fn debt(sessions: &SessionManager) -> Duration {
-        let (rates, since) = &sessions.inner.quotas;
-        let taken = (1, u64::try_from(since.elapsed().as_micros()).expect("a test is short"));
-        rates.publish(&sessions.inner.forward.view(), "", taken, Duration::MAX).expect("however long")
+        let view = sessions.inner.forward.view();
+        quota::publish(sessions.limits(), &view, "", 1, Duration::MAX, Instant::now().into_std()).expect("however long")
     }
 
     #[tokio::test]

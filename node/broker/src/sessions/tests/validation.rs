@@ -1,6 +1,7 @@
 //! Validation of published events, and readers of invalid records that are already stored.
 
 use futures::stream;
+use tokio::time::Instant;
 use weft_batch::{Compression, Envelope, Limits, Packer};
 use weft_cluster::ids::{PartitionId, TopicId};
 use weft_host::Tasks;
