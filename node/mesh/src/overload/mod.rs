@@ -1,0 +1,129 @@
+//! Overload protection: admits a call under its service's circuit breaker, rate limits and concurrency limits, in that order.
+//!
+//! A call is admitted once, by the node that its client is connected to. Its retries and hedges share the admission.
+
+mod breaker;
+mod metrics;
+mod slots;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_cluster::registry::Service;
+use weft_cluster::route::{self, CallTarget, Outcome};
+use weft_proto::v1::{Error, Policy};
+
+use super::CallRouter;
+use super::balancer::Rotation;
+use super::call::CallSpec;
+use super::stats::ServiceMeter;
+use breaker::{Breaker, BreakerPass};
+pub(crate) use metrics::OverloadMetrics;
+use slots::{CallSlot, CallSlots};
+
+/// A service's state that outlives a change of its settings, by the `method` of the policy.
+#[derive(Default)]
+pub(super) struct OverloadState {
+    slots: Mutex<BTreeMap<String, Arc<CallSlots>>>,
+    breakers: Mutex<BTreeMap<String, Arc<Breaker>>>,
+}
+
+/// The part of [`OverloadState`] that the policies of one view use.
+pub(super) struct ServiceLimits {
+    slots: BTreeMap<String, Arc<CallSlots>>,
+    breakers: BTreeMap<String, Arc<Breaker>>,
+}
+
+/// Holds a call's place under the concurrency limits until it is dropped.
+pub(super) struct Admission(Box<AdmissionParts>);
+
+struct AdmissionParts {
+    pass: Option<BreakerPass>,
+    _slots: Vec<CallSlot>,
+}
+
+impl ServiceLimits {
+    /// Updates `state` to the service's policies. Returns `None` if they have no limit and no circuit breaker.
+    pub(super) fn new(service: &Service, state: &OverloadState, meter: &Arc<ServiceMeter>) -> Option<ServiceLimits> {
+        let policies = &service.record().policies;
+        let limited = policies.iter().filter(|policy| policy.concurrency.is_some());
+        let slots = retain_methods(&state.slots, limited, |_| CallSlots::default());
+        let guarded = policies.iter().filter(|policy| policy.circuit_breaker.is_some());
+        let breakers = retain_methods(&state.breakers, guarded, |method| Breaker::new(method, meter.clone()));
+
+        let has_rate_limits = policies.iter().any(|policy| !policy.rate_limits.is_empty());
+        (has_rate_limits || !slots.is_empty() || !breakers.is_empty()).then_some(ServiceLimits { slots, breakers })
+    }
+}
+
+/// Leaves one entry in `entries` for each of `policies`, and returns a copy.
+fn retain_methods<'a, T>(
+    entries: &Mutex<BTreeMap<String, Arc<T>>>,
+    policies: impl Iterator<Item = &'a Policy>,
+    create: impl Fn(&str) -> T,
+) -> BTreeMap<String, Arc<T>> {
+    let mut entries = entries.lock();
+    let mut previous = std::mem::take(&mut *entries);
+    for Policy { method, .. } in policies {
+        let entry = previous.remove(method).unwrap_or_else(|| Arc::new(create(method)));
+        entries.insert(method.clone(), entry);
+    }
+    entries.clone()
+}
+
+impl Admission {
+    /// Reports the call's final outcome to its circuit breaker.
+    pub(super) fn finish(self, outcome: Outcome) {
+        if let Some(pass) = self.0.pass {
+            pass.finish(outcome);
+        }
+    }
+}
+
+impl CallRouter {
+    /// Admits a call, after waiting for a slot if a concurrency limit allows that. `path` is empty unless the call is HTTP.
+    ///
+    /// # Errors
+    /// `UNREACHABLE` if the circuit is open, or `OVERLOADED` if the call is over a limit.
+    pub(super) async fn admit(
+        &self,
+        limits: &ServiceLimits,
+        rotation: &Rotation,
+        call: &CallSpec<'_>,
+        path: &str,
+    ) -> Result<Admission, Error> {
+        let metrics = &self.shared.metrics.overload;
+        let service = rotation.service.record();
+        let policies = rotation.service.call_policy(&CallTarget { service: call.service, method: call.method, path });
+
+        let mut pass = None;
+        if let Some((method, settings)) = policies.circuit_breaker()
+            && let Some(breaker) = limits.breakers.get(method)
+        {
+            pass = Some(breaker.admit(service, *settings).inspect_err(|_| metrics.rejected("circuit_breaker"))?);
+        }
+
+        let now = Instant::now().into_std();
+        route::take_rate_limits(&self.limits, &rotation.view, service, policies, &call.caller.principal, now)
+            .inspect_err(|_| metrics.rejected("rate"))?;
+
+        // All calls take their slots in the same order, so they cannot deadlock. The whole service's policy is the first one
+        // and is taken last, so that calls waiting for one method do not block the other methods.
+        let mut limited: Vec<_> =
+            policies.matching().filter_map(|(_, policy)| Some((&policy.method, policy.concurrency?))).collect();
+        let mut slots = Vec::with_capacity(limited.len());
+        while let Some((method, limit)) = limited.pop() {
+            let Some(call_slots) = limits.slots.get(method) else { continue };
+            let wait_max = self.shared.config.room_timeout;
+            let slot = call_slots.acquire(limit, wait_max, &metrics.pending).await.map_err(|full| {
+                metrics.rejected("concurrency");
+                full.into_error(&route::policy_subject(service, method), limit, wait_max)
+            })?;
+            slots.push(slot);
+        }
+
+        Ok(Admission(Box::new(AdmissionParts { pass, _slots: slots })))
+    }
+}
