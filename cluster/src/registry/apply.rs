@@ -127,6 +127,8 @@ impl State {
             Command::RehomeInstances(command) => self.rehome_instances(command),
             Command::ConfigureService(command) => self.configure_service(command),
             Command::DeclareService(command) => self.declare_service(command),
+            Command::MoveSlots(command) => self.move_slots(command),
+            Command::ReleaseSlots(command) => self.release_slots(command),
             Command::CreateSchedule(command) => self.create_schedule(command),
             Command::PauseSchedule(command) => self.pause_schedule(command),
             Command::DeleteSchedule(command) => self.delete_schedule(command),

@@ -37,6 +37,8 @@ impl State {
             services: self.services_all().map(|service| service.record().clone()).collect(),
             instances: records(&self.instances),
             next_instance_id: self.next_instance_id,
+            slot_tables: self.slot_tables().cloned().collect(),
+            slot_epoch: self.slot_epoch,
             schedules: records(&self.schedules),
             next_schedule_id: self.next_schedule_id,
             observers: records(&self.observers),
@@ -75,6 +77,7 @@ impl State {
             // A state that an older version wrote has none.
             next_instance_id: state.next_instance_id.max(1),
             next_schedule_id: state.next_schedule_id,
+            slot_epoch: state.slot_epoch,
             shards_version: state.shards_version,
             log_time: Millis(state.log_time_ms),
             applied: state.applied.map(|at| LogPosition { term: at.term, index: at.index }),
@@ -178,6 +181,9 @@ impl State {
                 return wrong(format!("instance {id} at {address} is there twice, or of no service"));
             }
             new.insert_instance(instance);
+        }
+        for table in state.slot_tables {
+            new.load_slot_table(table)?;
         }
         Ok(new)
     }

@@ -42,7 +42,17 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
-        Command::ConfigureService(service) if service.set_oneway_methods => 3,
+        Command::ConfigureService(service)
+            if service.set_oneway_methods
+                || service.set_policies
+                || !service.policy_fields.is_empty()
+                || service.create
+                || !service.grpc_services.is_empty()
+                || service.balance() == Balance::Owned =>
+        {
+            3
+        }
+        Command::SetRole(set) => set.role.as_ref().map_or(2, super::access::level_of_role),
         Command::PutInstance(put) if !names::is_grpc(&put.service) => 2,
         Command::ConfigureService(service)
             if service.set_call_keys
@@ -77,6 +87,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
         Command::DeclareService(_) => DECLARED_SERVICES,
+        Command::MoveSlots(_) | Command::ReleaseSlots(_) => 3,
         Command::DrainNode(_)
         | Command::EdgesLost(_)
         | Command::ConfigureTopic(_)
@@ -87,7 +98,6 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::DeleteSchedule(_)
         | Command::SetSchema(_)
         | Command::DeleteSchema(_)
-        | Command::SetRole(_)
         | Command::DeleteRole(_)
         | Command::GrantRole(_)
         | Command::PutToken(_)

@@ -88,6 +88,8 @@ pub const ONEWAY_METHODS_MAX: usize = 256;
 pub const CALL_KEYS_MAX: usize = 1_000;
 /// Structs that are gone through to a key.
 pub const KEY_DEPTH_MAX: usize = 8;
+/// Slots of all owned services of a cluster.
+pub const SLOTS_TOTAL_MAX: u32 = 131_072;
 /// Instances of one service.
 pub const INSTANCES_PER_SERVICE_MAX: usize = 10_000;
 /// Instances of a cluster.

@@ -19,6 +19,7 @@ mod schedules;
 mod schemas;
 mod services;
 mod shards;
+mod slots;
 mod topics;
 mod webhook;
 
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, NodeRecord, ObserverRecord, ProducerRecord, QuotaRecord, ScheduleRecord, SchemaRecord,
-    ShardRecord, TokenRecord, TopicRecord,
+    ShardRecord, SlotTable, TokenRecord, TopicRecord,
 };
 use weft_proto::v1::Role;
 
@@ -39,8 +40,12 @@ pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, IDS, THRIFT_CLIENT_INFO
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::place_of;
-pub use services::{HttpKey, Service, check_put};
+pub use services::{
+    HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, check_put, check_service_settings, check_subsets,
+    configure_command, is_same_method,
+};
 pub(crate) use shards::refilled;
+pub use slots::SlotSettings;
 pub use webhook::Webhook;
 
 use crate::ids::{
@@ -76,6 +81,9 @@ pub struct State {
     instances: OrdMap<InstanceId, Arc<InstanceRecord>>,
     // By namespace, then by name.
     services: OrdMap<String, OrdMap<String, Service>>,
+    // By namespace, then by service name.
+    slot_tables: OrdMap<String, OrdMap<String, Arc<SlotTable>>>,
+    slot_epoch: u64,
     // Data folders whose node's name went over to a newer folder; they may not come back. Oldest first.
     superseded: Vector<NodeId>,
     observers: OrdMap<observers::Key, Arc<ObserverRecord>>,
@@ -223,6 +231,11 @@ impl State {
     /// A group by id.
     pub fn group_by_id(&self, id: GroupId) -> Option<&GroupRecord> {
         self.groups.get(&id).map(Arc::as_ref)
+    }
+
+    /// Returns the groups of all topics, by ID.
+    pub fn groups_all(&self) -> impl Iterator<Item = &GroupRecord> {
+        self.groups.values().map(Arc::as_ref)
     }
 
     /// The groups of a topic, by name.

@@ -9,8 +9,8 @@ use weft_cluster::caller::Caller;
 use weft_cluster::ids::InstanceId;
 use weft_link::Parts;
 use weft_proto::internal::v1::{
-    CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, call_answer, call_frame,
-    call_open,
+    CallAnswer, CallFailure, CallFrame, CallHead, CallHeader, CallOpen, CallProtocol, SlotRoute, call_answer,
+    call_frame, call_open,
 };
 
 use super::failure::{CallError, ProxyFailure};
@@ -75,6 +75,17 @@ pub(super) fn open(instance: InstanceId, caller: &Caller, request: &impl Head, l
     let mut open = BytesMut::with_capacity(8);
     key(&mut open, field::OPEN_HEAD, head.len());
     vec![open.freeze(), head.freeze()]
+}
+
+/// Returns the field that adds a route to a [`whole_call`]. It goes before the call's parts.
+pub(super) fn whole_call_route(route: SlotRoute) -> Bytes {
+    CallHead { route: Some(route), ..CallHead::default() }.encode_to_vec().into()
+}
+
+/// Returns the field that adds a route to an [`open`] frame. Protobuf merges the two heads.
+pub(super) fn open_route(route: SlotRoute) -> Bytes {
+    let head = CallHead { route: Some(route), ..CallHead::default() };
+    CallOpen { open: Some(call_open::Open::Head(head)) }.encode_to_vec().into()
 }
 
 fn head(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>, id: u64) -> BytesMut {

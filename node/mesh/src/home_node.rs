@@ -10,9 +10,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::registry::Service;
 use weft_host::{BoxFuture, Stage};
 use weft_link::{Lane, LinkStream, Parts};
-use weft_proto::internal::v1::{CallHead, InstanceRecord, call_answer};
+use weft_proto::internal::v1::{CallHead, CallProtocol, InstanceRecord, SlotRoute, call_answer};
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::{GaugeGuard, SpanKind, TraceSpan};
 
@@ -20,7 +21,7 @@ use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest}
 use super::failure::CallError;
 use super::link_stream::{LinkClient, LinkSource};
 use super::protocol::Head;
-use super::{CallProxy, CallRouter, Protocol, frames, link_stream};
+use super::{CallProxy, CallRouter, Protocol, TrustedHeaders, frames, link_stream, ownership};
 
 /// The largest answer that goes back as one frame.
 const WHOLE_ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -29,8 +30,31 @@ const CANCELLED: u32 = 8;
 /// How long after its head an answer may end and still go back as one frame.
 const WHOLE_ANSWER_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// A call that a peer has brought.
-type Accepted<P> = (<P as Protocol>::Request, Option<Instant>, Arc<InstanceRecord>, Option<TraceSpan>);
+/// A call that a peer has forwarded.
+struct ForwardedCall<P: Protocol> {
+    head: P::Request,
+    deadline: Option<Instant>,
+    instance: Arc<InstanceRecord>,
+    caller: Caller,
+    route: Option<SlotRoute>,
+    _span: Option<TraceSpan>,
+}
+
+/// The client's node, as the receiver of a response.
+trait PeerClient<P: Protocol>: CallClient<P> {
+    /// Called when a call of an owned service has been admitted.
+    fn admitted(&mut self) -> impl Future<Output = Result<(), CallError>> + Send {
+        async { Ok(()) }
+    }
+}
+
+impl<P: Protocol> PeerClient<P> for WholeClient<P> {}
+
+impl<P: Protocol> PeerClient<P> for LinkClient<P> {
+    async fn admitted(&mut self) -> Result<(), CallError> {
+        self.report_admission().await
+    }
+}
 
 impl<P: Protocol> CallProxy<P> {
     /// Serves a single-frame call from another node. The result is the encoded response, which may report a failure.
@@ -38,7 +62,7 @@ impl<P: Protocol> CallProxy<P> {
         let calls = self.clone();
         Box::pin(Stage::Call.of(async move {
             let (body, id) = (std::mem::take(&mut head.body), head.call);
-            let (request, deadline, instance, span) = match calls.accept(head).await {
+            let call = match calls.accept(head).await {
                 Ok(accepted) => accepted,
                 Err(failure) => return Ok(answer_of(failure)),
             };
@@ -46,10 +70,7 @@ impl<P: Protocol> CallProxy<P> {
             let mut client = WholeClient::new(calls.router.clone(), from, id, tell);
             let serving = calls.clone();
             let mut work = Box::pin(async move {
-                // It lasts until the call is over.
-                let _span = span;
-                let request = ReplayableRequest::new(&request, deadline, Whole(Some(body)));
-                let ended = serving.serve(&instance, request, &mut client).await;
+                let ended = serving.serve(&call, Whole(Some(body)), &mut client).await;
                 client.end(ended).await
             });
             tokio::select! {
@@ -74,25 +95,26 @@ impl<P: Protocol> CallProxy<P> {
         let (source, target) = link_stream::ends(stream, true);
         let mut client = LinkClient::new(target, self.router.has_http_extensions());
         let ended = match self.accept(head).await {
-            Ok((request, deadline, instance, _span)) => {
-                self.serve(&instance, ReplayableRequest::new(&request, deadline, source), &mut client).await
-            }
+            Ok(call) => self.serve(&call, source, &mut client).await,
             Err(failure) => Err(failure),
         };
         client.end(ended).await;
     }
 
-    /// The request in a peer's frame, its deadline, the instance that it is for, and what is seen of it in its trace. Views differ
-    /// for a moment after an instance has got another home: whichever node the call has come to brings it to the instance.
+    /// Decodes a peer's call. Views differ briefly after an instance gets a new home node, so the call is accepted even if this
+    /// node is not the instance's home.
     ///
     /// # Errors
-    /// `UNREACHABLE` if the instance is gone; not sent.
-    async fn accept(&self, mut head: CallHead) -> Result<Accepted<P>, CallError> {
+    /// `UNREACHABLE` if the instance is gone, or a redirect if the call has no route although its service is owned.
+    async fn accept(&self, mut head: CallHead) -> Result<ForwardedCall<P>, CallError> {
         let now = Instant::now();
         let id = InstanceId(head.instance);
         let caller = Caller::from_wire(head.caller.take());
         let deadline = (head.timeout_us > 0).then(|| now.checked_add(Duration::from_micros(head.timeout_us))).flatten();
-        let known = self.router.view.borrow().registry.instance(id).cloned();
+        let (known, has_slot_tables) = {
+            let registry = &self.router.view.borrow().registry;
+            (registry.instance(id).cloned(), registry.has_slot_tables())
+        };
         let instance = match known {
             Some(instance) => instance,
             // A box of its own, so that it takes no room in calls that do not wait.
@@ -101,34 +123,90 @@ impl<P: Protocol> CallProxy<P> {
                 CallError::homeless(format!("instance {id} is unknown to its home node; it may have been deregistered"))
             })?,
         };
+        if has_slot_tables && head.route.is_none() && needs_owner(&head) {
+            Box::pin(self.router.reject_if_owned(&instance, deadline)).await?;
+        }
         let request = frames::request_of(&mut head);
         let request: P::Request = request.map_err(|reason| CallError::refused(ErrorCode::InvalidArgument, reason))?;
         let span = self.router.tracer.follow(&caller.trace, SpanKind::Client, || "call an instance".into());
         let span = span.map(|span| span.with("server.address", instance.address.as_str()));
         let within = span.as_ref().and_then(|span| request.traced(span.trace()));
-        Ok((within.unwrap_or(request), deadline, instance, span))
+        Ok(ForwardedCall {
+            head: within.unwrap_or(request),
+            deadline,
+            instance,
+            caller,
+            route: head.route,
+            _span: span,
+        })
     }
 
     async fn serve(
         &self,
-        instance: &InstanceRecord,
-        mut request: ReplayableRequest<'_, P, impl BodySource<P>>,
-        client: &mut impl CallClient<P>,
+        call: &ForwardedCall<P>,
+        body: impl BodySource<P>,
+        client: &mut impl PeerClient<P>,
     ) -> Result<(), CallError> {
         let counted = self.metrics();
         counted.served.inc();
         let _open = GaugeGuard::new(&counted.served_open);
+        let mut request = ReplayableRequest::new(&call.head, call.deadline, body);
         request.gather()?;
-        let deadline = request.deadline();
-        let local = pin!(self.local(instance, &mut request, client, || {}));
-        match deadline {
-            Some(deadline) => timeout_at(deadline, local).await.unwrap_or_else(|_| Err(CallError::late())),
-            None => local.await,
+        let exchange = pin!(async {
+            match call.route {
+                None => self.local(&call.instance, TrustedHeaders::of(&call.caller), &mut request, client).await,
+                // Boxed, so that it does not enlarge the future of other calls.
+                Some(route) => Box::pin(self.serve_owned(call, route, &mut request, client)).await,
+            }
+        });
+        match call.deadline {
+            Some(deadline) => timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::late())),
+            None => exchange.await,
         }
+    }
+
+    async fn serve_owned(
+        &self,
+        call: &ForwardedCall<P>,
+        route: SlotRoute,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl PeerClient<P>,
+    ) -> Result<(), CallError> {
+        let ticket = ownership::wait(request, client, self.router.admit_to_slot(route)).await?;
+        client.admitted().await?;
+        self.dispatch(ticket, &call.instance, &call.caller, request, client).await
+    }
+}
+
+/// Returns false for gRPC reflection and HTTP OPTIONS requests, which any instance of an owned service may take.
+fn needs_owner(head: &CallHead) -> bool {
+    match head.protocol() {
+        CallProtocol::Unspecified => !head.path.starts_with("/grpc.reflection."),
+        CallProtocol::Http => head.headers.first().is_none_or(|method| method.value != "OPTIONS"),
+        CallProtocol::Thrift => true,
     }
 }
 
 impl CallRouter {
+    /// Redirects a call without a route if its service is owned. Either node may have missed a change of that setting, so this
+    /// node first catches up with the registry.
+    async fn reject_if_owned(&self, instance: &InstanceRecord, deadline: Option<Instant>) -> Result<(), CallError> {
+        let is_owned = || {
+            let view = self.view.borrow();
+            view.registry.service(&instance.namespace, &instance.service).is_some_and(Service::is_owned)
+        };
+        if !is_owned() {
+            return Ok(());
+        }
+        self.catch_up(deadline).await?;
+        if is_owned() {
+            return Err(ownership::redirect(
+                "the service is owned now, but the client's node has not learned that yet",
+            ));
+        }
+        Ok(())
+    }
+
     /// An instance that this node does not know of. If its copy of the registry is too old for it (a node that has just
     /// started), it waits as long as a call waits for an instance.
     async fn learn(&self, id: InstanceId, now: Instant, deadline: Option<Instant>) -> Option<Arc<InstanceRecord>> {

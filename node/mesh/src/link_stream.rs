@@ -54,6 +54,7 @@ pub(super) struct LinkSource<P: Protocol> {
 }
 
 enum Item<P: Protocol> {
+    Admitted,
     Head(P::Response, bool),
     Part(BodyPart<P>),
     Failure(CallError),
@@ -88,7 +89,19 @@ impl<P: Protocol> LinkSource<P> {
         match self.item().await? {
             Item::Head(head, end) => Ok((head, end)),
             Item::Failure(failure) => Err(failure),
-            Item::Part(_) => Err(broken("the response began without headers")),
+            Item::Part(_) | Item::Admitted => Err(broken("the response began without headers")),
+        }
+    }
+
+    /// Waits until the home node has admitted a call of an owned service. Cancel-safe.
+    ///
+    /// # Errors
+    /// Returns the home node's rejection, or the loss of the link.
+    pub(super) async fn admitted(&mut self) -> Result<(), CallError> {
+        match self.item().await? {
+            Item::Admitted => Ok(()),
+            Item::Failure(failure) => Err(failure),
+            Item::Head(..) | Item::Part(_) => Err(broken("the response began before the call was admitted")),
         }
     }
 
@@ -100,7 +113,6 @@ impl<P: Protocol> LinkSource<P> {
         mut self,
         mut upload: Pin<&mut impl Future<Output = CallError>>,
         client: &mut impl CallClient<P>,
-        on_head: &mut impl FnMut(),
     ) -> Result<(), CallError> {
         let (head, end) = loop {
             let (head, end) = while_sending(upload.as_mut(), pin!(self.head()), client).await?;
@@ -109,7 +121,7 @@ impl<P: Protocol> LinkSource<P> {
             }
             client.interim(head).await?;
         };
-        relay(upload, pin!(ready(Ok((head, self, end)))), client, on_head).await
+        relay(upload, pin!(ready(Ok((head, self, end)))), client).await
     }
 
     async fn item(&mut self) -> Result<Item<P>, CallError> {
@@ -177,6 +189,7 @@ impl<P: Protocol> LinkSource<P> {
                 self.ended = true;
                 Item::Failure(CallError::Reset(code))
             }
+            call_frame::Frame::Admitted(_) => Item::Admitted,
             call_frame::Frame::Credit(_) => unreachable!("it is handled above"),
         };
         self.items.push_back(item);
@@ -204,6 +217,7 @@ impl<P: Protocol> BodySource<P> for LinkSource<P> {
             Item::Part(part) => Ok(part),
             Item::Failure(failure) => Err(failure),
             Item::Head(..) => Err(broken("the response has two sets of headers")),
+            Item::Admitted => Err(broken("the call was admitted twice")),
         }
     }
 
@@ -295,6 +309,11 @@ pub(super) struct LinkClient<P> {
 impl<P: Protocol> LinkClient<P> {
     pub(super) fn new(target: LinkTarget<P>, accepts_interim: bool) -> Self {
         LinkClient { target, answered: false, accepts_interim }
+    }
+
+    /// Tells the client's node that it may send the body of a call of an owned service.
+    pub(super) async fn report_admission(&mut self) -> Result<(), CallError> {
+        self.target.say(frames::frame(call_frame::Frame::Admitted(true))).await
     }
 
     /// Ends the stream as the call has ended. A client's node that is gone is told nothing.

@@ -4,24 +4,24 @@ use weft_proto::internal::v1::InstanceRecord;
 
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::failure::CallError;
-use super::{CallProxy, Protocol};
+use super::{CallProxy, Protocol, TrustedHeaders};
 
 impl<P: Protocol> CallProxy<P> {
-    /// Brings a request to `instance`. `on_head` is told when its answer begins.
+    /// Sends a request to `instance`.
     ///
     /// # Errors
-    /// Honest about what came to the instance.
+    /// The error states accurately whether any byte may have reached the instance.
     pub(super) async fn local(
         &self,
         instance: &InstanceRecord,
+        trusted: TrustedHeaders<'_>,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
-        mut on_head: impl FnMut() + Send,
     ) -> Result<(), CallError> {
         let mut again = true;
         loop {
-            match self.pool(instance).carry(request, client, &mut on_head).await {
-                // A connection that had ended unseen says nothing about the instance: once more, over another.
+            match self.pool(instance).carry(request, trusted, client).await {
+                // A connection that was already closed says nothing about the instance, so another one is tried.
                 Err(CallError::Failed(failed)) if again && failed.is_stale() && request.is_replayable() => {
                     request.rewind();
                     again = false;

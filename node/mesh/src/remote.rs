@@ -11,14 +11,23 @@ use tokio::time::Instant;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
 use weft_link::{Lane, LinkError, LinkStream};
-use weft_proto::internal::v1::{CallAnswer, CallWhole, call_answer};
+use weft_proto::internal::v1::{CallAnswer, CallWhole, InstanceRecord, SlotRoute, call_answer};
 use weft_proto::v1::ErrorCode;
 
 use super::balancer::Member;
 use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, pass_and_stay};
 use super::failure::CallError;
 use super::relay::beside;
-use super::{CallProxy, CallRouter, Protocol, frames, link_stream};
+use super::{CallProxy, CallRouter, Protocol, frames, link_stream, ownership};
+
+/// An instance, and the node through which it is reached.
+#[derive(Clone, Copy)]
+pub(super) struct RemoteTarget<'a> {
+    pub(super) instance: &'a InstanceRecord,
+    pub(super) home: NodeId,
+    /// Present for a call of an owned service.
+    pub(super) route: Option<SlotRoute>,
+}
 
 /// Whole calls whose answer may go on in a stream of its own.
 #[derive(Default)]
@@ -78,50 +87,62 @@ impl Drop for ContinuationSlot<'_> {
 }
 
 impl<P: Protocol> CallProxy<P> {
-    /// Brings a request to the home node of an instance: as one frame if all of it is here and small, else on a stream of
-    /// its own.
+    /// Sends a request to the home node of a member of the load-balancing pool.
     ///
     /// # Errors
-    /// Honest about what came to the instance.
+    /// The error states accurately whether any byte may have reached the instance.
     pub(super) async fn remote(
         &self,
         member: &Member,
         caller: &Caller,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
-        mut on_head: impl FnMut() + Send,
+    ) -> Result<(), CallError> {
+        let target = RemoteTarget { instance: &member.instance, home: member.home, route: None };
+        self.forward(target, caller, request, client).await
+    }
+
+    /// Sends a request to a home node: as one frame if it is complete and small, otherwise on its own stream.
+    ///
+    /// # Errors
+    /// The error states accurately whether any byte may have reached the instance.
+    pub(super) async fn forward(
+        &self,
+        to: RemoteTarget<'_>,
+        caller: &Caller,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
         match request.take_whole() {
-            Some(body) => self.remote_whole(member, caller, request, body, client, &mut on_head).await,
-            None => self.remote_stream(member, caller, request, client, &mut on_head).await,
+            Some(body) => self.remote_whole(to, caller, request, body, client).await,
+            None => self.remote_stream(to, caller, request, client).await,
         }
     }
 
     async fn remote_whole(
         &self,
-        member: &Member,
+        to: RemoteTarget<'_>,
         caller: &Caller,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         body: Vec<Bytes>,
         client: &mut impl CallClient<P>,
-        on_head: &mut impl FnMut(),
     ) -> Result<(), CallError> {
         let router = &self.router;
-        let mut place = router.continuations.enter(member.home);
+        let mut place = router.continuations.enter(to.home);
         let now = Instant::now();
         let left = request.left(now)?;
-        let frame =
-            frames::whole_call(InstanceId(member.instance.id), caller, request.head(), left, place.id, body.iter());
+        let mut frame =
+            frames::whole_call(InstanceId(to.instance.id), caller, request.head(), left, place.id, body.iter());
         drop(body);
+        if let Some(route) = to.route {
+            frame.insert(0, frames::whole_call_route(route));
+        }
         let sent_by = now + router.shared.config.connect_timeout;
-        let asking = router.links.request_by(member.home, Lane::Call, frame, sent_by, request.deadline());
-        let answer = beside(client, pin!(asking)).await?.map_err(|error| router.of_link(member, error))?;
+        let asking = router.links.request_by(to.home, Lane::Call, frame, sent_by, request.deadline());
+        let answer = beside(client, pin!(asking)).await?.map_err(|error| router.of_link(to, error))?;
         let answer = CallAnswer::decode(answer).map_err(|error| unreadable(&error.to_string()))?;
         match answer.answer {
-            Some(call_answer::Answer::Whole(whole)) => {
-                on_head();
-                pass_whole(whole, client).await
-            }
+            Some(call_answer::Answer::Whole(whole)) => pass_whole(whole, client).await,
             Some(call_answer::Answer::Failure(failure)) => Err(frames::failed(failure)),
             Some(call_answer::Answer::Reset(code)) => Err(CallError::Reset(code)),
             Some(call_answer::Answer::Continued(_)) => {
@@ -132,7 +153,7 @@ impl<P: Protocol> CallProxy<P> {
                 let (answer, mut target) = link_stream::ends(stream, false);
                 let mut no_more = NoMore;
                 let up = pass_and_stay(&mut no_more, &mut target, true);
-                answer.relay_to(pin!(up), client, on_head).await
+                answer.relay_to(pin!(up), client).await
             }
             None => Err(unreadable("it is empty")),
         }
@@ -140,21 +161,24 @@ impl<P: Protocol> CallProxy<P> {
 
     async fn remote_stream(
         &self,
-        member: &Member,
+        to: RemoteTarget<'_>,
         caller: &Caller,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
-        on_head: &mut impl FnMut(),
     ) -> Result<(), CallError> {
-        let opened = beside(client, pin!(self.router.links.open(member.home, Lane::Call))).await?;
-        let opened = opened.map_err(|error| self.router.of_link(member, error))?;
-        let (answer, mut target) = link_stream::ends(opened, false);
+        let opened = beside(client, pin!(self.router.links.open(to.home, Lane::Call))).await?;
+        let opened = opened.map_err(|error| self.router.of_link(to, error))?;
+        let (mut answer, mut target) = link_stream::ends(opened, false);
         let left = request.left(Instant::now())?;
-        let head = frames::open(InstanceId(member.instance.id), caller, request.head(), left);
+        let mut head = frames::open(InstanceId(to.instance.id), caller, request.head(), left);
+        head.extend(to.route.map(frames::open_route));
         let lost =
             |_| CallError::unknown("the link to the instance's home node was lost while the call was being sent");
         target.say(head).await.map_err(lost)?;
-        answer.relay_to(pin!(pass_and_stay(request, &mut target, false)), client, on_head).await
+        if to.route.is_some() {
+            Box::pin(ownership::wait(request, client, answer.admitted())).await?;
+        }
+        answer.relay_to(pin!(pass_and_stay(request, &mut target, false)), client).await
     }
 }
 
@@ -185,8 +209,8 @@ fn unreadable(reason: &str) -> CallError {
 
 impl CallRouter {
     /// What the failure of the link to an instance's home node says about a call.
-    fn of_link(&self, member: &Member, error: LinkError) -> CallError {
-        let home = || format!("{}'s home node {}", member.instance.address, self.view.borrow().name_of(member.home));
+    fn of_link(&self, to: RemoteTarget<'_>, error: LinkError) -> CallError {
+        let home = || format!("{}'s home node {}", to.instance.address, self.view.borrow().name_of(to.home));
         match error {
             LinkError::NotSent(_) => CallError::homeless(format!("there is no link to {}", home())),
             LinkError::Refused(_, why) => {

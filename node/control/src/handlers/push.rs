@@ -20,7 +20,7 @@ use weft_batch::{handler_name, is_webhook, shown_url};
 use weft_cluster::Backoff;
 use weft_cluster::delivery::Config;
 use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::HANDLE;
+use weft_cluster::registry::{HANDLE, Service};
 use weft_cluster::route;
 use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, deliver_response};
@@ -378,6 +378,18 @@ impl<'a> Session<'a> {
         service.map_or_else(Vec::new, |service| route::callable(view, service).collect())
     }
 
+    /// Returns the limits of the next calls. A call has one key, so an owned service gets one event per call even with
+    /// `HandleBatch`.
+    fn current_form(&self) -> Form {
+        if self.form.events_max == 1 {
+            return self.form;
+        }
+        let Spec { namespace, handler, .. } = &*self.push.spec;
+        let view = self.push.shared.view.borrow();
+        let is_owned = view.registry.service_of_grpc(namespace, &handler.service).is_some_and(Service::is_owned);
+        if is_owned { Form::of(HANDLE) } else { self.form }
+    }
+
     /// Calls the handler with what waits, as far as it may.
     fn call(&mut self, stopping: bool) {
         let now = Instant::now();
@@ -387,8 +399,9 @@ impl<'a> Session<'a> {
         self.rest_until = None;
         self.freed.mark_unchanged();
         let was_full = std::mem::replace(&mut self.is_full, false);
-        while self.calls.len() < self.form.calls_max
-            && let Some(instance) = self.next()
+        let form = self.current_form();
+        while self.calls.len() < form.calls_max
+            && let Some(instance) = self.next(form)
         {
             let (shared, spec) = (self.push.shared.clone(), self.push.spec.clone());
             let Some(mut taken) = self.callee.take(&spec, instances(&shared, &spec)) else {
@@ -404,7 +417,7 @@ impl<'a> Session<'a> {
                 }
                 break;
             };
-            let events = self.take(now, instance);
+            let events = self.take(now, instance, form);
             taken.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             self.callees.push(instance);
             let deadline = now + self.ack_deadline().mul_f64(0.9);
@@ -431,8 +444,8 @@ impl<'a> Session<'a> {
     }
 
     /// The instance that is called next, if there is something for one that is worth a call.
-    fn next(&self) -> Option<InstanceId> {
-        let enough = self.waiting.len() >= EVENTS_MIN.min(self.form.events_max);
+    fn next(&self, form: Form) -> Option<InstanceId> {
+        let enough = self.waiting.len() >= EVENTS_MIN.min(form.events_max);
         self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.callees.contains(instance))
     }
 
@@ -440,11 +453,11 @@ impl<'a> Session<'a> {
     ///
     /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
     /// alone, so that a poison event does not use up the deliveries of the others.
-    fn take(&mut self, now: Instant, instance: InstanceId) -> Vec<Held> {
+    fn take(&mut self, now: Instant, instance: InstanceId, form: Form) -> Vec<Held> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let (mut events, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
         let isolates_retries = self.group_config().max_deliveries.is_some();
-        while events.len() < self.form.events_max
+        while events.len() < form.events_max
             && let Some(held) = self.waiting.pop_front()
         {
             if held.instance != instance {

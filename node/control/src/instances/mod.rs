@@ -288,7 +288,7 @@ impl InstanceManager {
             let here = state.instances().filter(|instance| instance.home == inner.me.0);
             let here: Vec<InstanceId> = here.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect();
             if here.is_empty() {
-                return;
+                return self.await_slot_handoff(deadline).await;
             }
             if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
                 tracing::warn!(
@@ -298,6 +298,19 @@ impl InstanceManager {
                 );
                 return;
             }
+        }
+    }
+
+    /// Waits until this node's slots have followed their instances. Slots that it takes along are unavailable until its lease has
+    /// expired.
+    async fn await_slot_handoff(&self, deadline: Instant) {
+        let me = self.inner.me.0;
+        let is_done = |state: &Arc<registry::State>| {
+            state.slot_tables().flat_map(|table| &table.slots).all(|record| record.home != me)
+        };
+        let mut states = self.inner.registry.states();
+        if tokio::time::timeout_at(deadline, states.wait_for(is_done)).await.is_err() {
+            tracing::warn!("this node still holds slots; they will move when its lease has expired");
         }
     }
 

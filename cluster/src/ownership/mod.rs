@@ -1,0 +1,46 @@
+//! Key ownership (P11): which instance owns each slot of an owned service, and how slots move.
+//!
+//! The registry assigns a slot to an instance and to one process of its home node, under a new epoch. That process admits calls
+//! through its [`SlotGate`]. The registry leader's [`SlotPlanner`] decides when slots move. An assignment ends in one of two ways:
+//!
+//! - The home node releases it, once it has stopped admitting calls and those in flight have ended.
+//! - The leader revokes it, and releases it [`LEASE`] plus [`LEASE_MARGIN`] after it saw the revocation committed.
+//!
+//! A lease is a linearizable read of the registry, and lasts [`LEASE`] from when the read began. A read that misses a revocation
+//! began before that was committed, so its lease ends before the leader's wait does. Each node measures only durations, on its own
+//! monotonic clock, and a new leader simply starts the wait again.
+
+mod assignment;
+mod gate;
+mod planner;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use gate::{Admission, CallEnd, CallId, GateEffect, SlotGate};
+pub use planner::{PlannedChange, SlotPlanner};
+pub use report::{OwnerSummary, SlotSummary, describe, slots_of, summarize, update};
+
+/// The number of slots of a service that sets none.
+pub const SLOTS_DEFAULT: u32 = 256;
+/// The maximum number of slots of one service.
+pub const SLOTS_MAX: u32 = 4_096;
+/// The maximum number of calls that wait behind the running call of one key.
+pub const KEY_QUEUE_MAX: usize = 1_024;
+
+/// How long a home node admits calls after it began a read of the registry. All nodes must agree on it, so a change needs a feature
+/// level.
+pub const LEASE: Duration = Duration::from_secs(3);
+/// How long after the end of a lease calls in flight are cancelled.
+pub const LEASE_GRACE: Duration = Duration::from_millis(500);
+/// How much longer than a lease the leader waits. It covers [`LEASE_GRACE`] and clock rates that differ by up to 14 %.
+pub const LEASE_MARGIN: Duration = Duration::from_secs(1);
+/// How long a handoff waits for calls in flight before it cancels them.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the slot of a key's hash. `slots` must not be 0.
+pub fn slot_of(key: u64, slots: u32) -> u32 {
+    (key % u64::from(slots)) as u32
+}

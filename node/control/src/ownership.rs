@@ -1,0 +1,193 @@
+//! The background tasks of key ownership: the home node's lease and releases, and the registry leader's slot planning.
+//!
+//! Without owned services they only wake when the registry or the view changes.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use weft_cluster::ownership::{PlannedChange, SlotPlanner};
+use weft_cluster::registry;
+use weft_host::Tasks;
+use weft_mesh::HeldSlots;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_registry::RegistryHandle;
+use weft_telemetry::decisions::DecisionLog;
+
+/// The interval between lease renewals.
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+/// How long one renewal may take. It is well below the lease, so that the next one can reach a new leader in time.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a slot change may take.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a slot change has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of slot changes in flight from one task.
+const CHANGES_IN_FLIGHT_MAX: usize = 16;
+
+/// Starts the tasks. They run until the node stops.
+pub fn start(registry: RegistryHandle, slots: Arc<HeldSlots>, decisions: DecisionLog, tasks: &Tasks) {
+    let driver = OwnershipDriver { registry, slots, decisions };
+    tasks.spawn_vital("slot gate", driver.clone().follow_registry());
+    tasks.spawn_vital("slot lease", driver.clone().renew_lease());
+    tasks.spawn_vital("slot releases", driver.clone().release_slots());
+    tasks.spawn_vital("slot planner", driver.plan_slots());
+}
+
+#[derive(Clone)]
+struct OwnershipDriver {
+    registry: RegistryHandle,
+    slots: Arc<HeldSlots>,
+    decisions: DecisionLog,
+}
+
+// The senders of all watch channels below live as long as the driver, so waiting on them cannot fail.
+impl OwnershipDriver {
+    /// Feeds the gate with the registry's state and with its timer.
+    async fn follow_registry(self) {
+        let mut states = self.registry.states();
+        let mut changes = self.slots.changes();
+        loop {
+            changes.mark_unchanged();
+            let state = states.borrow_and_update().clone();
+            let deadline = self.slots.update(|gate, now, effects| {
+                gate.observe(now, &state, effects);
+                gate.tick(now, effects);
+                gate.next_deadline()
+            });
+            tokio::select! {
+                biased;
+                _ = states.changed() => {}
+                _ = changes.changed() => {}
+                () = sleep_until_some(deadline) => {}
+            }
+        }
+    }
+
+    async fn renew_lease(self) {
+        let mut changes = self.slots.changes();
+        let mut has_lapsed = false;
+        loop {
+            while !self.slots.update(|gate, _, _| gate.needs_lease()) {
+                let _ = changes.changed().await;
+            }
+            let began = Instant::now();
+            if let Ok(Ok(state)) = timeout(RENEW_TIMEOUT, self.registry.read(RENEW_TIMEOUT)).await {
+                self.slots.update(|gate, now, effects| gate.renew(now, began.into_std(), &state, effects));
+            } else {
+                self.slots.metrics().registry_failures.inc();
+            }
+
+            let has_lease = self.slots.update(|gate, now, _| gate.has_lease(now));
+            if has_lease == has_lapsed {
+                has_lapsed = !has_lease;
+                self.report_lease(has_lease);
+            }
+            sleep_until(began + RENEW_INTERVAL).await;
+        }
+    }
+
+    fn report_lease(&self, has_lease: bool) {
+        let text = if has_lease {
+            tracing::info!("renewed the lease on this node's slots");
+            "has renewed its lease, and forwards calls to owners again"
+        } else {
+            tracing::warn!("cannot renew the lease on this node's slots: the registry's leader is not responding");
+            "forwards no calls to owners: it cannot renew its lease with the registry's leader"
+        };
+        let view = self.registry.view().borrow().clone();
+        let tables = view.registry.slot_tables();
+        for table in tables.filter(|table| table.slots.iter().any(|record| record.home == view.me.0)) {
+            self.decisions.of_service(&table.namespace, &table.service, text);
+        }
+    }
+
+    /// Tells the registry which slots this node has stopped using.
+    async fn release_slots(self) {
+        let mut changes = self.slots.changes();
+        loop {
+            changes.mark_unchanged();
+            let releases = self.slots.update(|gate, _, _| gate.releasable());
+            if releases.is_empty() {
+                let _ = changes.changed().await;
+                continue;
+            }
+            let state = self.registry.state();
+            let count: usize = releases.iter().map(|release| release.slots.len()).sum();
+            let planned = releases.into_iter().map(|release| PlannedChange::of_release(&state, release)).collect();
+            if self.commit_all(planned).await {
+                self.slots.metrics().released.inc_by(count as u64);
+            }
+            let state = self.registry.state();
+            self.slots.update(|gate, now, effects| gate.observe(now, &state, effects));
+        }
+    }
+
+    /// Moves slots while this node leads the registry.
+    async fn plan_slots(self) {
+        let mut views = self.registry.view();
+        let mut planner = SlotPlanner::default();
+        loop {
+            let view = views.borrow_and_update().clone();
+            if view.registry_leader == Some(view.me) {
+                let planned = planner.plan(Instant::now().into_std(), &view);
+                if !planned.is_empty() {
+                    self.commit_all(planned).await;
+                    continue;
+                }
+            } else {
+                planner = SlotPlanner::default();
+            }
+            tokio::select! {
+                biased;
+                _ = views.changed() => {}
+                () = sleep_until_some(planner.next_deadline()) => {}
+            }
+        }
+    }
+
+    /// Commits changes and returns whether all succeeded. After a failure it pauses, because the caller tries again.
+    async fn commit_all(&self, planned: Vec<PlannedChange>) -> bool {
+        let commits = futures::stream::iter(planned).map(|change| self.commit(change));
+        let results: Vec<bool> = commits.buffered(CHANGES_IN_FLIGHT_MAX).collect().await;
+        let succeeded = results.into_iter().all(|is_committed| is_committed);
+        if !succeeded {
+            sleep(RETRY_INTERVAL).await;
+        }
+        succeeded
+    }
+
+    /// Commits a change and waits until this node's view includes it, so that it is not planned again.
+    async fn commit(&self, change: PlannedChange) -> bool {
+        let PlannedChange { namespace, service, command, notes } = change;
+        let index = match self.propose(command).await {
+            Ok(index) => index,
+            Err(failure) => {
+                self.slots.metrics().registry_failures.inc();
+                tracing::warn!(namespace, service, error = failure.message, "cannot move slots yet; retrying");
+                return false;
+            }
+        };
+        for note in notes {
+            tracing::info!(namespace, service, "this node {note}");
+            self.decisions.of_service(&namespace, &service, note);
+        }
+        let mut views = self.registry.view();
+        let applied = views.wait_for(|view| view.registry.applied().is_some_and(|at| at.index >= index));
+        timeout(CHANGE_TIMEOUT, async { applied.await.is_ok() }).await.unwrap_or(false)
+    }
+
+    async fn propose(&self, command: Command) -> Result<u64, weft_proto::v1::Error> {
+        let caller = self.registry.own();
+        Ok(self.registry.propose(&caller, registry::command(command), CHANGE_TIMEOUT).await?.index)
+    }
+}
+
+async fn sleep_until_some(deadline: Option<std::time::Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(Instant::from_std(deadline)).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,145 @@
+//! Runs an admitted call at the home node.
+//!
+//! The call runs on its own task, because a frontend drops its future when the client gives up. A server usually goes on running a
+//! cancelled call, so the task of a serial call keeps the key until the instance has responded.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use weft_cluster::caller::Caller;
+use weft_cluster::ownership::CallEnd;
+use weft_host::Stage;
+use weft_proto::internal::v1::{CallHeader, InstanceRecord};
+use weft_proto::v1::ErrorCode;
+
+use super::pipe::{self, RequestReceiver, ResponsePart, ResponseSender};
+use super::slots::SlotTicket;
+use crate::body::{BodySource, CallClient, ReplayableRequest, pass_and_stay};
+use crate::failure::CallError;
+use crate::protocol::{Fields, Head};
+use crate::relay::{relay, while_sending};
+use crate::{CallProxy, Fence, Protocol, TrustedHeaders};
+
+/// How long a serial call whose client is gone keeps its key. It is then cancelled, and its slot gets a new epoch.
+const ABANDONED_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an instance gets to notice that a serial call was cancelled, before the key's next call is sent.
+const CANCELLATION_GRACE: Duration = Duration::from_secs(1);
+
+/// Everything that a call's task owns.
+struct DetachedCall<P: Protocol> {
+    ticket: SlotTicket,
+    instance: Arc<InstanceRecord>,
+    caller: Caller,
+    head: P::Request,
+    deadline: Option<Instant>,
+    body: RequestReceiver<P>,
+    response: ResponseSender<P>,
+    client: mpsc::Sender<ResponsePart<P>>,
+}
+
+impl<P: Protocol> CallProxy<P> {
+    /// Sends an admitted call to `instance`, and its response to `client`.
+    ///
+    /// # Errors
+    /// The error states accurately whether any byte may have reached the instance.
+    pub(crate) async fn dispatch(
+        &self,
+        ticket: SlotTicket,
+        instance: &Arc<InstanceRecord>,
+        caller: &Caller,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
+        request.left(Instant::now())?;
+        let head = copy_of(request.head())?;
+        let whole = request.take_whole();
+        let is_whole = whole.is_some();
+        let (mut upload, body) = pipe::request_channel(whole);
+        let (response, watcher, mut download) = pipe::response_channel();
+        // A gRPC server responds when the deadline passes, even if its handler is still running.
+        let deadline = request.deadline().filter(|_| !ticket.serial);
+        let call = DetachedCall {
+            ticket,
+            instance: instance.clone(),
+            caller: caller.clone(),
+            head,
+            deadline,
+            body,
+            response,
+            client: watcher,
+        };
+        self.spawn_detached(call);
+
+        let mut upload = pin!(pass_and_stay(request, &mut upload, is_whole));
+        let (head, end) = loop {
+            match while_sending(upload.as_mut(), pin!(download.receive()), client).await? {
+                ResponsePart::Interim(head) => client.interim(head).await?,
+                ResponsePart::Head(head, end) => break (head, end),
+                _ => return Err(CallError::unknown("the response began without headers")),
+            }
+        };
+        relay(upload, pin!(ready(Ok((head, download, end)))), client).await
+    }
+
+    fn spawn_detached(&self, call: DetachedCall<P>) {
+        self.router.shared.tasks.spawn("owned call", Box::pin(Stage::Call.of(self.clone().run_detached(call))));
+    }
+
+    async fn run_detached(self, call: DetachedCall<P>) {
+        let DetachedCall { mut ticket, instance, caller, head, deadline, body, mut response, client } = call;
+        let serial = ticket.serial;
+        let fence = Fence { slot: ticket.route.slot, epoch: ticket.route.epoch, serial };
+        let exchange = async {
+            let mut request = ReplayableRequest::new(&head, deadline, body);
+            request.gather()?;
+            let trusted = TrustedHeaders { caller: &caller, fence: Some(fence) };
+            self.local(&instance, trusted, &mut request, &mut response).await
+        };
+        let abandoned = async {
+            client.closed().await;
+            if serial {
+                sleep(ABANDONED_TIMEOUT).await;
+            }
+        };
+
+        ticket.end = CallEnd::Unknown;
+        let ended = tokio::select! {
+            biased;
+            () = ticket.stopped() => {
+                self.router.slots.metrics().cancelled.inc();
+                Err(CallError::unknown(
+                    "the call was cancelled because its key is moving to another owner, or its home node lost its lease",
+                ))
+            }
+            ended = exchange => ended,
+            () = abandoned => Err(CallError::Gone),
+        };
+        match &ended {
+            Ok(()) => ticket.end = CallEnd::Finished,
+            Err(CallError::Failed(failed)) if failed.not_sent => ticket.end = CallEnd::Finished,
+            Err(CallError::Gone) if serial => drop(timeout(CANCELLATION_GRACE, ticket.stopped()).await),
+            Err(_) => {}
+        }
+        drop(ticket);
+
+        if let Err(failure) = ended {
+            // The client may be gone.
+            let _ = client.send(ResponsePart::Failure(failure)).await;
+        }
+    }
+}
+
+/// Copies request headers through their link encoding, so that the instance gets the same as from another node.
+fn copy_of<H: Head>(head: &H) -> Result<H, CallError> {
+    let Fields { path, authority, status, headers } = head.fields();
+    let header =
+        |(name, value)| CallHeader { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) };
+    let headers = headers.map(header).collect();
+    let fields = Fields { path: path.to_owned(), authority: authority.to_owned(), status, headers };
+    H::read(fields).map_err(|reason| CallError::refused(ErrorCode::InvalidArgument, reason))
+}

@@ -1,0 +1,32 @@
+//! Calls of owned services (P11). `weft_cluster::ownership` describes the protocol.
+//!
+//! The client's node finds the key's owner and follows redirects (`routing`). The home node admits the call (`slots`) and runs it on
+//! a task of its own, which outlives a client that gives up (`dispatch`).
+
+mod dispatch;
+mod metrics;
+mod pipe;
+mod routing;
+mod slots;
+#[cfg(test)]
+mod tests;
+
+use weft_proto::v1::ErrorCode;
+
+pub use metrics::OwnershipMetrics;
+pub(crate) use routing::wait;
+pub use slots::HeldSlots;
+
+use crate::failure::{CallError, ProxyFailure};
+
+impl ProxyFailure {
+    /// Returns whether the call was rejected, unsent, because it was routed by outdated ownership.
+    pub(crate) fn is_redirect(&self) -> bool {
+        self.not_sent && self.error.code() == ErrorCode::NotOwner
+    }
+}
+
+/// Returns a failure for which [`ProxyFailure::is_redirect`] holds.
+pub(crate) fn redirect(reason: &str) -> CallError {
+    CallError::refused(ErrorCode::NotOwner, reason)
+}

@@ -1,0 +1,219 @@
+//! Calls of an owned HTTP service, from clients of the home node and of another node.
+
+#![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::InstanceId;
+use weft_cluster::registry::State;
+use weft_proto::internal::v1::{
+    CallFrame, CallHead, CallOpen, LogId, SlotRecord, SlotRoute, SlotTable, call_frame, call_open,
+};
+use weft_proto::v1::{Balance, ErrorCode, KeyOwnership, Policy};
+
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, pair};
+use crate::{CallError, CallSpec, Http1Pool, HttpRequest, frames};
+
+type Node = MeshTestNode<Http1Pool>;
+
+/// A request that the instance is running. Dropping it breaks the connection.
+struct RunningRequest {
+    headers: HeaderMap,
+    body: Bytes,
+    finish: oneshot::Sender<()>,
+}
+
+impl RunningRequest {
+    fn finish(self) {
+        self.finish.send(()).expect("the connection is still open");
+    }
+}
+
+/// Starts an instance that hands each request to the test.
+fn instance(net: &MemoryNet) -> mpsc::Receiver<RunningRequest> {
+    let mut connections = net.take(80);
+    let (requests, running) = mpsc::channel(8);
+    tokio::spawn(async move {
+        while let Some(io) = connections.recv().await {
+            let requests = requests.clone();
+            let service = service_fn(move |request: Request<Incoming>| {
+                let requests = requests.clone();
+                async move {
+                    let (head, body) = request.into_parts();
+                    let body = body.collect().await.expect("a complete body").to_bytes();
+                    let (finish, finished) = oneshot::channel();
+                    assert!(requests.send(RunningRequest { headers: head.headers, body, finish }).await.is_ok());
+                    finished.await.map(|()| Response::new(Full::<Bytes>::default()))
+                }
+            });
+            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(io), service));
+        }
+    });
+    running
+}
+
+/// Tells a node that the serial service's only slot is held by node 2 under `epoch`, with a lease that outlasts the test.
+fn assign(node: &Node, epoch: u64) {
+    let mut state = node.view.borrow().registry.to_proto();
+    state.level = 3;
+    state.applied = Some(LogId { term: 1, index: epoch });
+    state.slot_epoch = epoch;
+    state.services[0].set_balance(Balance::Owned);
+    let ownership = Some(KeyOwnership { serial: true, slots: 1 });
+    state.services[0].policies = vec![Policy { ownership, ..Policy::default() }];
+    let slots = vec![SlotRecord { instance: 1, epoch, home: 2, home_start: 1, successor: 1, ..SlotRecord::default() }];
+    state.slot_tables = vec![SlotTable { namespace: "default".into(), service: "echo".into(), serial: true, slots }];
+    let state = Arc::new(State::from_proto(state).expect("a valid state"));
+    let hour = Duration::from_secs(3_600);
+    node.calls.held_slots().update(|gate, now, effects| gate.renew(now, now + hour, &state, effects));
+    node.view.send_modify(|view| Arc::make_mut(view).registry = state);
+}
+
+fn call(node: &Node, key: Option<u64>, body: impl Into<Bytes>) -> JoinHandle<Result<(), CallError>> {
+    let calls = node.calls.clone();
+    let body = body.into();
+    tokio::spawn(async move {
+        let head = Request::post("/cart").header(CONTENT_LENGTH, body.len()).header("weft-epoch", "999");
+        let call = CallSpec {
+            caller: Caller::anonymous(),
+            client: "",
+            namespace: "",
+            service: SERVICE,
+            method: "POST",
+            deadline: Some(Instant::now() + Duration::from_secs(60)),
+            idempotent: false,
+            once: false,
+            key,
+            hops: 0,
+        };
+        calls.exchange(&call, &HttpRequest(head.body(()).expect("a valid head")), body).await.map(drop)
+    })
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), polling).await.expect("the condition holds in time");
+}
+
+async fn error_code(call: JoinHandle<Result<(), CallError>>) -> ErrorCode {
+    match call.await.expect("the call does not panic") {
+        Err(CallError::Failed(failed)) => failed.error.code(),
+        other => panic!("expected a failure, got {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn cancelled_call_keeps_its_key_until_the_instance_responds() {
+    let (net, entry, home) = pair::<Http1Pool>(2).await;
+    let mut requests = instance(&net);
+    assign(&entry, 5);
+    assign(&home, 5);
+    for node in [&home, &entry] {
+        let cancelled = call(node, Some(7), "first");
+        let first = requests.recv().await.expect("the first call arrives");
+        assert_eq!((&first.headers["weft-slot"], &first.headers["weft-epoch"]), (&0.into(), &5.into()));
+        assert!(!first.headers.contains_key("weft-timeout"), "the instance must not give up by itself");
+        cancelled.abort();
+        assert!(cancelled.await.is_err());
+
+        let next = call(node, Some(7), "second");
+        until(|| home.calls.held_slots().metrics().queued.get() == 1).await;
+        let other = call(node, Some(8), "other key");
+        let running = requests.recv().await.expect("another key is not blocked");
+        assert_eq!(running.body, "other key");
+        running.finish();
+        assert_eq!(other.await.expect("no panic"), Ok(()));
+
+        first.finish();
+        requests.recv().await.expect("the second call arrives").finish();
+        assert_eq!(next.await.expect("no panic"), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn broken_call_holds_back_its_key_until_the_next_epoch() {
+    let (net, _entry, home) = pair::<Http1Pool>(2).await;
+    let mut requests = instance(&net);
+    assign(&home, 5);
+    let broken = call(&home, Some(7), "first");
+    drop(requests.recv().await);
+    assert_eq!(error_code(broken).await, ErrorCode::OutcomeUnknown);
+
+    let next = call(&home, Some(7), "second");
+    until(|| home.calls.held_slots().metrics().redirects.get() > 0).await;
+    assert_eq!(home.calls.held_slots().update(|gate, _, _| gate.releasable().len()), 1);
+    assign(&home, 6);
+    let running = requests.recv().await.expect("the second call arrives");
+    assert_eq!(running.headers["weft-epoch"], "6");
+    running.finish();
+    assert_eq!(next.await.expect("no panic"), Ok(()));
+}
+
+#[tokio::test]
+async fn stale_route_is_redirected_whatever_the_size_of_the_body() {
+    for bytes in [0, 10, 1 << 20] {
+        let (net, entry, home) = pair::<Http1Pool>(2).await;
+        let mut requests = instance(&net);
+        assign(&entry, 5);
+        assign(&home, 6);
+        let redirected = call(&entry, Some(7), vec![b'x'; bytes]);
+        until(|| entry.calls.held_slots().metrics().redirects.get() > 0).await;
+        assign(&entry, 6);
+        let running = requests.recv().await.expect("the call arrives");
+        assert_eq!((running.body.len(), &running.headers["weft-epoch"]), (bytes, &6.into()));
+        running.finish();
+        assert_eq!(redirected.await.expect("no panic"), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn call_from_a_node_that_missed_the_switch_to_owned_waits_for_it() {
+    let (net, entry, home) = pair::<Http1Pool>(2).await;
+    let mut requests = instance(&net);
+    assign(&home, 5);
+    let unrouted = call(&entry, Some(7), "x");
+    until(|| entry.calls.metrics().waiting.get() == 1).await;
+    assign(&entry, 5);
+    let running = requests.recv().await.expect("the call arrives");
+    assert_eq!(running.headers["weft-epoch"], "5");
+    running.finish();
+    assert_eq!(unrouted.await.expect("no panic"), Ok(()));
+}
+
+#[tokio::test]
+async fn rejects_call_without_a_key() {
+    let (_net, entry, _home) = pair::<Http1Pool>(2).await;
+    assign(&entry, 5);
+    assert_eq!(error_code(call(&entry, None, "x")).await, ErrorCode::InvalidArgument);
+}
+
+#[test]
+fn routes_keep_their_bytes() {
+    let route = SlotRoute { slot: 1, epoch: 2, key: 3 };
+    let admitted = CallFrame { frame: Some(call_frame::Frame::Admitted(true)) }.encode_to_vec();
+    assert_eq!(admitted, b"\xd0\x0a\x01");
+    assert_eq!(frames::whole_call_route(route), &b"\xd2\x0a\x0d\x08\x01\x10\x02\x19\x03\0\0\0\0\0\0\0"[..]);
+
+    let head = HttpRequest(Request::new(()));
+    let mut open = frames::open(InstanceId(4), &Caller::anonymous(), &head, None);
+    open.push(frames::open_route(route));
+    let open = CallOpen::decode(&*open.concat()).expect("a valid frame").open;
+    assert!(matches!(open, Some(call_open::Open::Head(CallHead { instance: 4, route: Some(it), .. })) if it == route));
+}
