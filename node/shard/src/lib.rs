@@ -18,6 +18,7 @@ mod machine;
 
 mod compaction;
 mod owner;
+mod progress;
 mod retention;
 mod settings;
 mod stalls;

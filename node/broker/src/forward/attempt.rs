@@ -114,6 +114,19 @@ impl Forwarder {
         futures::future::join_all(ask).await.into_iter().flatten().collect()
     }
 
+    /// Returns end offsets and group cursors without waking quiescent shards. Omits partitions whose leader did not respond
+    /// or is too old to support the request.
+    pub async fn progress(&self, caller: &Caller, partitions: &[PartitionId], timeout: Duration) -> Vec<PartitionStat> {
+        let requests = self.by_owner(partitions).into_iter().map(|(node, partitions)| async move {
+            if node == self.inner.links.me().id {
+                return self.inner.shards.progress(&partitions);
+            }
+            let request = PartitionStats { sizes: true, progress: true, ..PartitionStats::default() };
+            self.ask_stats(caller, (node, &partitions), request, timeout).await
+        });
+        futures::future::join_all(requests).await.into_iter().flatten().filter(|stat| stat.epoch > 0).collect()
+    }
+
     fn by_owner(&self, partitions: &[PartitionId]) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let view = self.view();
         let mut by_owner = BTreeMap::<NodeId, Vec<PartitionId>>::new();

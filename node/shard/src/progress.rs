@@ -1,0 +1,38 @@
+//! End offsets and group cursors for periodic sampling.
+
+use weft_cluster::ids::PartitionId;
+use weft_proto::internal::v1::{GroupStat, PartitionStat};
+
+use crate::ShardManager;
+
+impl ShardManager {
+    /// Returns the epoch, end offset and group cursors of the partitions that this node leads, and omits others. Each group
+    /// lists at most one of its consumers.
+    ///
+    /// Leadership is not confirmed, so quiescent shards are not woken, and a deposed leader may report stale values.
+    pub fn progress(&self, partitions: &[PartitionId]) -> Vec<PartitionStat> {
+        let view = self.inner.shared.view();
+        let progress = |id: &PartitionId| {
+            let replica = self.replica(view.shard_of(*id)?)?;
+            let epoch = replica.acting().ok()?.epoch.0;
+            let state = replica.state();
+            let partition = state.shard.partition(*id)?;
+            let groups = partition.groups().map(|(group, state)| GroupStat {
+                group: group.0,
+                acked_below: state.cursor.acked_below(),
+                acked_above: state.cursor.acked_above(),
+                members: replica.dispatchers.members(id.topic, group).into_iter().take(1).collect(),
+                ..GroupStat::default()
+            });
+            Some(PartitionStat {
+                topic: id.topic.0,
+                partition: id.index,
+                epoch,
+                end_offset: partition.end().0,
+                groups: groups.collect(),
+                ..PartitionStat::default()
+            })
+        };
+        partitions.iter().filter_map(progress).collect()
+    }
+}
