@@ -135,10 +135,10 @@ async function settles(browser) {
   const { context, page } = await open(browser);
   await page.goto(link("/groups/orders/billing"));
   await page.getByRole("checkbox").first().check();
-  await page.getByRole("button", { name: "Retry the chosen" }).click();
-  await page.getByText("1 event given out once more.").waitFor();
+  await page.getByRole("button", { name: "Retry selected" }).click();
+  await page.getByText("1 event queued for redelivery.").waitFor();
   await page.getByRole("button", { name: "Pause" }).click();
-  await page.getByText("Nothing is given out until it is resumed.").waitFor();
+  await page.getByText("No events are delivered until the group is resumed.").waitFor();
   await page.getByRole("button", { name: "Resume" }).click();
   await page.getByRole("button", { name: "Pause" }).waitFor();
   await context.close();
@@ -153,7 +153,7 @@ async function calls(browser) {
   assert("sleepMs" in JSON.parse(await message.inputValue()), "the form has the message's fields");
   await message.fill('{"id": "<b>Ada</b>"}');
   await page.getByRole("button", { name: "Call" }).click();
-  await page.getByText(/^answered/).first().waitFor();
+  await page.getByText("OK", { exact: true }).first().waitFor();
   assert((await page.locator("pre").innerText()).includes("<b>Ada</b>"), "HTML in an answer is text");
   await page.getByLabel("Message, as JSON").fill('{"nobody": 1}');
   await page.getByRole("button", { name: "Call" }).click();

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use weft_e2e::cluster::{Cluster, weft};
+use weft_e2e::cluster::{Cluster, binary, weft};
 use weft_e2e::machine::in_ci;
 use weft_sdk::{Client, event};
 
@@ -17,6 +17,8 @@ use crate::report::Report;
 pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
 /// Cases of which none may be left out: eighteen pages in four views, and seven things that a person does, and two ways of a page to events.
 const CASES: usize = 18 * 4 + 7 + 2;
+/// Cases of `console_incident.js`: thirteen pages with long names, and five tasks.
+const INCIDENT_CASES: usize = 13 + 5;
 const EVENTS: usize = 60;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -63,6 +65,12 @@ async fn check(
     let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, door, pictures, &broken])?;
     report.figure("pictures", pictures);
     report.cases(program.lines()?, CASES);
+    // Every deliberate fault is in the first program.
+    if how.is_none() {
+        let binary = binary()?;
+        let arguments = [chromium, text(&binary)?, admin, door, pictures];
+        report.cases(python.node_with(&PACKAGES, "console_incident.js", &arguments)?.lines()?, INCIDENT_CASES);
+    }
     Ok(())
 }
 

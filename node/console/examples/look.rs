@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool of developers is no node")]
 
-#[path = "../src/tests/fake.rs"]
+#[path = "../src/tests/fake/mod.rs"]
 mod fake;
 
 use std::convert::Infallible;
@@ -13,7 +13,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use weft_console::{Answer, Backend, Browse, Calls, Console, From, Method, Reply, Stored, Totals, Visitor};
+// The fake backend names these as `crate::...`.
+use weft_console::*;
 
 /// Where it listens, unless an argument says otherwise.
 const ADDRESS: &str = "127.0.0.1:7493";
@@ -23,6 +24,9 @@ async fn main() -> std::io::Result<()> {
     let address = std::env::args().nth(1).unwrap_or_else(|| ADDRESS.to_owned());
     let is_empty = std::env::args().nth(2).is_some_and(|how| how == "empty");
     let console = Console::new(Arc::new(fake::Fake::new(is_empty)), Vec::new());
+    if !is_empty {
+        fake::incident::record(&console);
+    }
     let listener = TcpListener::bind(&address).await?;
     println!("http://{address}/console");
     loop {

@@ -1,4 +1,4 @@
-//! What the console shows, and what it changes.
+//! The interface through which the console reads and changes a cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,83 +11,95 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use weft_proto::v1::{self, Error, Event};
 
-/// What is asked for, later.
+use crate::{Sample, Scan, Scanned};
+
+/// The future result of a backend request.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// The body of what the JSON API answers.
+/// The body of a JSON API response.
 pub type Reply = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
-/// A cluster, as one node knows it and one person may see it. An empty namespace is `default`.
+/// A cluster as one node sees it, with the permissions of one viewer. An empty namespace means `default`.
 pub trait Backend: Send + Sync + 'static {
-    /// Who that person is.
+    /// The viewer's identity.
     fn visitor(&self) -> Visitor;
-    /// The same cluster for whoever has this token and is at this address.
+    /// Returns a backend with the permissions of this token.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: it is none, or over.
+    /// `UNAUTHENTICATED` if the token is invalid or has expired.
     fn enter(&self, token: &str, from: SocketAddr) -> Result<Arc<dyn Backend>, Error>;
-    /// Whether that person may look at anything now.
+    /// Checks that the viewer currently has a role.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
     fn admits(&self) -> Result<(), Error>;
 
-    /// Runs work beside what other nodes wait for.
+    /// Runs `work` on the client workers.
     fn spawn(&self, work: BoxFuture<'static, ()>);
     /// The wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> i64;
-    /// How the cluster is.
+    /// The cluster's status.
     fn status(&self) -> Result<v1::ClusterStatus, Error>;
-    /// Its nodes, by id.
+    /// The cluster's nodes, by ID.
     fn members(&self) -> Vec<v1::Member>;
-    /// What is free on their disks, by id; those that do not answer are left out.
+    /// Free disk space by node ID, omitting nodes that do not respond.
     fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>>;
-    /// Why something is as it is: `about` as in `ListDecisionsRequest`.
+    /// Recent decisions about a subject; `about` is as in `ListDecisionsRequest`.
     fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse>;
     /// The node's metrics as OpenMetrics text.
     fn metrics(&self) -> String;
+    /// Samples the cluster for the history, without waking idle shards. Returns `None` while the node is not ready.
+    fn sample(&self) -> BoxFuture<'_, Option<Sample>>;
 
     /// The topics of a namespace, by name.
     fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>>;
-    /// What these topics hold, by their ids; those whose owners do not answer are left out.
+    /// Sizes by topic ID, omitting topics of which an owner does not respond.
     fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, Totals>>;
     /// One topic with its partitions, groups and observers.
     fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> Answer<'a, v1::TopicDescription>;
-    /// Stored events, by partition and offset.
+    /// Stored events, by partition and offset. Fails if none arrived because an owner did not respond.
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>>;
-    /// An event of a topic as a consumer gets it that accepts this media type.
+    /// Reads a range of one partition and returns the matching events.
+    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned>;
+    /// Converts an event as for a consumer that accepts this media type.
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event;
     /// Publishes one event.
     fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt>;
 
     /// The groups of a namespace, by topic and name.
     fn groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Group>>;
-    /// How far a group is.
+    /// One group with its cursors and consumers.
     fn group<'a>(&'a self, namespace: &'a str, topic: &'a str, group: &'a str) -> Answer<'a, v1::GroupDescription>;
-    /// How events flow through the groups of a topic, or through one.
+    /// Queueing metrics of a topic's groups, or of one group.
     fn flow(&self, which: v1::DescribeFlowRequest) -> Answer<'_, Vec<v1::GroupFlow>>;
     /// Changes a group's settings.
     fn configure_group(&self, change: v1::ConfigureGroupRequest) -> Answer<'_, ()>;
-    /// Skips events of a group, or gives them out again; how many that has changed.
+    /// Moves a group, and returns its new positions.
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>>;
+    /// Skips or redelivers events of a group, and returns how many were affected.
     fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64>;
 
-    /// The services of a namespace, by name.
+    /// The services of a namespace, by name. `*` selects all namespaces.
     fn services<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Service>>;
     /// One service with its instances.
     fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> Answer<'a, v1::ServiceDescription>;
+    /// Call statistics, summed over the cluster.
+    fn traffic(&self, request: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport>;
+    /// The owners of a service's keys; `None` unless it uses key ownership.
+    fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse>;
 
-    /// The methods of a gRPC service, as its instances tell of them.
+    /// The methods of a gRPC service, from its descriptors or by reflection.
     fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>>;
-    /// Answers `POST /v1/call/{service}/{method}` as the JSON API does.
+    /// Serves `POST /v1/call/{service}/{method}` as the JSON API does.
     fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<Reply>>;
-    /// Who has called the services of a namespace through this node, by service and caller.
+    /// Calls through this node, by service and caller.
     fn callers(&self, namespace: &str) -> Vec<Calls>;
 
     /// The schedules of a namespace, by name.
     fn schedules<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Schedule>>;
-    /// How far a schedule is.
+    /// One schedule with its progress.
     fn schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::ScheduleDescription>;
-    /// Stops a schedule, or has it go on.
+    /// Pauses or resumes a schedule.
     fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> Answer<'_, ()>;
     /// Publishes a schedule's event now.
     fn fire_schedule(&self, which: v1::ScheduleRequest) -> Answer<'_, v1::Receipt>;
@@ -96,98 +108,98 @@ pub trait Backend: Send + Sync + 'static {
     fn handlers<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Handler>>;
 }
 
-/// Who looks at a console.
+/// The viewer of the console.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Visitor {
-    /// Whoever: nobody is asked who they are.
+    /// Access control is disabled.
     #[default]
     Anybody,
-    /// Somebody who has not signed in.
+    /// The viewer has not signed in.
     Unknown,
-    /// Whoever has signed in by this name.
+    /// The viewer has signed in as this principal.
     Known(Arc<str>),
 }
 
-/// What a topic holds.
+/// The size of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Events ever stored.
     pub stored: u64,
-    /// Events that are there still.
+    /// Events that are retained.
     pub events: u64,
-    /// Their bytes.
+    /// Size of the retained events.
     pub bytes: u64,
 }
 
 /// A method of a gRPC service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Method {
-    /// As its service calls it: "Get".
+    /// The name without the service, such as "Get".
     pub name: String,
-    /// The full name of the message that it takes.
+    /// The full name of the request message.
     pub input: String,
-    /// The full name of the message that it answers with.
+    /// The full name of the response message.
     pub output: String,
-    /// It takes any number of messages.
+    /// Whether the request is a stream.
     pub takes_stream: bool,
-    /// It answers with any number of messages.
+    /// Whether the response is a stream.
     pub answers_stream: bool,
-    /// A message that it takes, with its fields, as JSON on one line.
+    /// An example request with all fields, as JSON on one line.
     pub example: String,
 }
 
-/// Calls that a client has made.
+/// The calls from one caller to one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Calls {
-    /// What the client calls itself.
+    /// The caller's `weft-caller` header.
     pub caller: String,
-    /// Whom it has called.
+    /// The service's name.
     pub service: String,
-    /// How often, since the node started.
+    /// Number of calls since the node started.
     pub made: u64,
 }
 
-/// Which events are looked at.
+/// A request for stored events.
 #[derive(Clone, Debug)]
 pub struct Browse<'a> {
     /// Empty: `default`.
     pub namespace: &'a str,
     /// The topic's name.
     pub topic: &'a str,
-    /// Where its partitions begin.
+    /// The start position.
     pub from: From,
-    /// So many events of each partition are wanted. There may be fewer: what is read for one look has a limit.
+    /// Number of events per partition. Fewer are returned if they exceed the byte limit of a request.
     pub each: usize,
 }
 
-/// Where looking at partitions begins.
+/// The position at which browsing starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum From {
-    /// All of them, so many events before the end.
+    /// All partitions, this many events before the end.
     Last(u64),
-    /// All of them, at what was stored at this time, in milliseconds since 1970, or later.
+    /// All partitions, at the first event stored at or after this Unix time in milliseconds.
     Time(i64),
-    /// These alone, at these offsets. `OFFSET_TRIMMED` if one is not held any more.
+    /// Only these partitions, at these offsets. Fails with `OFFSET_TRIMMED` if one is no longer retained.
     Offsets(BTreeMap<u32, u64>),
 }
 
-/// An event and where it is.
+/// An event with its position.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stored {
-    /// Of its topic.
+    /// The partition's number.
     pub partition: u32,
-    /// In its partition.
+    /// The offset in that partition.
     pub offset: u64,
     /// When it was stored, in milliseconds since 1970.
     pub stored_ms: i64,
-    /// What was published.
+    /// The event as published.
     pub event: Event,
-    /// Its data as JSON, where it is in a binary format that can be read.
+    /// The data as JSON, if it is in a binary format that can be converted.
     pub json: Option<Bytes>,
 }
 
 impl Stored {
-    /// The data as a person reads it best.
+    /// The data in its most readable form.
     pub(crate) fn readable(&self) -> &Bytes {
         self.json.as_ref().unwrap_or(&self.event.data)
     }

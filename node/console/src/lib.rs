@@ -1,12 +1,15 @@
-//! The console: what a cluster does, as pages for a browser. It is handed what it shows as values, by whatever implements
-//! `Backend`, and answers requests below `/console`. No page needs JavaScript to be read; with it, pages keep themselves up to date.
+//! The web console. It serves the pages below `/console` from the values that a [`Backend`] provides. Every page works
+//! without JavaScript; with it, pages update themselves.
 
 mod assets;
 mod backend;
 mod call;
+mod chart;
 mod form;
 mod graph;
 mod guard;
+mod health;
+mod history;
 mod kept;
 mod live;
 pub mod measures;
@@ -15,6 +18,7 @@ mod pages;
 mod plot;
 mod query;
 mod rates;
+mod search;
 mod show;
 mod sign_in;
 mod table;
@@ -31,14 +35,18 @@ use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use maud::Markup;
+use parking_lot::MutexGuard;
 use prometheus_client::registry::Registry;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
 pub use backend::{Answer, Backend, Browse, Calls, From, Method, Reply, Stored, Totals, Visitor};
+pub use history::{GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
+pub use search::{EventPredicate, Scan, Scanned};
 
 use form::Form;
+use history::{History, Recorder, SeriesKey};
 use kept::Kept;
 use live::Live;
 use methods::Methods;
@@ -49,38 +57,50 @@ use rates::Rates;
 /// Where the console is on its port.
 pub const ROOT: &str = "/console";
 
-/// The body of an answer.
+/// The body of a response.
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The console of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Console {
     inner: Arc<Inner>,
-    /// The cluster as whoever asks may see it.
+    /// The cluster, with the permissions of the current viewer.
     backend: Arc<dyn Backend>,
 }
 
+#[derive(Default)]
 struct Inner {
-    /// Names under which browsers may ask for it, beside those that `guard` knows to be harmless.
+    /// Host names that are allowed in addition to those that `guard` always accepts.
     hosts: Vec<String>,
     rates: Rates,
     methods: Methods,
     /// For the map: the sources of events, each with its topic.
     sources: Kept<BTreeSet<(String, String)>>,
     live: Live,
+    recorder: Recorder,
 }
 
 impl Console {
-    /// A console of this backend, which is that of people who have not signed in. `hosts`: the domain names under which browsers
-    /// reach it; addresses and names without a dot need not be among them.
+    /// Creates a console. `backend` has the permissions of a viewer who has not signed in. `hosts` are the domain names
+    /// under which browsers reach it; IP addresses and names without a dot need not be listed.
     pub fn new(backend: Arc<dyn Backend>, hosts: Vec<String>) -> Console {
-        let (rates, methods, live) = (Rates::default(), Methods::default(), Live::default());
-        Console { inner: Arc::new(Inner { hosts, rates, methods, sources: Kept::default(), live }), backend }
+        Console { inner: Arc::new(Inner { hosts, ..Inner::default() }), backend }
     }
 
-    /// Makes its metrics visible under `weft_console_*`.
+    /// Registers the `weft_console_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
         self.inner.live.register(registry);
+        self.inner.recorder.register(registry);
+    }
+
+    /// Records the history behind the charts and group states, until the future is dropped.
+    pub async fn record_history(&self) {
+        self.inner.recorder.run(self.backend()).await;
+    }
+
+    /// Adds a sample to the history. `at` must not precede the previous sample.
+    pub fn add_sample(&self, at: tokio::time::Instant, sample: Sample) {
+        self.inner.recorder.add(at, sample);
     }
 
     /// Whether a path is one of the console's.
@@ -88,8 +108,7 @@ impl Console {
         path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Answers a request below `/console` that comes from this address. Pages that update themselves end once `closing` is
-    /// cancelled; browsers then ask anew.
+    /// Serves a request below `/console`. Live updates end when `closing` is cancelled, and browsers then reconnect.
     pub async fn answer<B>(&self, request: Request<B>, from: SocketAddr, closing: CancellationToken) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin,
@@ -99,18 +118,19 @@ impl Console {
         if let Err(refused) = guard::host(&parts.headers, &self.inner.hosts) {
             return secured(refused.into_page().response(self, &Query::default()));
         }
-        let (query, reads) = (Query::new(&parts.uri), matches!(parts.method, http::Method::GET | http::Method::HEAD));
+        let query = Query::new(&parts.uri);
+        let reads = matches!(parts.method, http::Method::GET | http::Method::HEAD);
         if let Some(asset) = assets::find(&query).filter(|_| reads) {
             return asset;
         }
         let console = match self.entered(&parts.headers, from) {
             Ok(console) => console,
-            // Whoever shows a token that is over may show another one.
+            // A viewer whose token has expired must be able to sign in again.
             Err(_) if sign_in::Asked::at(&query).is_some() => self.clone(),
             Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
         };
         let answered = match parts.method {
-            // There are few places for those who follow a page.
+            // Live streams are limited, so only authorized viewers get one.
             _ if reads && live::is_asked(&parts.headers) && console.backend.admits().is_ok() => {
                 Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
             }
@@ -121,7 +141,7 @@ impl Console {
         secured(answered.unwrap_or_else(|refused| refused.into_page().response(&console, &query)))
     }
 
-    /// The console of whoever has signed in with this browser; if nobody has, this one.
+    /// Returns the console with the permissions of the browser's token, if it has one.
     fn entered(&self, headers: &HeaderMap, from: SocketAddr) -> Result<Console, Error> {
         match sign_in::token(headers).filter(|_| self.backend.visitor() != Visitor::Anybody) {
             Some(token) => Ok(Console { backend: self.backend.enter(token, from)?, ..self.clone() }),
@@ -129,7 +149,7 @@ impl Console {
         }
     }
 
-    /// Does what a form asks for.
+    /// Handles a posted form.
     async fn take<B>(
         &self,
         headers: &HeaderMap,
@@ -142,39 +162,41 @@ impl Console {
         B::Error: std::error::Error + Send + Sync + 'static,
     {
         guard::origin(headers)?;
-        let form = form::read(body).await?;
+        let form = form::read(body).await;
         match sign_in::Asked::at(query) {
-            Some(sign_in::Asked::In) => sign_in::enter(self, headers, from, &form),
+            Some(sign_in::Asked::In) => sign_in::enter(self, headers, from, &form?),
             Some(sign_in::Asked::Out) => Ok(sign_in::leave(headers)),
             None => self.change(query, form).await,
         }
     }
 
-    /// The page at a place, or one that says why there is none.
+    /// Returns the requested page, or an error page.
     async fn page(&self, query: &Query) -> Page {
-        // Asked each time: what keeps itself up to date ends with the token.
+        // Checked for each live update too, so that updates end when the token does.
         if let Err(refusal) = self.backend.admits() {
             return sign_in::refused(refusal, query, &self.backend.visitor());
         }
         if sign_in::Asked::at(query).is_some() {
             return sign_in::page(query, "");
         }
-        let (console, query) = (self.clone(), query.clone());
+        let console = self.clone();
+        let query = query.clone();
         let page = self.beside(async move { pages::find(&console, &query).await });
         page.await.unwrap_or_else(Refusal::into_page)
     }
 
-    async fn change(&self, query: &Query, form: Form) -> Result<Response<Body>, Refusal> {
+    async fn change(&self, query: &Query, form: Result<Form, Refusal>) -> Result<Response<Body>, Refusal> {
         self.backend.admits()?;
-        let (console, at) = (self.clone(), query.clone());
-        let done = self.beside(async move { pages::change(&console, &at, &form).await }).await?;
+        let console = self.clone();
+        let at = query.clone();
+        let done = self.beside(async move { pages::submit(&console, &at, form).await }).await?;
         Ok(match done {
             Done::Next(place) => see_other(&place),
             Done::Shown(page) => page.response(self, query),
         })
     }
 
-    /// Does work where no node waits for the worker, for as long as somebody waits for what comes of it.
+    /// Runs `work` on the client workers, and cancels it when this future is dropped.
     async fn beside<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
@@ -186,7 +208,7 @@ impl Console {
                 done = work => done,
                 () = made.closed() => return,
             };
-            // Whoever asked may have gone.
+            // The browser may have disconnected.
             let _ = made.send(done);
         }));
         let stopping = |_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
@@ -197,13 +219,24 @@ impl Console {
         &*self.backend
     }
 
-    /// How fast a counter grows, for each second, since it was last looked at. `None` the first time.
+    /// Returns the history. It holds only names, offsets and call statistics, which every role may read.
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.inner.recorder.history()
+    }
+
+    /// Returns the rate of a topic's or group's counter, from the history until the page has been open long enough.
+    fn series_rate(&self, key: SeriesKey, value: u64) -> Option<f64> {
+        let recorded = || Some(f64::from(self.history().latest(&key, 1).pop()?.rate)).filter(|rate| !rate.is_nan());
+        self.rate(format!("{key:?}"), value as f64).or_else(recorded)
+    }
+
+    /// Returns a counter's growth per second since it was last read, or `None` the first time.
     fn rate(&self, counter: String, value: f64) -> Option<f64> {
         self.inner.rates.of(counter, value, tokio::time::Instant::now())
     }
 }
 
-/// Why a request is refused, for a person.
+/// Why a request was rejected, worded for the viewer.
 #[derive(Debug)]
 struct Refusal {
     status: StatusCode,
@@ -213,6 +246,10 @@ struct Refusal {
 impl Refusal {
     fn new(status: StatusCode, message: impl Into<String>) -> Refusal {
         Refusal { status, message: message.into() }
+    }
+
+    fn invalid(message: impl Into<String>) -> Refusal {
+        Refusal::new(StatusCode::BAD_REQUEST, message)
     }
 
     fn into_page(self) -> Page {
@@ -228,7 +265,7 @@ fn html(status: StatusCode, markup: Markup) -> Response<Body> {
     response
 }
 
-/// Sends a browser on after a change, so that loading the page again repeats nothing.
+/// Redirects after a change, so that reloading the page does not repeat it.
 fn see_other(to: &str) -> Response<Body> {
     let mut response = Response::new(Full::default().boxed_unsync());
     *response.status_mut() = StatusCode::SEE_OTHER;

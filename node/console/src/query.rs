@@ -1,15 +1,19 @@
-//! Where in the console a request goes: the path below `/console`, and what stands behind it.
+//! The target of a request: the path below `/console` and its parameters.
+
+use std::sync::Arc;
 
 use http::Uri;
 
 use crate::ROOT;
+use crate::form::RejectedForm;
 
-/// A place in the console.
+/// A page of the console with its parameters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query {
     path: String,
     segments: Vec<String>,
     params: Vec<(String, String)>,
+    rejected: Option<Arc<RejectedForm>>,
 }
 
 impl Query {
@@ -18,7 +22,22 @@ impl Query {
         let below = path.strip_prefix(ROOT).unwrap_or_default().trim_start_matches('/');
         let segments = below.split('/').filter(|part| !part.is_empty()).map(decoded).collect();
         let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
-        Query { path: path.to_owned(), segments, params }
+        Query { path: path.to_owned(), segments, params, rejected: None }
+    }
+
+    /// Returns the query for the page at `segments`, on which `form` was rejected.
+    pub(crate) fn with_rejected(&self, segments: &[&str], form: RejectedForm) -> Query {
+        Query {
+            path: path_of(segments),
+            segments: segments.iter().map(|segment| (*segment).to_owned()).collect(),
+            params: self.params.clone(),
+            rejected: Some(Arc::new(form)),
+        }
+    }
+
+    /// Returns the input and error of the page's form with this name. Both are empty unless it was rejected.
+    pub(crate) fn rejected_form(&self, name: &str) -> Arc<RejectedForm> {
+        self.rejected.clone().filter(|form| form.name == name).unwrap_or_default()
     }
 
     /// The path below the root, decoded.
@@ -36,12 +55,12 @@ impl Query {
         self.get(name).trim().parse().ok()
     }
 
-    /// The namespace that is looked at; empty: `default`.
+    /// The selected namespace; empty for `default`.
     pub(crate) fn namespace(&self) -> &str {
         self.get("namespace")
     }
 
-    /// This place with one parameter changed; without it, if the value is empty.
+    /// Returns the link to this page with some parameters changed. An empty value removes its parameter.
     pub(crate) fn with(&self, changes: &[(&str, &str)]) -> String {
         let kept = self.params.iter().filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
         let kept = kept.map(|(name, value)| (name.as_str(), value.as_str()));
@@ -49,17 +68,21 @@ impl Query {
         if self.path.is_empty() { joined(ROOT, &params) } else { joined(&self.path, &params) }
     }
 
-    /// A link to another place of the same namespace.
+    /// Returns the link to another page of the same namespace.
     pub(crate) fn link(&self, segments: &[&str]) -> String {
         self.link_with(segments, &[])
     }
 
-    /// The same, with parameters.
+    /// As `link`, with parameters.
     pub(crate) fn link_with(&self, segments: &[&str], params: &[(&str, &str)]) -> String {
-        let path = segments.iter().fold(ROOT.to_owned(), |path, segment| path + "/" + &encoded(segment));
+        let path = path_of(segments);
         let namespace = Some(("namespace", self.namespace())).filter(|(_, value)| !value.is_empty());
         joined(&path, &namespace.into_iter().chain(params.iter().copied()).collect::<Vec<_>>())
     }
+}
+
+fn path_of(segments: &[&str]) -> String {
+    segments.iter().fold(ROOT.to_owned(), |path, segment| path + "/" + &encoded(segment))
 }
 
 fn joined(path: &str, params: &[(&str, &str)]) -> String {

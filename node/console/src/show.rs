@@ -10,12 +10,12 @@ use serde::de::IgnoredAny;
 /// What stands for a value that is not known.
 pub(crate) const UNKNOWN: &str = "–";
 
-/// How something does, by a word and a colour.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The severity of a state, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
-    Good,
-    Warning,
     Bad,
+    Warning,
+    Good,
     Quiet,
 }
 
@@ -69,6 +69,19 @@ pub(crate) fn rate(rate: Option<f64>) -> String {
         Some(rate) if rate == 0.0 || rate >= 10.0 => count(rate.round() as u64),
         Some(rate) => format!("{rate:.1}"),
     }
+}
+
+/// Formats a share from 0 to 1 as a percentage. Only exactly none or all are shown as 0 % or 100 %.
+pub(crate) fn percent(share: f64) -> String {
+    let percent = if share > 0.0 && share < 1.0 { (share * 100.0).clamp(0.1, 99.9) } else { share * 100.0 };
+    format!("{}\u{a0}%", format!("{percent:.1}").trim_end_matches(".0"))
+}
+
+/// Capitalizes a message and ends it with a full stop.
+pub(crate) fn sentence(message: &str) -> String {
+    let mut letters = message.trim_end_matches('.').chars();
+    let first = letters.next().map(char::to_uppercase).into_iter().flatten();
+    first.chain(letters).chain(['.']).collect()
 }
 
 /// Seconds in the unit that suits them.
@@ -195,6 +208,8 @@ mod tests {
             ["250 µs", "3.1 ms", "250 ms", "2.0 s"]
         );
         assert_eq!([rate(None), rate(Some(0.25)), rate(Some(1234.4))], ["–", "0.2", "1\u{202f}234"]);
+        let shares = [0.0, 0.000_01, 0.43, 0.999_99, 1.0].map(|share| percent(share).replace('\u{a0}', " "));
+        assert_eq!(shares, ["0 %", "0.1 %", "43 %", "99.9 %", "100 %"]);
         assert!(ago(i64::MIN / 2, 0).into_string().contains("days ago"));
     }
 

@@ -55,10 +55,13 @@ pub(crate) fn refused(refusal: Error, query: &Query, visitor: &Visitor) -> Page 
 
 /// The form. `why`: what was wrong with the last token.
 pub(crate) fn page(query: &Query, why: &str) -> Page {
-    // Whoever was led here goes on to where they wanted to be.
-    let next = if Asked::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) };
+    // After signing in, the viewer continues to the page that they requested.
+    form_page(&if Asked::at(query).is_some() { ROOT.to_owned() } else { query.with(&[]) }, why)
+}
+
+fn form_page(next: &str, why: &str) -> Page {
     let body = html! {
-        @if !why.is_empty() { p.note role="alert" { (why) } }
+        @if !why.is_empty() { p.note.error role="alert" { (why) } }
         p { "This cluster requires authentication. Your token's roles determine what you can see and do." }
         form.search method="post" action=(format!("{ROOT}/{IN}")) {
             input type="hidden" name="next" value=(next);
@@ -103,14 +106,16 @@ pub(crate) fn enter(
             "Sign-in is disabled because access control is not enforced (access.mode)",
         ));
     }
-    let (token, here) = (form.get("token").trim(), Query::default());
+    let token = form.get("token").trim();
+    let next = next(form.get("next"));
+    let rejected = |why: &str| form_page(&next, why).response(console, &Query::default());
     let entered = console.backend().enter(token, from).and_then(|entered| entered.admits());
     // What opens something is a token, and those have no characters that end a cookie.
     let cookie = cookie(token, "", headers);
     match (entered, cookie) {
-        (Ok(()), Some(cookie)) => Ok(go_on(&next(form.get("next")), cookie)),
-        (Ok(()), None) => Ok(page(&here, "this is not a valid token").response(console, &here)),
-        (Err(refusal), _) => Ok(page(&here, &refusal.message).response(console, &here)),
+        (Ok(()), Some(cookie)) => Ok(go_on(&next, cookie)),
+        (Ok(()), None) => Ok(rejected("this is not a valid token")),
+        (Err(refusal), _) => Ok(rejected(&refusal.message)),
     }
 }
 

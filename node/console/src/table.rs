@@ -1,4 +1,4 @@
-//! Tables that are sorted and cut into pages here, so that they need no script and no browser gets more than it can show.
+//! Tables that are sorted and paginated on the server, so that they need no script.
 
 use std::cmp::Ordering;
 
@@ -9,6 +9,9 @@ use crate::show;
 
 /// Rows of a page.
 pub(crate) const ROWS_MAX: usize = 50;
+
+/// A cell with more characters wraps, so that long names do not push columns out of view.
+const UNWRAPPED_CHARS_MAX: usize = 16;
 
 /// What a column is sorted by.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
@@ -30,7 +33,7 @@ pub(crate) struct Table<'a, T> {
     columns: Vec<Column<'a, T>>,
 }
 
-/// Some of the rows there are.
+/// One page of rows.
 pub(crate) struct Selection<T> {
     pub(crate) rows: Vec<T>,
     page: usize,
@@ -38,7 +41,7 @@ pub(crate) struct Selection<T> {
 }
 
 impl<'a, T> Table<'a, T> {
-    /// `caption`: what screen readers call it.
+    /// `caption` is the table's name for screen readers.
     pub(crate) fn new(caption: &'static str) -> Table<'a, T> {
         Table { caption, columns: Vec::new() }
     }
@@ -86,7 +89,7 @@ impl<'a, T> Table<'a, T> {
         self
     }
 
-    /// The rows of the page that is asked for, by the column that is asked for.
+    /// Sorts the rows and selects the requested page.
     pub(crate) fn select(&self, query: &Query, mut rows: Vec<T>) -> Selection<T> {
         self.sort(query, &mut rows);
         let total = rows.len();
@@ -111,7 +114,7 @@ impl<'a, T> Table<'a, T> {
         self.render_selected(query, self.select(query, rows))
     }
 
-    /// The table of all these rows, on one page: of a list that is short, or that another list cuts into pages.
+    /// Renders all rows on one page, for a list that is short or already paginated.
     pub(crate) fn render_all(&self, query: &Query, rows: Vec<T>) -> Markup {
         let total = rows.len().min(ROWS_MAX);
         self.render_selected(query, Selection { rows, page: 1, total })
@@ -127,7 +130,10 @@ impl<'a, T> Table<'a, T> {
                     tbody {
                         @for row in &selection.rows {
                             tr { @for column in &self.columns {
-                                td.n[column.is_number] { ((column.cell)(row)) }
+                                @let cell = (column.cell)(row);
+                                @if column.is_number { td.n { (cell) } }
+                                @else if text_length(&cell) > UNWRAPPED_CHARS_MAX { td.long { (cell) } }
+                                @else { td { (cell) } }
                             } }
                         }
                     }
@@ -141,7 +147,7 @@ impl<'a, T> Table<'a, T> {
         let (name, falls) = asked(query);
         let is_sorted = column.key.is_some() && name == column.title;
         let order = if falls { "descending" } else { "ascending" };
-        // Of numbers the greatest are looked for first.
+        // Numbers are sorted in descending order first.
         let next = if is_sorted { !falls } else { column.is_number };
         let by = format!("{}{}", if next { "-" } else { "" }, column.title);
         html! {
@@ -154,14 +160,19 @@ impl<'a, T> Table<'a, T> {
     }
 }
 
-/// The title of the column that is sorted by, and whether it falls.
+/// Returns the number of characters outside tags. Text and attributes have their angle brackets escaped.
+fn text_length(markup: &Markup) -> usize {
+    markup.0.split('<').map(|part| part.rsplit('>').next().unwrap_or_default().chars().count()).sum()
+}
+
+/// Returns the title of the sort column, and whether the order is descending.
 fn asked(query: &Query) -> (&str, bool) {
     let by = query.get("sort");
     by.strip_prefix('-').map_or((by, false), |name| (name, true))
 }
 
 impl<T> Selection<T> {
-    /// The same place, with more known of each row.
+    /// Converts the rows and keeps the page.
     pub(crate) fn map<U>(self, known: impl FnMut(T) -> U) -> Selection<U> {
         Selection { rows: self.rows.into_iter().map(known).collect(), page: self.page, total: self.total }
     }

@@ -1,6 +1,8 @@
 //! What browsers get, and what they cannot do.
 
+mod diagnosis;
 mod fake;
+mod forms;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
@@ -10,8 +12,8 @@ use super::*;
 use fake::{Fake, HOSTILE, TOKEN};
 
 /// Every page that there is without a cluster of its own, and a word that it has when there is something to show.
-const PAGES: [(&str, &str); 34] = [
-    ("", "the disk of weft-3 is full"),
+const PAGES: [(&str, &str); 33] = [
+    ("", "The disk of weft-3 is full"),
     ("", "7.0 GiB"),
     ("/topics", "payments"),
     ("/topics/orders", "customer-1199"),
@@ -22,7 +24,6 @@ const PAGES: [(&str, &str); 34] = [
     ("/groups/orders/billing", "card refused"),
     ("/groups/orders/billing", "<dt>In flight</dt><dd>24</dd>"),
     ("/services", "thrift:Stock"),
-    ("/services", "<td class=\"n\">34</td><td class=\"n\">1.0 ms</td><td class=\"n\">9.8 ms</td>"),
     ("/services/shop.Cart", "connection refused"),
     ("/services/shop.Cart", "<dt>UNAVAILABLE</dt><dd>34</dd>"),
     ("/services/shop.Cart/call/shop.Cart/Get", "&quot;items&quot;: [\n    {\n"),
@@ -43,7 +44,7 @@ const PAGES: [(&str, &str); 34] = [
     ("/topics/orders/events/1/1201", "/console/why?about=orders%2F1%2F1201"),
     ("/topics/orders/events/1/1202", "&quot;order&quot;: 18"),
     ("/why", "Subject"),
-    ("/why?about=orders/3", "does not answer (shard 3, epoch 8)"),
+    ("/why?about=orders/3", "did not respond (shard 3, epoch 8)"),
     ("/topics/orders", "/console/why?about=orders%2F3"),
 ];
 
@@ -58,6 +59,9 @@ struct Got {
 
 async fn send(fake: &Arc<Fake>, request: http::request::Builder, form: &str) -> Got {
     let console = Console::new(fake.clone(), Vec::new());
+    if !fake.is_empty {
+        fake::incident::record(&console);
+    }
     let request = request.header("host", "127.0.0.1:7403").body(Full::new(Bytes::from(form.to_owned()))).unwrap();
     let (parts, body) = console.answer(request, FROM, CancellationToken::new()).await.into_parts();
     let body = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();

@@ -6,36 +6,47 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
+use weft_api::error;
 use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, event};
 use weft_cluster::caller::Caller;
 use weft_cluster::registry::names::namespace_or_default;
 use weft_console::{Browse, From, Stored};
 use weft_formats::convert::{Accept, MessageDescriptor, convert};
-use weft_proto::v1::{Error, Event, StartAt, SubscribeOpen};
+use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
-/// Bytes of events that are read for one look; one event may exceed them.
-const READ_BYTES_MAX: usize = 8 << 20;
-/// Events that are taken at a time.
-const EVENTS_MAX: usize = 1_000;
-/// How long owners may take; what has come by then is shown.
+/// Maximum bytes read for one request. The last event may exceed it.
+pub(super) const READ_BYTES_MAX: usize = 8 << 20;
+/// Number of events taken from the observer at a time.
+pub(super) const EVENTS_MAX: usize = 1_000;
+/// How long the owners may take. The events that have arrived by then are shown.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The events that `browse` asks for, by partition and offset.
+/// Returns the requested events, by partition and offset.
 ///
 /// # Errors
-/// Those of an observer, if no event has come.
+/// If no event has arrived: those of an observer, and `NO_OWNER` if an owner does not respond.
 pub(super) async fn browse(
     opener: SubscriptionOpener,
     caller: Caller,
     browse: Browse<'_>,
 ) -> Result<Vec<Stored>, Error> {
-    let (each, until, mut found) = (browse.each, Instant::now() + TIMEOUT, BTreeMap::new());
-    let namespace = namespace_or_default(browse.namespace).to_owned();
-    let topic = QualifiedName { namespace, name: browse.topic.to_owned() };
-    let read = read(&opener, caller, open(browse), each, until, &mut found).await;
+    let Browse { namespace, topic, each, .. } = browse;
+    let mut found = BTreeMap::new();
+    let read = read(&opener, caller, open(browse), each, Instant::now() + TIMEOUT, &mut found).await;
     if found.is_empty() {
         read?;
     }
+    Ok(with_json(&opener, namespace, topic, found.into_values().collect()))
+}
+
+/// The error for owners that did not respond within `timeout`.
+pub(super) fn no_response(timeout: Duration) -> Error {
+    error(ErrorCode::NoOwner, format!("cannot read events: the partition owners did not respond within {timeout:?}"))
+}
+
+/// Adds a JSON rendering to the events whose data is in a binary format.
+pub(super) fn with_json(opener: &SubscriptionOpener, namespace: &str, topic: &str, events: Vec<Stored>) -> Vec<Stored> {
+    let topic = QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
     let schema = opener.sessions.described(&topic);
     let readable = |stored: Stored| {
         let mut typed = stored.event.clone();
@@ -43,7 +54,7 @@ pub(super) async fn browse(
         let json = as_json(&typed, schema.as_ref().and_then(|schema| schema.message()));
         Stored { json, ..stored }
     };
-    Ok(found.into_values().map(readable).collect())
+    events.into_iter().map(readable).collect()
 }
 
 /// The data of an event as JSON, if it is in another format that is no text. `message`: what protobuf data is.
@@ -84,15 +95,15 @@ async fn read(
     until: Instant,
     found: &mut BTreeMap<(u32, u64), Stored>,
 ) -> Result<(), Error> {
-    let Ok(opened) = timeout_at(until, PolledObserver::open(opener, caller, open)).await else { return Ok(()) };
-    let mut observer = opened?;
+    let opened = timeout_at(until, PolledObserver::open(opener, caller, open)).await;
+    let mut observer = opened.map_err(|_| no_response(TIMEOUT))??;
     let mut missing: BTreeMap<u32, usize> = observer.offsets().keys().map(|partition| (*partition, each)).collect();
-    let (never, mut bytes) = (CancellationToken::new(), 0);
-    while bytes < READ_BYTES_MAX
-        && missing.values().any(|missing| *missing > 0)
-        && !observer.is_over()
-        && Instant::now() < until
-    {
+    let never = CancellationToken::new();
+    let mut bytes = 0;
+    while bytes < READ_BYTES_MAX && missing.values().any(|missing| *missing > 0) && !observer.is_over() {
+        if Instant::now() >= until {
+            return Err(no_response(TIMEOUT));
+        }
         for seen in observer.read(EVENTS_MAX, READ_BYTES_MAX - bytes, until, &never).await? {
             let ObservedEvent { partition, offset, stored_ms, record, .. } = seen;
             bytes += record.len();

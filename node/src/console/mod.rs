@@ -2,6 +2,8 @@
 
 mod browse;
 mod methods;
+mod sample;
+mod scan;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,17 +18,21 @@ use tower::ServiceExt;
 use weft_api::error;
 use weft_api::reflection::{DescriptorCache, GrpcChannel};
 use weft_auth::Authenticator;
+use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster::caller::{Caller, Proof};
-use weft_cluster::operate;
-use weft_cluster::registry::names::namespace_or_default;
-use weft_console::{Answer, Backend, Browse, Calls, Method, Reply, Stored, Totals, Visitor};
+use weft_cluster::registry::names::{ALL_NAMESPACES, namespace_or_default};
+use weft_cluster::{operate, ownership};
+use weft_console::{
+    Answer, Backend, Browse, Calls, Method, Reply, SAMPLE_INTERVAL, Sample, Scan, Scanned, Stored, Totals, Visitor,
+};
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
 use weft_control::metadata::schedules::ScheduleAdmin;
 use weft_control::metadata::services::ServiceAdmin;
 use weft_control::metadata::topics::TopicAdmin;
+use weft_control::metadata::traffic::TrafficAdmin;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_mesh::{CallerStats, Http2Pool};
@@ -37,24 +43,26 @@ use weft_telemetry::MetricsRegistry;
 /// The components that the console reads and changes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ConsoleBackend {
-    /// Who that person is: nobody in particular until they have signed in.
+    /// The viewer, who is anonymous until they sign in.
     pub(crate) caller: Caller,
     pub(crate) access: Authenticator,
     pub(crate) host: Arc<dyn Host>,
-    /// Those of clients: a flood of people holds up no node.
+    /// The client workers, so that many viewers cannot delay Raft or links.
     pub(crate) tasks: Tasks,
     pub(crate) metrics: MetricsRegistry,
-    /// Knows the disks of all nodes.
+    /// Reports the free disk space of all nodes.
     pub(crate) replicas: ReplicaManager,
     pub(crate) sessions: SessionManager,
+    pub(crate) forward: Forwarder,
     pub(crate) cluster: ClusterAdmin,
+    pub(crate) traffic: TrafficAdmin,
     pub(crate) topics: TopicAdmin,
     pub(crate) services: ServiceAdmin,
     pub(crate) schedules: ScheduleAdmin,
     pub(crate) bindings: HandlerAdmin,
-    /// Knows who has called whom.
+    /// Counts calls by caller.
     pub(crate) calls: weft_mesh::CallProxy<Http2Pool>,
-    /// What services say of themselves, and how they are asked.
+    /// Cached service descriptors, and the channel for reflection.
     pub(crate) described: DescriptorCache,
     pub(crate) grpc: GrpcChannel,
     /// Calls services with JSON, as other clients do: `POST /v1/call/{service}/{method}`.
@@ -111,6 +119,26 @@ impl Backend for ConsoleBackend {
         self.metrics.encode()
     }
 
+    fn sample(&self) -> BoxFuture<'_, Option<Sample>> {
+        Box::pin(async {
+            let view = self.cluster.view().ok()?;
+            let request = v1::GetTrafficRequest {
+                namespace: ALL_NAMESPACES.to_owned(),
+                window_ms: SAMPLE_INTERVAL.as_millis() as u32,
+                ..v1::GetTrafficRequest::default()
+            };
+            let calls = async {
+                // A cluster without services need not send any requests.
+                match view.registry.services_all().next() {
+                    Some(_) => self.traffic(request).await.ok(),
+                    None => Some(v1::TrafficReport::default()),
+                }
+            };
+            let (traffic, sample) = tokio::join!(calls, sample::events(&self.forward, &view));
+            Some(Sample { traffic, ..sample })
+        })
+    }
+
     fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>> {
         Box::pin(self.topics.list(namespace))
     }
@@ -118,11 +146,17 @@ impl Backend for ConsoleBackend {
     fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, Totals>> {
         Box::pin(async {
             let mut totals = BTreeMap::<u32, Totals>::new();
+            let mut responses = BTreeMap::<u32, u32>::new();
             for stat in self.topics.totals(&self.caller, topics).await {
                 let of_topic = totals.entry(stat.topic).or_default();
                 of_topic.stored += stat.end_offset;
                 of_topic.events += stat.end_offset.saturating_sub(stat.start_offset);
                 of_topic.bytes += stat.bytes;
+                *responses.entry(stat.topic).or_default() += 1;
+            }
+            // A sum over some of a topic's partitions would understate its size.
+            for topic in topics.iter().filter(|topic| responses.get(&topic.id) != Some(&topic.partitions)) {
+                totals.remove(&topic.id);
             }
             totals
         })
@@ -136,6 +170,11 @@ impl Backend for ConsoleBackend {
     fn browse<'a>(&'a self, browse: Browse<'a>) -> Answer<'a, Vec<Stored>> {
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         Box::pin(browse::browse(opener, self.caller.clone(), browse))
+    }
+
+    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned> {
+        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
+        Box::pin(scan::scan(opener, self.caller.clone(), scan))
     }
 
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event {
@@ -179,6 +218,10 @@ impl Backend for ConsoleBackend {
         Box::pin(async { self.topics.configure_group(&self.caller, change).await.map(drop) })
     }
 
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>> {
+        Box::pin(self.topics.seek_group(&self.caller, seek))
+    }
+
     fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
         Box::pin(async { self.topics.settle(&self.caller, settle).await })
     }
@@ -191,8 +234,17 @@ impl Backend for ConsoleBackend {
         Box::pin(self.services.describe(namespace, service))
     }
 
+    fn traffic(&self, request: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport> {
+        Box::pin(async move { self.traffic.report(&request).await })
+    }
+
+    fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse> {
+        let view = self.cluster.present();
+        ownership::describe(&view.registry, view.registry.service(namespace, service)?)
+    }
+
     fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {
-        // Instances are asked for whoever looks.
+        // Reflection runs with the viewer's permissions.
         let caller = self.caller.clone();
         let grpc = GrpcChannel::new(self.grpc.clone().map_request(move |mut request: Request<tonic::body::Body>| {
             request.extensions_mut().insert(caller.clone());

@@ -17,14 +17,36 @@ function morph(old, fresh) {
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
-  const before = [...old.childNodes];
+  // Forms are matched by their action, so that a form keeps its input when content appears or disappears above it.
   const after = [...fresh.childNodes];
-  after.forEach((child, at) => {
-    if (at >= before.length) old.append(child);
-    else if (isSame(before[at], child)) morph(before[at], child);
-    else before[at].replaceWith(child);
-  });
-  before.slice(after.length).forEach((child) => child.remove());
+  const wanted = new Set(after.map(formKey));
+  let cursor = old.firstChild;
+  const removeUntil = (end) => {
+    while (cursor !== end) {
+      const next = cursor.nextSibling;
+      cursor.remove();
+      cursor = next;
+    }
+  };
+  for (const child of after) {
+    const key = formKey(child);
+    let match = key ? cursor : null;
+    while (match && formKey(match) !== key) match = match.nextSibling;
+    if (match) removeUntil(match);
+    if (!cursor || (!match && formKey(cursor) && wanted.has(formKey(cursor)))) {
+      old.insertBefore(child, cursor);
+      continue;
+    }
+    const current = cursor;
+    cursor = cursor.nextSibling;
+    if (isSame(current, child)) morph(current, child);
+    else current.replaceWith(child);
+  }
+  removeUntil(null);
+}
+
+function formKey(node) {
+  return node.nodeName === "FORM" ? node.getAttribute("action") || "get" : "";
 }
 
 /** A tick belongs to the event that it was set at, not to whatever stands there now. */
@@ -66,6 +88,14 @@ document.addEventListener("keydown", (event) => {
   if (event.key !== "/" || typing || !search || event.ctrlKey || event.metaKey) return;
   event.preventDefault();
   search.focus();
+});
+
+// The node does not read a form that is over its limit, so it could not return the input with the error.
+const FORM_BYTES_MAX = 256 * 1024;
+document.addEventListener("input", ({ target }) => {
+  if (target.nodeName !== "TEXTAREA") return;
+  const encoded = String(new URLSearchParams(new FormData(target.form))).replaceAll("%0A", "%0D%0A");
+  target.setCustomValidity(encoded.length > FORM_BYTES_MAX ? "The form exceeds 256 KiB. Use the command line instead." : "");
 });
 
 follow();

@@ -1,23 +1,37 @@
-//! The cluster: whether it is well, its nodes, and how this node reaches the others.
+//! The first page: current problems, the last hour, nodes and peer connections.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use weft_proto::v1::{ClusterStatus, Member, MemberState};
+use weft_cluster::registry::names::ALL_NAMESPACES;
+use weft_proto::v1::{Member, MemberState};
 
-use super::{Page, facts, plain, why};
+use super::{Page, facts, plain, problems, services, why};
+use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, measures, plot, show};
+use crate::{Console, Refusal, chart, measures, plot, show};
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
-    let status = console.backend().status()?;
-    let members = console.backend().members();
-    let free_bytes = console.backend().free_bytes().await;
-    let metrics = console.backend().metrics();
+    let backend = console.backend();
+    let status = backend.status()?;
+    let (free_bytes, all_services, report) = tokio::join!(
+        backend.free_bytes(),
+        backend.services(ALL_NAMESPACES),
+        services::traffic(console, ALL_NAMESPACES, ""),
+    );
+    let members = backend.members();
+    let metrics = backend.metrics();
+
+    let mut found = problems::of_cluster(&status);
+    found.extend(problems::of_services(&all_services?, report.as_ref().unwrap_or(&Default::default())));
+    let (calls, events, omits_groups) = {
+        let history = console.history();
+        found.extend(problems::of_groups(&history));
+        (history.points(&SeriesKey::Calls), history.points(&SeriesKey::Events), history.omits_groups)
+    };
     let body = html! {
-        (health(&status))
         (facts(&[
             ("Nodes", plain(format!("{} of {} alive", status.members_alive, status.members_total))),
             ("Shards", plain(format!("{} of {} owned", status.shards_owned, status.shards_total))),
@@ -25,6 +39,18 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
             ("Registry leader", plain(or_none(&status.registry_leader))),
             ("Topics", super::to(query, &["topics"], &show::count(status.topics.into()))),
             ("Free disk on this node", plain(free(&metrics))),
+        ]))
+        h2 { "Problems" }
+        (problems::list(found))
+        (services::omissions(&report))
+        @if omits_groups { p.faint { "This list does not cover all consumer groups because there are too many. See Groups." } }
+        h2 { "Activity" }
+        (chart::row(&[
+            ("Calls/s", chart::RATE, &calls),
+            ("Error rate", chart::ERROR_RATE, &calls),
+            ("Slowest service", chart::LATENCY, &calls),
+            ("Events/s", chart::RATE, &events),
+            ("Total lag", chart::LAG, &events),
         ]))
         h2 { "Nodes" }
         (nodes(query, members, &free_bytes))
@@ -40,16 +66,6 @@ fn or_none(name: &str) -> &str {
 
 fn free(metrics: &str) -> String {
     measures::value(metrics, "weft_storage_free_bytes").map_or_else(|| show::UNKNOWN.into(), super::size)
-}
-
-fn health(status: &ClusterStatus) -> Markup {
-    html! {
-        @if status.healthy { p { (state(State::Good, "healthy")) } }
-        @else {
-            p { (state(State::Bad, "unhealthy")) }
-            ul { @for problem in &status.problems { li { (problem) } } }
-        }
-    }
 }
 
 fn nodes(query: &Query, members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Markup {
@@ -71,7 +87,7 @@ fn nodes(query: &Query, members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -
         .render(query, members)
 }
 
-/// Its name, with a link to what has become of it.
+/// The node's name, linked to the decisions about it.
 fn node(query: &Query, member: &Member) -> Markup {
     why::link(query, &format!("node:{}", member.name), &member.name)
 }

@@ -1,30 +1,55 @@
-//! All groups of a namespace, and how far each is behind.
+//! The consumer groups of a namespace, with their states and lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::html;
 use weft_proto::v1::{Group, GroupDescription, TopicDescription};
 
 use super::{Page, empty, handler_link, matches, search, to};
+use crate::health::{GroupState, TREND_SAMPLES};
+use crate::history::{GroupProgress, SeriesKey};
 use crate::query::Query;
-use crate::show::{State, state};
 use crate::table::Table;
 use crate::{Console, Refusal, show};
 
-/// Topics that owners are asked about at once.
+/// Number of topics that are described concurrently.
 const ASKED_MAX: usize = 8;
 
-/// A group with what the owners of its topic say.
+/// A group with the values that the owners of its topic report.
 struct Row {
     group: Group,
     known: Option<GroupDescription>,
-    rate: Option<f64>,
+    status: GroupStatus,
 }
 
-impl Row {
-    fn lag(&self) -> Option<u64> {
-        self.known.as_ref().map(|known| known.cursors.iter().map(|cursor| cursor.lag).sum())
+/// The state of a group, and the values behind it.
+pub(super) struct GroupStatus {
+    pub(super) state: GroupState,
+    /// `None` if a partition's owner did not respond.
+    pub(super) progress: Option<GroupProgress>,
+    /// Events handled per second.
+    pub(super) rate: Option<f64>,
+}
+
+impl GroupStatus {
+    /// `partitions` is the number of partitions of the group's topic.
+    pub(super) fn new(console: &Console, group: &GroupDescription, partitions: usize) -> GroupStatus {
+        let record = group.group.as_ref();
+        let key = SeriesKey::Group(record.map_or(0, |record| record.id));
+        let progress = (group.cursors.len() >= partitions).then(|| GroupProgress {
+            lag: group.cursors.iter().map(|cursor| cursor.lag).sum(),
+            handled: group.cursors.iter().map(|cursor| cursor.end_offset.saturating_sub(cursor.lag)).sum(),
+            has_consumers: !group.members.is_empty(),
+        });
+        let is_paused = record.and_then(|record| record.settings.as_ref()).is_some_and(|settings| settings.paused());
+        let state = GroupState::of(is_paused, progress, &console.history().latest(&key, TREND_SAMPLES));
+        let rate = progress.and_then(|progress| console.series_rate(key, progress.handled));
+        GroupStatus { state, progress, rate }
+    }
+
+    pub(super) fn lag(&self) -> Option<u64> {
+        self.progress.map(|progress| progress.lag)
     }
 }
 
@@ -39,20 +64,6 @@ pub(super) async fn described(
         Some((topic, described))
     };
     stream::iter(topics).map(ask).buffer_unordered(ASKED_MAX).filter_map(|found| async { found }).collect().await
-}
-
-/// How many events a group is through with on all partitions that are known.
-pub(super) fn done(group: &GroupDescription) -> u64 {
-    group.cursors.iter().map(|cursor| cursor.end_offset.saturating_sub(cursor.lag)).sum()
-}
-
-pub(super) fn is_paused(group: Option<&Group>) -> bool {
-    group.and_then(|group| group.settings.as_ref()).is_some_and(|settings| settings.paused())
-}
-
-/// Whether a group is given events.
-pub(super) fn running(paused: bool) -> Markup {
-    if paused { state(State::Warning, "paused") } else { state(State::Good, "running") }
 }
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
@@ -73,10 +84,10 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
             |row| to(query, &["groups", &row.group.topic, &row.group.name], &row.group.name),
         )
         .text("topic", |row| row.group.topic.clone(), |row| to(query, &["topics", &row.group.topic], &row.group.topic))
-        .text("state", |row| is_paused(Some(&row.group)).to_string(), |row| running(is_paused(Some(&row.group))))
-        .count("lag", Row::lag)
+        .text("state", |row| row.status.state.health().sort_key(), |row| row.status.state.health().render())
+        .count("lag", |row| row.status.lag())
         .count("in flight", |row| Some(row.known.as_ref()?.cursors.iter().map(|it| it.in_flight).sum()))
-        .number("handled/s", |row| row.rate, |rate| show::rate(Some(rate)))
+        .number("handled/s", |row| row.status.rate, |rate| show::rate(Some(rate)))
         .count("awaiting retry", |row| Some(row.known.as_ref()?.cursors.iter().map(|it| it.retrying).sum()))
         .count("consumers", |row| Some(row.known.as_ref()?.members.len() as u64))
         .text("handler", |row| row.group.handler.clone(), |row| handler_link(query, &row.group.handler));
@@ -94,6 +105,9 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
 fn row(console: &Console, described: &BTreeMap<String, TopicDescription>, group: Group) -> Row {
     let topic = described.get(&group.topic);
     let known = topic.and_then(|topic| topic.groups.iter().find(|known| known.name == group.name)).cloned();
-    let rate = known.as_ref().and_then(|known| console.rate(format!("group {}", group.id), done(known) as f64));
-    Row { group, known, rate }
+    let status = match topic.zip(known.as_ref()) {
+        Some((topic, known)) => GroupStatus::new(console, known, topic.partitions.len()),
+        None => GroupStatus { state: GroupState::Unknown, progress: None, rate: None },
+    };
+    Row { group, known, status }
 }

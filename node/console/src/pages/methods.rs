@@ -16,7 +16,7 @@ use crate::{Console, Method, Refusal, show};
 
 /// gRPC services of one registered service whose methods are listed.
 const SERVICES_MAX: usize = 10;
-/// How long a call may take, in seconds: unless somebody says otherwise, and at most.
+/// Default and maximum timeout of a call, in seconds.
 const TIMEOUT_S: u64 = 10;
 const TIMEOUT_S_MAX: u64 = 60;
 
@@ -66,7 +66,10 @@ fn message(name: &str, is_stream: bool) -> Markup {
 pub(super) async fn page(console: &Console, query: &Query, at: At<'_>) -> Result<Page, Refusal> {
     let method = find(console, query, at).await?;
     let (_, message) = show::data(method.example.as_bytes());
-    Ok(framed(query, at, form(query, at, Some(&method), &message, TIMEOUT_S)))
+    let sent = query.rejected_form("call");
+    let timeout = TIMEOUT_S.to_string();
+    let form = form(query, at, Some(&method), sent.get_or("message", &message), sent.get_or("timeout", &timeout));
+    Ok(framed(query, at, html! { (sent.error()) (form) }))
 }
 
 async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Refusal> {
@@ -77,7 +80,7 @@ async fn find(console: &Console, query: &Query, at: At<'_>) -> Result<Method, Re
     methods.into_iter().find(|method| method.name == at.method).ok_or_else(missing)
 }
 
-/// Makes the call that a form asks for; the page has the form again, and what came of it.
+/// Makes the call, and returns the page with the form and the response.
 pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Form) -> Result<Page, Refusal> {
     let seconds = sent.get("timeout").trim().parse().ok().filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds));
     let wrong = || {
@@ -89,10 +92,10 @@ pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Fo
     let (namespace, timeout) = (query.namespace(), Duration::from_secs(seconds));
     let call = Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, timeout };
     let (answer, took) = make(console.backend(), &call).await;
-    // Without it the form has less to say, and works.
+    // The form works without the method's description.
     let method = find(console, query, at).await.ok();
     let body = html! {
-        (form(query, at, method.as_ref(), &message, seconds))
+        (form(query, at, method.as_ref(), &message, &seconds.to_string()))
         (answered(&answer, took))
     };
     Ok(framed(query, at, body))
@@ -104,7 +107,7 @@ fn framed(query: &Query, at: At<'_>, body: Markup) -> Page {
     page.below("Services", query.link(&["services"])).below(at.service, service)
 }
 
-fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, seconds: u64) -> Markup {
+fn form(query: &Query, at: At<'_>, method: Option<&Method>, message: &str, seconds: &str) -> Markup {
     let place = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
     html! {
         @if let Some(method) = method {
@@ -128,7 +131,7 @@ fn answered(answer: &Answer, took: Duration) -> Markup {
     html! {
         h2 #answer { "Response" }
         @match &answer.failure {
-            None => p { (state(State::Good, "answered")) " after " (took) },
+            None => p { (state(State::Good, "OK")) " after " (took) },
             Some((code, why)) => {
                 p { (state(State::Bad, code)) " after " (took) }
                 p { (plain(why)) }

@@ -1,4 +1,4 @@
-//! The pages: each a URL that can be shared, with one heading.
+//! Routing, the page frame, and markup that pages share.
 
 mod cluster;
 mod events;
@@ -10,6 +10,8 @@ mod map;
 mod methods;
 mod observers;
 mod parked;
+mod problems;
+mod rejected;
 mod schedules;
 mod services;
 mod topic;
@@ -24,6 +26,7 @@ use weft_proto::v1::Error;
 
 use crate::form::Form;
 use crate::query::Query;
+use crate::show::State;
 use crate::{Body, Console, Refusal, assets, html as answer, show, sign_in};
 
 /// The sections, in the order of their links.
@@ -43,12 +46,12 @@ const SECTIONS: [(&str, &str); 10] = [
 /// A page before it has its frame.
 pub(crate) struct Page {
     status: StatusCode,
-    /// Its one heading, and what the browser's tab is called.
+    /// The heading, which is also the browser's title.
     title: String,
     /// Links to the pages above it.
     above: Vec<(String, String)>,
     body: Markup,
-    /// Whether it keeps itself up to date.
+    /// Whether the page receives live updates.
     live: bool,
 }
 
@@ -57,23 +60,23 @@ impl Page {
         Page { status: StatusCode::OK, title: title.into(), above: Vec::new(), body, live: true }
     }
 
-    /// What stands in place of a page.
+    /// An error page.
     pub(crate) fn of_status(status: StatusCode, title: &str, body: Markup) -> Page {
         Page { status, ..Page::new(title, body) }.still()
     }
 
-    /// Below another page.
+    /// Adds a breadcrumb.
     fn below(mut self, title: impl Into<String>, link: String) -> Page {
         self.above.push((title.into(), link));
         self
     }
 
-    /// What does not change: the browser does not ask again.
+    /// Disables live updates.
     fn still(self) -> Page {
         Page { live: false, ..self }
     }
 
-    /// What is inside the frame.
+    /// The markup inside the frame.
     pub(crate) fn content(&self) -> Markup {
         html! {
             @if !self.above.is_empty() {
@@ -118,11 +121,15 @@ impl Page {
     }
 }
 
-/// The page at this place.
+/// Returns the requested page.
 ///
 /// # Errors
-/// There is none, or what it shows cannot be had.
+/// There is no such page, or its data is unavailable.
 pub(crate) async fn find(console: &Console, query: &Query) -> Result<Page, Refusal> {
+    Box::pin(route(console, query)).await.or_else(|refusal| rejected::after_get(query, refusal))
+}
+
+async fn route(console: &Console, query: &Query) -> Result<Page, Refusal> {
     match query.segments().as_slice() {
         [] => cluster::page(console, query).await,
         ["topics"] => topics::page(console, query).await,
@@ -148,19 +155,30 @@ pub(crate) async fn find(console: &Console, query: &Query) -> Result<Page, Refus
     }
 }
 
-/// What a browser gets for a form.
+/// The response to a posted form.
 pub(crate) enum Done {
-    /// It goes on to this place.
+    /// A redirect.
     Next(String),
-    /// It sees what came of it, which is at no place of its own.
+    /// A page that has no URL of its own.
     Shown(Page),
 }
 
-/// Does what a form asks for.
+/// Performs a form's action. If the form could not be read or is rejected, returns its page with the error.
 ///
 /// # Errors
-/// There is no such form, or it was refused.
-pub(crate) async fn change(console: &Console, query: &Query, form: &Form) -> Result<Done, Refusal> {
+/// There is no such form.
+pub(crate) async fn submit(console: &Console, query: &Query, form: Result<Form, Refusal>) -> Result<Done, Refusal> {
+    let (form, refusal) = match form {
+        Ok(form) => match change(console, query, &form).await {
+            Ok(done) => return Ok(done),
+            Err(refusal) => (form, refusal),
+        },
+        Err(refusal) => (Form::default(), refusal),
+    };
+    rejected::after_post(console, query, form, refusal).await.map(Done::Shown)
+}
+
+async fn change(console: &Console, query: &Query, form: &Form) -> Result<Done, Refusal> {
     let next = match query.segments().as_slice() {
         &["services", service, "call", grpc_service, method] => {
             let at = methods::At { service, grpc_service, method };
@@ -168,6 +186,7 @@ pub(crate) async fn change(console: &Console, query: &Query, form: &Form) -> Res
         }
         ["topics", topic, "publish"] => topic::publish(console, query, topic, form).await,
         ["groups", topic, group, "pause"] => group::pause(console, query, topic, group, form).await,
+        ["groups", topic, group, "seek"] => group::seek(console, query, topic, group, form).await,
         ["groups", topic, group, "parked"] => parked::settle(console, query, topic, group, form).await,
         ["schedules", schedule, "pause"] => schedules::pause(console, query, schedule, form).await,
         ["schedules", schedule, "fire"] => schedules::fire(console, query, schedule).await,
@@ -180,14 +199,14 @@ fn no_page() -> Refusal {
     Refusal::new(StatusCode::NOT_FOUND, "This page does not exist")
 }
 
-/// A page that says why there is no other.
+/// A page that shows only an error.
 pub(crate) fn refused(status: StatusCode, message: &str) -> Page {
     let body = html! {
         p { (message) "." }
         p { a href=(crate::ROOT) { "Go to the cluster overview" } }
     };
     let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Error"), body) };
-    // A node that has just started, or an owner that has just gone, may answer soon: then the page is there by itself.
+    // A node that is starting or an owner that is failing over will respond soon, and the page then appears by itself.
     if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.still() }
 }
 
@@ -210,12 +229,17 @@ fn plain(text: impl AsRef<str>) -> Markup {
     html! { (text.as_ref()) }
 }
 
-/// What to do where there is nothing yet.
+/// Explains a degraded state. Renders nothing if `text` is empty.
+fn problem_note(state: State, text: &str) -> Markup {
+    html! { @if !text.is_empty() { p.note.error[state == State::Bad].caution[state != State::Bad] { (text) } } }
+}
+
+/// Shows the command that creates the first item of an empty list.
 fn empty(what: &str, command: &str) -> Markup {
     html! { p { (what) } pre { (command) } }
 }
 
-/// What a list is narrowed down by.
+/// The form that filters a list.
 fn search(query: &Query, what: &str) -> Markup {
     html! {
         form.search method="get" role="search" {
@@ -236,18 +260,18 @@ fn button(class: Option<&str>, name: &str, value: &str, text: &str) -> Markup {
     html! { button type="submit" class=[class] name=(name) value=(value) { (text) } }
 }
 
-/// A link to a place of the same namespace.
+/// A link to a page of the same namespace.
 fn to(query: &Query, segments: &[&str], text: &str) -> Markup {
     html! { a href=(query.link(segments)) { (text) } }
 }
 
-/// The service or the webhook of a handler, and where the console has it.
+/// Returns a handler's service or webhook, and the link to it.
 fn handler<'a>(query: &Query, written: &'a str) -> Option<(&'a str, String)> {
     let (service, _) = service_and_method(written)?;
     Some((service, service_place(query, service)))
 }
 
-/// Where a service is. Webhooks have no page: empty.
+/// Returns the link to a service, or an empty string for a webhook.
 fn service_place(query: &Query, service: &str) -> String {
     if is_webhook(service) { String::new() } else { query.link(&["services", service]) }
 }
@@ -267,7 +291,7 @@ fn size(value: f64) -> String {
     show::bytes(value as u64)
 }
 
-/// An offset as a value of a table: whoever copies it can look for it.
+/// Formats an offset without separators, so that it can be pasted into a form.
 fn offset(value: f64) -> String {
     format!("{value:.0}")
 }

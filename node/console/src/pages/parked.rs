@@ -1,5 +1,5 @@
-//! The events that a group has given up: what its dead-letter topic holds of them and nobody has dealt with. What has been is
-//! acked there by the group of the same name, as `weft group parked` does.
+//! A group's parked events (dead letters) that have not been retried or dropped. As with `weft group parked`, a group of the
+//! same name on the dead-letter topic acks those that have.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use weft_cluster::shard::parked;
 use weft_proto::v1::{GroupCursor, OffsetRange, SettleEventsRequest, Settlement};
 
-use super::{button, plain};
+use super::button;
 use crate::backend::{Browse, From, Stored};
 use crate::form::Form;
 use crate::query::Query;
@@ -38,15 +38,20 @@ impl Parked {
     }
 }
 
-/// The events that wait for a decision, the first ones of each partition.
+/// Returns the first unresolved dead letters of each partition of `dead_letters`.
 ///
 /// # Errors
-/// They may not be read, or cannot be now.
-pub(super) async fn list(console: &Console, query: &Query, topic: &str, group: &str) -> Result<Vec<Parked>, Refusal> {
-    let Ok(dead_letters) = dead_letters(console, query, topic, group).await else { return Ok(Vec::new()) };
+/// The viewer may not read them, or their owners did not respond.
+pub(super) async fn list(
+    console: &Console,
+    query: &Query,
+    topic: &str,
+    group: &str,
+    dead_letters: &str,
+) -> Result<Vec<Parked>, Refusal> {
     let backend = console.backend();
-    // It is made with the first event.
-    let Ok(described) = backend.topic(query.namespace(), &dead_letters).await else { return Ok(Vec::new()) };
+    // The topic is created with its first event.
+    let Ok(described) = backend.topic(query.namespace(), dead_letters).await else { return Ok(Vec::new()) };
     let done = described.groups.iter().find(|known| known.name == group).map(|known| known.cursors.clone());
     let done: BTreeMap<u32, GroupCursor> =
         done.unwrap_or_default().into_iter().map(|cursor| (cursor.partition, cursor)).collect();
@@ -54,11 +59,15 @@ pub(super) async fn list(console: &Console, query: &Query, topic: &str, group: &
     let dealt_with = |partition: u32| done.get(&partition).map_or(0, |cursor| cursor.acked_below);
     let offsets = holding.map(|it| (it.partition, it.start_offset().max(dealt_with(it.partition)))).collect();
     let browse =
-        Browse { namespace: query.namespace(), topic: &dead_letters, from: From::Offsets(offsets), each: LISTED_MAX };
+        Browse { namespace: query.namespace(), topic: dead_letters, from: From::Offsets(offsets), each: LISTED_MAX };
     let found = backend.browse(browse).await?;
     let waits = |stored: &Stored| !done.get(&stored.partition).is_some_and(|cursor| is_acked(cursor, stored.offset));
     let mut listed: Vec<Parked> =
         found.into_iter().filter(waits).filter_map(|stored| of_group(stored, topic, group)).collect();
+    if listed.is_empty() && described.partitions.iter().any(|it| it.end_offset.is_none()) {
+        let message = "The owners of the dead-letter topic did not respond";
+        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+    }
     listed.sort_by_key(|parked| parked.origin);
     listed.truncate(LISTED_MAX);
     Ok(listed)
@@ -84,29 +93,31 @@ fn of_group(stored: Stored, topic: &str, group: &str) -> Option<Parked> {
 
 /// The list, with what can be done about it.
 pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: Result<Vec<Parked>, Refusal>) -> Markup {
+    let sent = query.rejected_form("parked");
     let parked = match parked {
         Ok(parked) => parked,
-        Err(refusal) => return html! { p { (refusal.message) "." } },
+        Err(refusal) => return html! { (sent.error()) p { (refusal.message) "." } },
     };
     let settled = query.number("settled").map(|count| html! {
-        p.note role="status" { (show::counted(count, "event")) (if query.get("as") == "retry" { " given out once more." } else { " removed from the list." }) }
+        p.note role="status" { (show::counted(count, "event")) (if query.get("as") == "retry" { " queued for redelivery." } else { " removed from the list." }) }
     });
     let row = |parked: &Parked| {
         let (partition, offset) = parked.origin;
         let name = format!("{partition}/{offset}");
         let since = parked.header(parked::PARKED_MS).parse().unwrap_or(parked.stored.stored_ms);
         html! {
-            td { input type="checkbox" name="event" value=(parked.name()) aria-label=(format!("Event {name}")); }
+            td { input type="checkbox" name="event" value=(parked.name()) checked[sent.has("event", &parked.name())] aria-label=(format!("Event {name}")); }
             td { a href=(super::events::place(query, topic, partition, offset)) { (name) } }
-            td { (show::line(&parked.stored.event.key, 40)) }
+            td.long { (show::line(&parked.stored.event.key, 40)) }
             td.n { (parked.header(parked::FAILURES)) }
             td { (show::ago(since, now)) }
-            td.wide { (parked.header(parked::REASON)) }
+            td.long { (parked.header(parked::REASON)) }
         }
     };
     html! {
         @if let Some(settled) = settled { (settled) }
-        @if parked.is_empty() { (plain("No parked events.")) }
+        (sent.error())
+        @if parked.is_empty() { p { "No parked events." } }
         @else {
             form method="post" action=(query.link(&["groups", topic, group, "parked"])) {
                 div.scroll role="region" aria-label="Parked events" tabindex="0" {
@@ -120,8 +131,8 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
                     }
                 }
                 div.actions {
-                    (button(None, "do", "retry", "Retry the chosen"))
-                    (button(Some("second"), "do", "drop", "Drop the chosen"))
+                    (button(None, "do", "retry", "Retry selected"))
+                    (button(Some("second"), "do", "drop", "Drop selected"))
                     span.faint { "Dropping an event removes it from this list but keeps it in the dead-letter topic." }
                 }
             }
@@ -129,7 +140,7 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: R
     }
 }
 
-/// Has the chosen events given out once more, or just takes them off the list.
+/// Retries or drops the selected events.
 pub(super) async fn settle(
     console: &Console,
     query: &Query,

@@ -8,6 +8,7 @@ use weft_proto::v1::{PauseScheduleRequest, Schedule, ScheduleRequest};
 use super::{Page, button, empty, facts, matches, plain, search, to};
 use crate::form::Form;
 use crate::query::Query;
+use crate::show::{State, state};
 use crate::table::Table;
 use crate::{Console, Refusal, show};
 
@@ -21,7 +22,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
     schedules.retain(|schedule| matches(query, &schedule.name));
     let table = Table::new("Schedules")
         .text("schedule", |it: &Schedule| it.name.clone(), |it| to(query, &["schedules", &it.name], &it.name))
-        .text("state", |it| it.paused.to_string(), |it| super::groups::running(it.paused))
+        .text("state", |it| it.paused.to_string(), |it| running(it.paused))
         .text("when", when, |it| plain(when(it)))
         .text("topic", |it| it.topic.clone(), |it| to(query, &["topics", &it.topic], &it.topic));
     let body = html! {
@@ -34,6 +35,10 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         @else if !there_are_none { p { "No schedules match." } }
     };
     Ok(Page::new("Schedules", body))
+}
+
+fn running(is_paused: bool) -> Markup {
+    if is_paused { state(State::Warning, "paused") } else { state(State::Good, "running") }
 }
 
 fn when(schedule: &Schedule) -> String {
@@ -57,7 +62,7 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
     let last = if described.last_ms == 0 { plain("never") } else { show::ago(described.last_ms, now) };
     let body = html! {
         (facts(&[
-            ("State", super::groups::running(schedule.paused)),
+            ("State", running(schedule.paused)),
             ("When", plain(when(&schedule))),
             ("Next tick", described.next_ms.map_or_else(|| plain("none"), |next| show::ago(next, now))),
             ("Last tick", last),
@@ -73,6 +78,8 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
 
 fn forms(query: &Query, name: &str, paused: bool) -> Markup {
     html! {
+        (query.rejected_form("fire").error())
+        (query.rejected_form("pause").error())
         div.actions {
             form method="post" action=(query.link(&["schedules", name, "fire"])) { button { "Publish now" } }
             form method="post" action=(query.link(&["schedules", name, "pause"])) {
@@ -83,7 +90,7 @@ fn forms(query: &Query, name: &str, paused: bool) -> Markup {
     }
 }
 
-/// Stops a schedule for a while, or has it go on.
+/// Pauses or resumes a schedule.
 pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &Form) -> Result<String, Refusal> {
     let ScheduleRequest { name, namespace } = asked(query, name);
     let link = query.link(&["schedules", &name]);
@@ -92,7 +99,7 @@ pub(super) async fn pause(console: &Console, query: &Query, name: &str, form: &F
     Ok(link)
 }
 
-/// Publishes a schedule's event now; the browser goes on to it.
+/// Publishes a schedule's event now, and returns the link to it.
 pub(super) async fn fire(console: &Console, query: &Query, name: &str) -> Result<String, Refusal> {
     let topic = console.backend().schedule(asked(query, name)).await?.schedule.unwrap_or_default().topic;
     let receipt = console.backend().fire_schedule(asked(query, name)).await?;

@@ -1,49 +1,57 @@
-//! Services: whether their instances are well and why not, and what this node's clients call.
+//! The list of services, with their states and cluster-wide call statistics.
 
 pub(super) mod calls;
-
-use std::collections::BTreeMap;
+mod detail;
+mod settings;
+mod this_node;
 
 use maud::{Markup, html};
-use weft_cluster::registry::names;
-use weft_proto::v1::{Balance, Instance, Service, ServiceDescription};
+use weft_proto::v1::{Error, GetTrafficRequest, Service, ServiceTraffic, TrafficReport, TrafficStats};
 
-use self::calls::Calls;
-use super::{Page, empty, facts, map, matches, methods, nothing, plain, search, to, why};
+use super::{Page, empty, matches, search, to};
+use crate::health::{self, Health};
 use crate::query::Query;
-use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, Refusal, measures, plot, show};
+use crate::{Console, Refusal, show};
 
-/// A service with its calls.
-struct Row {
+pub(super) use detail::page as one;
+
+/// How far back states and call statistics look.
+const WINDOW_MS: u32 = 30_000;
+
+/// A service with its recent calls.
+struct ServiceRow<'a> {
     service: Service,
-    calls: Calls,
-    rate: Option<f64>,
+    health: Health,
+    stats: Option<&'a TrafficStats>,
 }
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refusal> {
-    let mut services = console.backend().services(query.namespace()).await?;
+    let namespace = query.namespace();
+    let (services, report) = tokio::join!(console.backend().services(namespace), traffic(console, namespace, ""));
+    let mut services = services?;
     let there_are_none = services.is_empty();
     services.retain(|service| matches(query, &service.name));
-    let metrics = console.backend().metrics();
-    let calls = calls::read(&metrics, query.namespace());
-    let rows = services.into_iter().map(|service| row(console, service, &calls)).collect::<Vec<_>>();
+    let idle = TrafficStats::default();
+    let row = |service: Service| {
+        let report = report.as_ref().ok();
+        let traffic = report.and_then(|report| traffic_of(report, &service));
+        // A complete report omits only services without calls.
+        let fallback = report.filter(|report| !report.truncated).map(|_| &idle);
+        let stats = traffic.and_then(|traffic| traffic.stats.as_ref()).or(fallback);
+        ServiceRow { health: health::of_service(&service, traffic), service, stats }
+    };
+    let rows: Vec<_> = services.into_iter().map(row).collect();
     let table = Table::new("Services")
         .text(
             "service",
-            |row: &Row| row.service.name.clone(),
+            |row: &ServiceRow<'_>| row.service.name.clone(),
             |row| to(query, &["services", &row.service.name], &row.service.name),
         )
-        .text("state", |row| health(&row.service).0.to_owned(), |row| health(&row.service).1)
+        .text("state", |row| row.health.sort_key(), |row| row.health.render())
         .count("instances", |row| Some(row.service.instances.into()))
-        .count("healthy", |row| Some(row.service.instances_healthy.into()))
-        .count("calls", |row| Some(row.calls.made as u64))
-        .number("calls/s", |row| row.rate, |rate| show::rate(Some(rate)))
-        .count("errors", |row| Some(row.calls.errors.values().sum::<f64>() as u64))
-        .number("p50", |row| row.calls.within(0.5), show::seconds)
-        .number("p99", |row| row.calls.within(0.99), show::seconds)
-        .count("retries", |row| Some(row.calls.retries as u64));
+        .count("healthy", |row| Some(row.service.instances_healthy.into()));
+    let table = with_call_columns(table, |row| row.stats);
     let body = html! {
         @if there_are_none {
             (empty("No services yet. To register a gRPC, HTTP or Thrift server:",
@@ -52,126 +60,64 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         (search(query, "Filter by service"))
         @if !rows.is_empty() {
             (table.render(query, rows))
-            p.faint { "Call counts and latency percentiles cover this node's clients since it started." }
+            (coverage(&report))
         } @else if !there_are_none { p { "No services match." } }
-        (answers(&metrics))
+        (this_node::section(&console.backend().metrics()))
     };
     Ok(Page::new("Services", body))
 }
 
-fn row(console: &Console, service: Service, calls: &BTreeMap<&str, Calls>) -> Row {
-    let calls = calls.get(service.name.as_str()).cloned().unwrap_or_default();
-    let rate = console.rate(format!("calls {}/{}", service.namespace, service.name), calls.made);
-    Row { service, calls, rate }
-}
-
-/// A word to sort by, and how it looks.
-fn health(service: &Service) -> (&'static str, Markup) {
-    match (service.instances, service.instances_healthy) {
-        (0, _) => ("none", state(State::Quiet, "no instance")),
-        (_, 0) => ("bad", state(State::Bad, "none healthy")),
-        (all, healthy) if healthy < all => ("some", state(State::Warning, "some unhealthy")),
-        _ => ("well", state(State::Good, "healthy")),
-    }
-}
-
-/// How long this node's calls have waited for an answer, and what became of those without one.
-fn answers(metrics: &str) -> Markup {
-    let mut below = 0.0;
-    let classes: Vec<(String, f64)> = measures::read(metrics)
-        .filter(|measure| measure.name == "weft_calls_head_seconds_bucket")
-        .map(|measure| {
-            // The page counts all that are shorter, too.
-            let count = measure.value - below;
-            below = measure.value;
-            let end = measure.label("le").parse::<f64>().unwrap_or(f64::INFINITY);
-            (if end.is_finite() { show::seconds(end) } else { "more".into() }, count)
-        })
-        .collect();
-    let failures: Vec<_> =
-        measures::read(metrics).filter(|it| it.name == "weft_calls_failures_total" && it.value > 0.0).collect();
-    html! {
-        @if below > 0.0 {
-            h2 { "Time to first response" }
-            div.scroll role="region" aria-label="Calls by latency" tabindex="0" {
-                (plot::histogram("Calls by time to first response", &classes))
-            }
-            p.faint { (show::counted(below as u64, "call")) " to all services since this node started. Each bar is labelled with its upper bound." }
-        }
-        @if !failures.is_empty() {
-            h2 { "Calls terminated by Weft" }
-            (facts(&failures.iter().map(|it| (it.label("code"), plain(show::count(it.value as u64)))).collect::<Vec<_>>()))
-        }
-    }
-}
-
-/// One service.
-pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
-    let ServiceDescription { service, instances, .. } = console.backend().service(query.namespace(), name).await?;
-    let service = service.unwrap_or_default();
-    let metrics = console.backend().metrics();
-    let Row { service, calls, rate } = row(console, service, &calls::read(&metrics, query.namespace()));
-    let now = console.backend().now_ms();
-    let mut callers = console.backend().callers(query.namespace());
-    callers.retain(|calls| calls.service == name);
-    let is_called = names::is_grpc(name) && service.instances_healthy > 0;
-    let methods = if is_called { methods::list(console, query, &service).await } else { nothing() };
-    let why = why::section(console, query, &format!("service:{name}")).await;
-    let time = |share| plain(calls.within(share).map_or_else(|| show::UNKNOWN.into(), show::seconds));
-    let errors: Vec<_> =
-        calls.errors.iter().map(|(code, count)| (code.as_str(), plain(show::count(*count as u64)))).collect();
-    let body = html! {
-        (facts(&[
-            ("State", health(&service).1),
-            ("Calls (this node)", plain(show::count(calls.made as u64))),
-            ("Calls/s (this node)", plain(show::rate(rate))),
-            ("p50 (this node)", time(0.5)),
-            ("p99 (this node)", time(0.99)),
-            ("Retries", plain(show::count(calls.retries as u64))),
-            ("Load balancing", plain(balance(service.balance()))),
-            ("Idempotent methods", plain(if service.idempotent_methods.is_empty() { "none".into() } else { service.idempotent_methods.join(", ") })),
-        ]))
-        h2 { "Instances" }
-        @if instances.is_empty() {
-            (empty("No instances. To register one:", &format!("weft service register {name} --address 10.0.0.7:50051")))
-        } @else { (table(query, now, instances)) }
-        @if !errors.is_empty() {
-            h2 { "Call errors (this node)" }
-            (facts(&errors))
-        }
-        @if is_called {
-            h2 { "Methods" }
-            (methods)
-        }
-        @if !callers.is_empty() {
-            h2 { "Callers" }
-            (map::callers(console, query, callers))
-        }
-        (why)
+/// Returns the recent calls of one service, or of all if `service` is empty.
+pub(super) async fn traffic(console: &Console, namespace: &str, service: &str) -> Result<TrafficReport, Error> {
+    let request = GetTrafficRequest {
+        namespace: namespace.to_owned(),
+        service: service.to_owned(),
+        window_ms: WINDOW_MS,
+        ..GetTrafficRequest::default()
     };
-    Ok(Page::new(name, body).below("Services", query.link(&["services"])))
+    console.backend().traffic(request).await
 }
 
-fn balance(balance: Balance) -> &'static str {
-    match balance {
-        Balance::Unspecified | Balance::LeastRequest => "least request",
-        Balance::RoundRobin => "round robin",
-        Balance::Random => "random",
-        Balance::Weighted => "weighted",
-        Balance::Keyed => "keyed",
+/// Finds a service in a report, which is sorted by namespace and name.
+pub(super) fn traffic_of<'a>(report: &'a TrafficReport, service: &Service) -> Option<&'a ServiceTraffic> {
+    let wanted = (&service.namespace, &service.name);
+    let index = report.services.binary_search_by(|it| (&it.namespace, &it.service).cmp(&wanted)).ok()?;
+    report.services.get(index)
+}
+
+/// Adds the columns for rate, success rate and latency.
+fn with_call_columns<'a, T: 'a>(table: Table<'a, T>, stats: fn(&T) -> Option<&TrafficStats>) -> Table<'a, T> {
+    table
+        .number("calls/s", move |row| Some(stats(row)?.calls_per_second), |rate| show::rate(Some(rate)))
+        .number("success", move |row| stats(row)?.success_rate, show::percent)
+        .number("p50", move |row| latency(stats(row)?.p50_us), show::seconds)
+        .number("p99", move |row| latency(stats(row)?.p99_us), show::seconds)
+}
+
+/// Converts a percentile to seconds; 0 means that it is unknown.
+fn latency(us: u64) -> Option<f64> {
+    (us > 0).then(|| us as f64 / 1e6)
+}
+
+/// States which calls the statistics cover.
+fn coverage(report: &Result<TrafficReport, Error>) -> Markup {
+    html! {
+        @if let Ok(report) = report {
+            p.faint { "Calls of the last " (WINDOW_MS / 1_000) " seconds, summed over " (show::counted(report.nodes.into(), "node")) "." }
+        }
+        (omissions(report))
     }
 }
 
-fn table(query: &Query, now: i64, instances: Vec<Instance>) -> Markup {
-    let health =
-        |it: &Instance| if it.healthy { state(State::Good, "healthy") } else { state(State::Bad, "unhealthy") };
-    Table::new("Instances")
-        .text("address", |it: &Instance| it.address.clone(), |it| plain(&it.address))
-        .text("state", |it| it.healthy.to_string(), health)
-        .text("reason", |it| it.reason.clone(), |it| plain(&it.reason))
-        .text("home node", |it| it.home.clone(), |it| plain(&it.home))
-        .text("zone", |it| it.zone.clone(), |it| plain(&it.zone))
-        .count("weight", |it| Some(it.weight.into()))
-        .text("registered", |it| format!("{:020}", it.registered_ms), move |it| show::ago(it.registered_ms, now))
-        .render(query, instances)
+/// States which calls are missing from the statistics, if any.
+pub(super) fn omissions(report: &Result<TrafficReport, Error>) -> Markup {
+    html! {
+        @match report {
+            Err(error) => p.note { "Call statistics are unavailable. " (show::sentence(&error.message)) },
+            Ok(report) => {
+                @for node in &report.missing_nodes { p.faint { "The calls of " (node.name) " are missing: " (node.reason) "." } }
+                @if report.truncated { p.faint { "Some services or instances have no statistics here because there are too many." } }
+            }
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! One topic: where its partitions are, who takes its events, the newest of them, and a form to publish one.
+//! One topic: its history, latest events, partitions and subscribers, and a form that publishes an event.
 
 use std::time::Duration;
 
@@ -7,38 +7,50 @@ use maud::{Markup, html};
 use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, TopicDescription};
 
 use super::events::{events, place};
-use super::{Page, empty, facts, observers, plain, to, why};
+use super::groups::GroupStatus;
+use super::{Page, empty, facts, observers, plain, problem_note, to, why};
 use crate::backend::{Browse, From, Stored};
 use crate::form::Form;
+use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, Refusal, chart, show};
 
 /// Events shown of each partition, and of the topic.
 const NEWEST_MAX: usize = 10;
 
 pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
-    let described = console.backend().topic(query.namespace(), name).await?;
     let from = From::Last(NEWEST_MAX as u64);
     let browse = Browse { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
-    let found = console.backend().browse(browse).await.map_err(Into::into);
-    let TopicDescription { topic, partitions, groups, observers } = described;
+    let backend = console.backend();
+    let (described, found) = tokio::join!(backend.topic(query.namespace(), name), backend.browse(browse));
+    let found = found.map_err(Into::into);
+    let TopicDescription { topic, partitions, groups, observers } = described?;
     let topic = topic.unwrap_or_default();
     let now = console.backend().now_ms();
-    let sum = |of: fn(&PartitionDescription) -> Option<u64>| partitions.iter().filter_map(of).sum::<u64>();
-    let rate = console.rate(format!("topic {}", topic.id), sum(|it| it.end_offset) as f64);
+    let silent = partitions.iter().filter(|it| it.end_offset.is_none()).count();
+    let sum = |of: fn(&PartitionDescription) -> Option<u64>| partitions.iter().map(of).sum::<Option<u64>>();
+    let known =
+        |value: Option<u64>, format: fn(u64) -> String| plain(value.map_or_else(|| show::UNKNOWN.into(), format));
+    let rate = sum(|it| it.end_offset).and_then(|stored| console.series_rate(SeriesKey::Topic(topic.id), stored));
+    let points = console.history().points(&SeriesKey::Topic(topic.id));
+    let groups = groups.into_iter().map(|group| (GroupStatus::new(console, &group, partitions.len()), group)).collect();
     let body = html! {
         (facts(&[
-            ("Events", plain(show::count(sum(|it| Some(it.end_offset?.saturating_sub(it.start_offset?)))))),
-            ("Size", plain(show::bytes(sum(|it| it.bytes)))),
+            ("Events", known(sum(|it| Some(it.end_offset?.saturating_sub(it.start_offset?))), show::count)),
+            ("Size", known(sum(|it| it.bytes), show::bytes)),
             ("Events/s", plain(show::rate(rate))),
-            ("Delayed", plain(show::count(sum(|it| it.delayed)))),
+            ("Delayed", known(sum(|it| it.delayed), show::count)),
             ("Max event size", plain(show::bytes(topic.event_bytes_max.into()))),
-            ("Retention", plain(goes(&topic.retention.unwrap_or_default()))),
+            ("Retention", plain(retention_text(&topic.retention.unwrap_or_default()))),
             ("Created", show::ago(topic.created_ms, now)),
         ]))
+        @if silent > 0 {
+            (problem_note(show::State::Bad, &format!("No response from the owners of {silent} of {} partitions.", partitions.len())))
+        }
+        (chart::row(&[("Events/s", chart::RATE, &points)]))
         h2 { "Latest events" }
-        (newest(query, name, found, now))
+        (newest(query, name, found, silent > 0, now))
         h2 { "Partitions" }
         (partitions_table(query, name, partitions))
         h2 { "Groups" }
@@ -51,12 +63,15 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
     Ok(Page::new(name, body).below("Topics", query.link(&["topics"])))
 }
 
-/// The newest events. To those who may not read them the rest of the page is still worth its while.
-fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, now: i64) -> Markup {
+/// The latest events, or why they cannot be shown. `is_incomplete` is true if an owner did not respond.
+fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, is_incomplete: bool, now: i64) -> Markup {
     let mut found = match found {
         Ok(found) => found,
         Err(refusal) => return html! { p { (refusal.message) "." } },
     };
+    if found.is_empty() && is_incomplete {
+        return html! { p { "Waiting for the partition owners to respond." } };
+    }
     if found.is_empty() {
         return empty(
             "This topic is empty. Publish an event below, or run:",
@@ -67,18 +82,18 @@ fn newest(query: &Query, topic: &str, found: Result<Vec<Stored>, Refusal>, now: 
     found.truncate(NEWEST_MAX);
     html! {
         (events(query, topic, found, now))
-        p { a href=(query.link(&["topics", topic, "events"])) { "Browse all events" } }
+        p { a href=(query.link(&["topics", topic, "events"])) { "Browse and search events" } }
     }
 }
 
-/// When the events of a topic go.
-fn goes(retention: &Retention) -> String {
+/// Describes when events are deleted.
+fn retention_text(retention: &Retention) -> String {
     let age = retention.age_ms.map(|ms| format!("after {}", humantime::format_duration(Duration::from_millis(ms))));
     let size = retention.partition_bytes.map(|bytes| format!("above {} per partition", show::bytes(bytes)));
     let acked = retention.acked().then(|| "once handled".to_owned());
     let compacted = retention.compacted().then(|| "by compaction".to_owned());
     let limits: Vec<String> = age.into_iter().chain(size).chain(acked).chain(compacted).collect();
-    if limits.is_empty() { "never".to_owned() } else { limits.join(", or ") }
+    if limits.is_empty() { "unlimited".to_owned() } else { format!("delete {}", limits.join(", or ")) }
 }
 
 fn partitions_table(query: &Query, topic: &str, partitions: Vec<PartitionDescription>) -> Markup {
@@ -104,47 +119,45 @@ fn no_owner() -> Markup {
     show::state(show::State::Bad, "none")
 }
 
-fn groups_table(query: &Query, topic: &str, groups: Vec<GroupDescription>) -> Markup {
+fn groups_table(query: &Query, topic: &str, groups: Vec<(GroupStatus, GroupDescription)>) -> Markup {
     if groups.is_empty() {
         return empty(
             "No consumer groups yet. The first consumer creates its group:",
             &format!("weft subscribe {topic} --group billing"),
         );
     }
-    let lag = |group: &GroupDescription| group.cursors.iter().map(|cursor| cursor.lag).sum::<u64>();
     let retrying = |group: &GroupDescription| group.cursors.iter().map(|cursor| cursor.retrying).sum::<u64>();
     Table::new("Groups")
         .text(
             "group",
-            |it: &GroupDescription| it.name.clone(),
-            move |it| to(query, &["groups", topic, &it.name], &it.name),
+            |(_, it): &(GroupStatus, GroupDescription)| it.name.clone(),
+            move |(_, it)| to(query, &["groups", topic, &it.name], &it.name),
         )
-        .text("state", |it| paused(it).to_string(), |it| super::groups::running(paused(it)))
-        .count("lag", move |it| Some(lag(it)))
-        .count("awaiting retry", move |it| Some(retrying(it)))
-        .count("consumers", |it| Some(it.members.len() as u64))
+        .text("state", |(status, _)| status.state.health().sort_key(), |(status, _)| status.state.health().render())
+        .count("lag", |(status, _)| status.lag())
+        .count("awaiting retry", move |(_, it)| Some(retrying(it)))
+        .count("consumers", |(_, it)| Some(it.members.len() as u64))
         .render(query, groups)
 }
 
-fn paused(group: &GroupDescription) -> bool {
-    super::groups::is_paused(group.group.as_ref())
-}
-
 fn form(query: &Query, topic: &str) -> Markup {
+    let sent = query.rejected_form("publish");
     html! {
+        (sent.error())
         form.grid method="post" action=(query.link(&["topics", topic, "publish"])) {
-            label { "Key" input name="key" autocomplete="off" placeholder="customer-7"; }
-            label { "Type" input name="type" autocomplete="off" placeholder="order.placed"; }
-            label { "Content type" input name="datacontenttype" autocomplete="off" placeholder="application/json"; }
-            label.all { "Data" textarea name="data" required spellcheck="false" {} }
+            label { "Key" input name="key" value=(sent.get("key")) autocomplete="off" placeholder="customer-7"; }
+            label { "Type" input name="type" value=(sent.get("type")) autocomplete="off" placeholder="order.placed"; }
+            label { "Content type" input name="datacontenttype" value=(sent.get("datacontenttype")) autocomplete="off" placeholder="application/json"; }
+            // Browsers drop the first line break of a text area.
+            label.all { "Data" textarea name="data" required spellcheck="false" { "\n" (sent.get("data")) } }
             div.all { button { "Publish" } }
         }
     }
 }
 
-/// Publishes what the form says; the browser goes on to the event.
+/// Publishes the form's event, and returns the link to it.
 pub(super) async fn publish(console: &Console, query: &Query, topic: &str, form: &Form) -> Result<String, Refusal> {
-    // Forms end lines as mail does, whatever was typed.
+    // Browsers send every line break as CRLF.
     let data = form.get("data").replace("\r\n", "\n");
     if data.is_empty() {
         return Err(Refusal::new(StatusCode::BAD_REQUEST, "The event has no data; fill in the field \"Data\""));
@@ -167,11 +180,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_says_when_its_events_go() {
-        assert_eq!(goes(&Retention::default()), "never");
+    fn retention_names_each_limit() {
+        assert_eq!(retention_text(&Retention::default()), "unlimited");
         let limits = Retention { age_ms: Some(3_600_000), acked: Some(true), ..Retention::default() };
-        assert_eq!(goes(&limits), "after 1h, or once handled");
+        assert_eq!(retention_text(&limits), "delete after 1h, or once handled");
         let compacted = Retention { compacted: Some(true), ..limits };
-        assert_eq!(goes(&compacted), "after 1h, or once handled, or by compaction");
+        assert_eq!(retention_text(&compacted), "delete after 1h, or once handled, or by compaction");
     }
 }

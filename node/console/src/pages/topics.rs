@@ -7,6 +7,7 @@ use weft_proto::v1::Topic;
 
 use super::{Page, empty, matches, search, to};
 use crate::backend::Totals;
+use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, Refusal, show};
@@ -56,6 +57,6 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
 
 fn row(console: &Console, topic: Topic, totals: &BTreeMap<u32, Totals>) -> Row {
     let totals = totals.get(&topic.id).copied();
-    let rate = totals.and_then(|totals| console.rate(format!("topic {}", topic.id), totals.stored as f64));
+    let rate = totals.and_then(|totals| console.series_rate(SeriesKey::Topic(topic.id), totals.stored));
     Row { topic, totals, rate }
 }

@@ -1,4 +1,4 @@
-//! Why things are as they are: what nodes have decided lately about a shard, a service, a node or a call.
+//! Recent decisions about a shard, a service, a node or a call.
 
 use maud::{Markup, html};
 use weft_cluster::decisions::subject;
@@ -9,7 +9,7 @@ use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, Refusal, show};
 
-/// What the form is good for.
+/// The subjects that the form accepts.
 const EXAMPLES: &str =
     "a partition (orders/3), an event (orders/3/17), a shard number, a service, a node, registry, or a call's trace ID";
 
@@ -19,21 +19,26 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, Refus
         "" => nothing(),
         _ => told(console, query, console.backend().decisions(query.namespace(), about).await?),
     };
+    Ok(framed(query, found))
+}
+
+/// The page's form, followed by `content`.
+pub(super) fn framed(query: &Query, content: Markup) -> Page {
     let body = html! {
         form.search method="get" role="search" {
-            label { "Subject" input type="search" name="about" value=(about); }
+            label { "Subject" input type="search" name="about" value=(query.get("about")); }
             label { "Namespace" input name="namespace" value=(query.namespace()) placeholder="default"; }
             button.second { "Explain" }
         }
         p.faint { "Enter " (EXAMPLES) "." }
-        (found)
+        (content)
     };
-    Ok(Page::new("Why", body))
+    Page::new("Why", body)
 }
 
-/// The same on the page of what it is about.
+/// The decisions about a subject, as a section of its page.
 pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Markup {
-    // Without it the page is still worth its while.
+    // The rest of the page is useful without them.
     let Ok(found) = console.backend().decisions(query.namespace(), about).await else { return nothing() };
     html! {
         h2 { "Recent decisions" }
@@ -41,7 +46,7 @@ pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Ma
     }
 }
 
-/// A link to why something is as it is.
+/// A link to the decisions about a subject.
 pub(super) fn link(query: &Query, about: &str, text: &str) -> Markup {
     html! { a href=(query.link_with(&["why"], &[("about", about)])) { (text) } }
 }

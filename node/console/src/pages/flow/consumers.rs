@@ -14,7 +14,7 @@ use crate::query::Query;
 const COMPARED: u32 = 12;
 
 /// Asks for the time within which events are to be handled.
-pub(super) fn form(query: &Query) -> Markup {
+pub(in crate::pages) fn form(query: &Query) -> Markup {
     html! {
         form.search method="get" {
             @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }

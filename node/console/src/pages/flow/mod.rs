@@ -18,6 +18,7 @@ use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, Refusal, plot, show};
 
+pub(super) use consumers::form;
 pub(super) use group::one;
 
 /// Topics that are measured for a page, and those whose owners are asked at once.

@@ -1,14 +1,21 @@
-//! Events as they are stored: a list from any place or time on, and one of them whole.
+//! Stored events: a list from any offset or time, a search, and one event in full.
+
+mod search;
 
 use http::StatusCode;
 use maud::{Markup, html};
 
 use super::{Page, facts, plain, why};
 use crate::backend::{Browse, From, Stored};
+use crate::form::{parse_number, parse_time};
 use crate::query::Query;
 use crate::table::{ROWS_MAX, Table};
 use crate::{Console, Refusal, show};
 
+pub(super) use search::is_requested as is_search;
+
+/// The parameters of the list's form.
+pub(super) const FIELDS: [&str; 6] = ["key", "filter", "partition", "offset", "since", "format"];
 /// Letters of an event's data in a list.
 const PREVIEW: usize = 120;
 /// Bytes of an event's data on its own page.
@@ -63,9 +70,35 @@ fn choice(query: &Query) -> Markup {
     }
 }
 
+/// The form that chooses the format of a single event.
+pub(super) fn format_form(query: &Query) -> Markup {
+    html! { form.search method="get" { (choice(query)) } }
+}
+
+/// The list's page: its form, followed by `content`.
+pub(super) fn framed(query: &Query, topic: &str, content: Markup) -> Page {
+    let body = html! {
+        form.search method="get" role="search" {
+            label { "Key" input type="search" name="key" value=(query.get("key")); }
+            label.grow { "Filter" input name="filter" value=(query.get("filter")) placeholder="type = order.placed and header.tenant = acme"; }
+            label { "Partition" input.short name="partition" inputmode="numeric" value=(query.get("partition")) placeholder="all"; }
+            label { "From offset" input.short name="offset" inputmode="numeric" value=(query.get("offset")); }
+            label { "Or stored since (UTC)" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
+            (choice(query))
+        }
+        (content)
+    };
+    let page = Page::new(format!("Events in {topic}"), body);
+    page.below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic]))
+}
+
 pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Result<Page, Refusal> {
-    let partition = query.number("partition").map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+    let partition = parse_number("Partition", query.get("partition"))?;
     let from = from(query, partition)?;
+    if is_search(query) {
+        // Live updates would repeat the scan every few seconds.
+        return Ok(framed(query, topic, search::results(console, query, topic, partition, &from).await?).still());
+    }
     let is_newest = matches!(from, From::Last(_));
     let browse = Browse { namespace: query.namespace(), topic, from, each: ROWS_MAX };
     let mut found = console.backend().browse(browse).await?;
@@ -81,44 +114,20 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
     let now = console.backend().now_ms();
     let ends = found.first().zip(found.last()).map(|(first, last)| (first.offset, last.offset));
     let body = html! {
-        form.search method="get" {
-            label { "Partition" input name="partition" inputmode="numeric" value=(query.get("partition")) placeholder="all"; }
-            label { "From offset" input name="offset" inputmode="numeric" value=(query.get("offset")) placeholder="newest"; }
-            label { "Or stored since (UTC)" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
-            (choice(query))
-        }
         @if found.is_empty() { p { "No events at or after this position." } }
         @else { (events(query, topic, found, now)) }
         @if let (Some(partition), Some((first, last))) = (partition, ends) { (neighbours(query, topic, partition, first, last)) }
     };
-    let title = format!("Events in {topic}");
-    Ok(Page::new(title, body).below("Topics", query.link(&["topics"])).below(topic, query.link(&["topics", topic])))
+    Ok(framed(query, topic, body))
 }
 
-/// Where the list begins.
+/// Returns the position at which the list begins.
 fn from(query: &Query, partition: Option<u32>) -> Result<From, Refusal> {
-    let invalid = |message: &str| Refusal::new(StatusCode::BAD_REQUEST, message);
-    for name in ["partition", "offset"] {
-        if !query.get(name).trim().is_empty() && query.number(name).is_none() {
-            return Err(invalid(&format!("The {name} {:?} is not a number", query.get(name))));
-        }
+    if let Some(offset) = parse_number("Offset", query.get("offset"))? {
+        let partition = partition.ok_or_else(|| Refusal::invalid("An offset requires a partition. Enter both"))?;
+        return Ok(From::Offsets([(partition, offset)].into()));
     }
-    if let Some(offset) = query.number("offset") {
-        let message = "An offset requires a partition. Enter both";
-        return partition.map(|partition| From::Offsets([(partition, offset)].into())).ok_or_else(|| invalid(message));
-    }
-    match query.get("since") {
-        "" => Ok(From::Last(ROWS_MAX as u64)),
-        since => {
-            // Browsers leave out seconds that are 0.
-            let whole = if since.len() == "2026-01-31T08:00".len() { format!("{since}:00") } else { since.to_owned() };
-            let time = humantime::parse_rfc3339_weak(&whole);
-            let time =
-                time.map_err(|_| invalid(&format!("{since:?} is not a valid time; use the form 2026-01-31T08:00:00")))?;
-            let ms = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
-            Ok(From::Time(i64::try_from(ms).unwrap_or(i64::MAX)))
-        }
-    }
+    Ok(parse_time("Stored since", query.get("since"))?.map_or(From::Last(ROWS_MAX as u64), From::Time))
 }
 
 fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64) -> Markup {
@@ -168,7 +177,7 @@ pub(super) async fn one(
     let stored = found.filter(|stored| stored.offset == offset_number).ok_or_else(missing)?;
     let stored = formatted(console, query, topic, stored)?;
     let body = html! {
-        form.search method="get" { (choice(query)) }
+        (format_form(query))
         (whole(&stored))
         p { (why::link(query, &format!("{topic}/{partition}/{offset}"), "Delivery status by group")) }
     };

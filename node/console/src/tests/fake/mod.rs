@@ -1,11 +1,13 @@
 //! A made-up cluster, with some of everything or with nothing.
 
+pub(crate) mod incident;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Answer, Backend, Browse, Calls, From, Method, Reply, Stored, Totals, Visitor};
+use crate::{Answer, Backend, Browse, Calls, From, Method, Reply, Sample, Scan, Scanned, Stored, Totals, Visitor};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -26,17 +28,21 @@ pub(crate) const TOKEN: &str = "weft_1_2";
 #[derive(Default)]
 pub(crate) struct Fake {
     /// Nobody has used it yet.
-    is_empty: bool,
+    pub(crate) is_empty: bool,
+    /// Whether the owners of all partitions fail to respond.
+    pub(crate) owners_are_silent: AtomicBool,
+    /// The size that a scan counts for each event.
+    pub(crate) event_bytes: usize,
     /// Who looks.
     pub(crate) visitor: Visitor,
     /// The changes that were made, each as text.
     pub(crate) changes: Mutex<Vec<String>>,
     /// What was published last; it is at 2/1201.
-    published: Mutex<Option<Event>>,
+    pub(crate) published: Mutex<Option<Event>>,
     /// How often events were read.
     pub(crate) browsed: Mutex<usize>,
     /// Whether the group billing is paused.
-    paused: AtomicBool,
+    pub(crate) paused: AtomicBool,
 }
 
 fn ready<'a, T: Send + 'a>(value: T) -> Answer<'a, T> {
@@ -105,8 +111,14 @@ fn group(topic: &str, name: &str, handler: &str) -> v1::Group {
         dead_letter_topic: Some("orders.billing.parked".into()),
         ..v1::GroupSettings::default()
     };
-    let (name, topic, handler) = (name.into(), topic.into(), handler.into());
-    v1::Group { id: 1, name, topic, handler, settings: Some(settings), ..v1::Group::default() }
+    v1::Group {
+        id: if name == "search" { 3 } else { 1 },
+        name: name.into(),
+        topic: topic.into(),
+        handler: handler.into(),
+        settings: Some(settings),
+        ..v1::Group::default()
+    }
 }
 
 fn described(topic: &str, name: &str, handler: &str) -> v1::GroupDescription {
@@ -129,7 +141,7 @@ fn described(topic: &str, name: &str, handler: &str) -> v1::GroupDescription {
         name: name.into(),
         cursors: (0..4).map(cursor).collect(),
         group: Some(group(topic, name, handler)),
-        members: if handler.is_empty() { vec![member] } else { Vec::new() },
+        members: if name == "billing" { vec![member] } else { Vec::new() },
     }
 }
 
@@ -180,8 +192,10 @@ fn schedule() -> v1::Schedule {
 }
 
 fn service(name: &str, healthy: u32) -> v1::Service {
-    let (name, namespace) = (name.into(), "default".into());
-    v1::Service { name, namespace, instances: 2, instances_healthy: healthy, ..v1::Service::default() }
+    let policies = if name == "shop.Cart" { incident::policies() } else { Vec::new() };
+    let name = name.into();
+    let namespace = "default".into();
+    v1::Service { name, namespace, policies, instances: 2, instances_healthy: healthy, ..v1::Service::default() }
 }
 
 fn event(partition: u32, offset: u64) -> Stored {
@@ -231,7 +245,7 @@ impl Backend for Fake {
     }
 
     fn admits(&self) -> Result<(), Error> {
-        if self.visitor == Visitor::Unknown { Err(unauthenticated("who asks is not known")) } else { Ok(()) }
+        if self.visitor == Visitor::Unknown { Err(unauthenticated("the caller is not authenticated")) } else { Ok(()) }
     }
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {
@@ -252,7 +266,7 @@ impl Backend for Fake {
             shards_owned: 64,
             topics: 2,
             healthy: self.is_empty,
-            problems: self.some(vec!["the disk of weft-3 is full: it takes no events until there is room".into()]),
+            problems: self.some(vec!["the disk of weft-3 is full: it accepts no events until space is freed".into()]),
             ..v1::ClusterStatus::default()
         })
     }
@@ -267,6 +281,9 @@ impl Backend for Fake {
     }
 
     fn decisions<'a>(&'a self, _: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
+        if about == "nothing" {
+            return missing(ErrorCode::NotFound, "such subject");
+        }
         let decision = |ago_ms, text: &str, shards: &[u32], epoch| v1::Decision {
             at_ms: NOW_MS - ago_ms,
             node: "weft-2".into(),
@@ -285,7 +302,7 @@ impl Backend for Fake {
                     &[3, 9, 12],
                     0,
                 ),
-                decision(90_000, "owns it from now on: weft-3, which did before, does not answer", &[3], 8),
+                decision(90_000, "becomes the owner: the previous owner weft-3 did not respond", &[3], 8),
             ]),
             silent: self.some(vec!["weft-3".into()]),
         })
@@ -305,7 +322,14 @@ impl Backend for Fake {
         all + "weft_storage_free_bytes 52000000000\n# EOF\n"
     }
 
-    fn topics<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Topic>> {
+    fn sample(&self) -> BoxFuture<'_, Option<Sample>> {
+        async { Some(incident::sample(0)) }.boxed()
+    }
+
+    fn topics<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Topic>> {
+        if namespace.contains(' ') {
+            return missing(ErrorCode::InvalidArgument, "namespace with a space");
+        }
         ready(self.some(vec![topic(1, "orders"), topic(2, "payments")]))
     }
 
@@ -318,19 +342,27 @@ impl Backend for Fake {
         if !["orders", "payments", "orders.billing.parked"].contains(&name) {
             return missing(ErrorCode::UnknownTopic, &format!("topic default/{name}"));
         }
+        let responds = !self.owners_are_silent.load(Ordering::Relaxed);
         let partition = |partition: u32| v1::PartitionDescription {
             partition,
             shard: partition * 9,
             owner: if partition == 3 { String::new() } else { format!("weft-{}", partition + 1) },
             epoch: 6,
             replicas: vec!["weft-1".into(), "weft-2".into(), "weft-3".into()],
-            start_offset: Some(0),
-            end_offset: Some(if self.is_empty { 0 } else { 1_200 + u64::from(partition) * 17 }),
-            bytes: Some(u64::from(partition) << 18),
+            start_offset: responds.then_some(0),
+            end_offset: responds.then_some(if self.is_empty { 0 } else { 1_200 + u64::from(partition) * 17 }),
+            bytes: responds.then_some(u64::from(partition) << 18),
             ..v1::PartitionDescription::default()
         };
         let observer = v1::Observer { name: "dashboard".into(), seen_ms: NOW_MS - 90_000, ..v1::Observer::default() };
-        let groups = vec![described(name, "billing", ""), described(name, "audit", "shop.Audit/Handle")];
+        let mut groups = vec![
+            described(name, "billing", ""),
+            described(name, "audit", "shop.Audit/Handle"),
+            described(name, "search", ""),
+        ];
+        let settings = groups[0].group.as_mut().and_then(|group| group.settings.as_mut());
+        settings.expect("it has settings").paused = Some(self.paused.load(Ordering::Relaxed));
+        groups.iter_mut().for_each(|group| group.cursors.retain(|_| responds));
         ready(v1::TopicDescription {
             topic: Some(topic(1, name)),
             partitions: (0..4).map(partition).collect(),
@@ -345,12 +377,25 @@ impl Backend for Fake {
             return missing(ErrorCode::PermissionDenied, "role that allows it");
         }
         let found = match browse.from {
+            _ if self.owners_are_silent.load(Ordering::Relaxed) => Vec::new(),
             _ if browse.topic.ends_with(".parked") => vec![parked_event(1), parked_event(2)],
             From::Offsets(offsets) if offsets.get(&2) == Some(&1_201) && self.published.lock().is_some() => self.last(),
             From::Offsets(offsets) => offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect(),
             From::Last(_) | From::Time(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
         };
         ready(self.some(found))
+    }
+
+    fn scan<'a>(&'a self, scan: Scan<'a>) -> Answer<'a, Scanned> {
+        if scan.topic == "payments" {
+            return missing(ErrorCode::PermissionDenied, "role that allows it");
+        }
+        let limit = 8 << 20;
+        let mut matches: Vec<Stored> = scan.offsets.map(|offset| event(scan.partition, offset)).collect();
+        let bytes = matches.len() * self.event_bytes;
+        let oldest_ms = matches.first().map(|stored| stored.stored_ms);
+        matches.retain(|stored| (scan.predicate)(&stored.event));
+        ready(Scanned { matches, oldest_ms, bytes: bytes.min(limit), is_complete: bytes <= limit })
     }
 
     fn convert(&self, _: &str, _: &str, event: Event, accept: &str) -> Event {
@@ -361,13 +406,19 @@ impl Backend for Fake {
     }
 
     fn publish<'a>(&'a self, _: &'a str, topic: &'a str, event: Event) -> Answer<'a, v1::Receipt> {
+        match topic {
+            "orders" => {}
+            "payments" => return missing(ErrorCode::PermissionDenied, "role that allows it"),
+            _ => return missing(ErrorCode::UnknownTopic, &format!("topic default/{topic}")),
+        }
         let receipt = v1::Receipt { partition: 2, offset: Some(1_201), ..v1::Receipt::default() };
         *self.published.lock() = Some(event.clone());
         self.changed(format!("publish {topic} {}", String::from_utf8_lossy(&event.data)), receipt)
     }
 
     fn groups<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<v1::Group>> {
-        ready(self.some(vec![group("orders", "billing", ""), group("orders", "audit", "shop.Audit/Handle")]))
+        let groups = [("billing", ""), ("audit", "shop.Audit/Handle"), ("search", "")];
+        ready(self.some(groups.map(|(name, handler)| group("orders", name, handler)).into()))
     }
 
     fn group<'a>(&'a self, _: &'a str, topic: &'a str, name: &'a str) -> Answer<'a, v1::GroupDescription> {
@@ -375,12 +426,7 @@ impl Backend for Fake {
             ("orders", "billing") if self.is_empty => {
                 ready(v1::GroupDescription { name: name.into(), ..v1::GroupDescription::default() })
             }
-            ("orders", "billing") => {
-                let mut billing = described(topic, name, "");
-                let settings = billing.group.as_mut().and_then(|group| group.settings.as_mut());
-                settings.expect("it has some").paused = Some(self.paused.load(Ordering::Relaxed));
-                ready(billing)
-            }
+            ("orders", "billing") => ready(described(topic, name, "")),
             ("orders", "audit") => ready(described(topic, name, "shop.Audit/Handle")),
             _ => missing(ErrorCode::UnknownGroup, &format!("group {name}")),
         }
@@ -405,6 +451,12 @@ impl Backend for Fake {
         let paused = change.settings.unwrap_or_default().paused();
         self.paused.store(paused, Ordering::Relaxed);
         self.changed(format!("{} paused={paused}", change.group), ())
+    }
+
+    fn seek_group(&self, seek: v1::SeekGroupRequest) -> Answer<'_, Vec<v1::GroupPosition>> {
+        let change =
+            format!("seek {} {:?} {:?} {} {}", seek.group, seek.to(), seek.partition, seek.offset, seek.time_ms);
+        self.changed(change, vec![v1::GroupPosition::default()])
     }
 
     fn settle(&self, settle: v1::SettleEventsRequest) -> Answer<'_, u64> {
@@ -434,6 +486,14 @@ impl Backend for Fake {
         };
         let instances = self.some(vec![instance(1), instance(2)]);
         ready(v1::ServiceDescription { service: Some(service(name, 1)), instances, ..Default::default() })
+    }
+
+    fn traffic(&self, _: v1::GetTrafficRequest) -> Answer<'_, v1::TrafficReport> {
+        ready(if self.is_empty { v1::TrafficReport::default() } else { incident::traffic() })
+    }
+
+    fn slots(&self, _: &str, service: &str) -> Option<v1::DescribeSlotsResponse> {
+        (service == "shop.Audit").then(incident::slots)
     }
 
     fn methods<'a>(&'a self, _: &'a str, grpc_service: &'a str) -> Answer<'a, Vec<Method>> {

@@ -1,55 +1,81 @@
-//! One group: how far it is, who consumes, what it has given up, and whether it is given events.
+//! One consumer group: its state, history, dead letters, consumers and position.
+
+mod seek;
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use weft_proto::v1::{ConfigureGroupRequest, GroupCursor, GroupDescription, GroupMember, GroupSettings};
 
-use super::{Page, button, facts, parked, plain};
+use super::groups::GroupStatus;
+use super::{Page, button, facts, parked, plain, problem_note, problems};
 use crate::backend::{Browse, From};
 use crate::form::Form;
+use crate::health::GroupState;
+use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, Refusal, show};
+use crate::{Console, Refusal, chart, show};
+
+pub(super) use seek::seek;
 
 /// Partitions whose oldest event is looked for.
 const OLDEST_OF_MAX: usize = 16;
 
 pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, Refusal> {
-    let group = console.backend().group(query.namespace(), topic, name).await?;
-    let oldest = oldest(console, query, topic, &group.cursors).await;
-    let parked = parked::list(console, query, topic, name).await;
+    let described = console.backend().topic(query.namespace(), topic).await?;
+    let group = match described.groups.into_iter().find(|group| group.name == name) {
+        Some(group) => group,
+        // Reports the error, or finds a group that this node has not applied yet.
+        None => console.backend().group(query.namespace(), topic, name).await?,
+    };
     let record = group.group.clone().unwrap_or_default();
-    let sum = |of: fn(&GroupCursor) -> u64| show::count(group.cursors.iter().map(of).sum());
+    let group_settings = record.settings.unwrap_or_default();
+    let (oldest, parked) = tokio::join!(
+        oldest(console, query, topic, &group.cursors),
+        parked::list(console, query, topic, name, group_settings.dead_letter_topic()),
+    );
+    let status = GroupStatus::new(console, &group, described.partitions.len());
+    let health = status.state.health();
+    let problem = problems::group_problem(status.state, status.lag().unwrap_or(0), !record.handler.is_empty());
+    let problem = problem.filter(|_| status.state != GroupState::Paused).unwrap_or_default();
+    let sum = |of: fn(&GroupCursor) -> u64| match status.progress {
+        Some(_) => plain(show::count(group.cursors.iter().map(of).sum())),
+        None => plain(show::UNKNOWN),
+    };
+    let no_oldest = if status.lag() == Some(0) { "none" } else { show::UNKNOWN };
+    let points = console.history().points(&SeriesKey::Group(record.id));
     let now = console.backend().now_ms();
-    let rate = console.rate(format!("group {}", record.id), super::groups::done(&group) as f64);
-    let paused = super::groups::is_paused(group.group.as_ref());
     let body = html! {
         (facts(&[
-            ("State", super::groups::running(paused)),
-            ("Lag", plain(sum(|cursor| cursor.lag))),
-            ("In flight", plain(sum(|cursor| cursor.in_flight))),
-            ("Oldest unacked", oldest.map_or_else(|| plain("none"), |ms| show::ago(ms, now))),
-            ("Handled/s", plain(show::rate(rate))),
-            ("Awaiting retry", plain(sum(|cursor| cursor.retrying))),
-            ("Expired", plain(sum(|cursor| cursor.expired))),
-            ("Missed", plain(sum(|cursor| cursor.missed))),
+            ("State", health.render()),
+            ("Lag", sum(|cursor| cursor.lag)),
+            ("In flight", sum(|cursor| cursor.in_flight)),
+            ("Oldest unacked", oldest.map_or_else(|| plain(no_oldest), |ms| show::ago(ms, now))),
+            ("Handled/s", plain(show::rate(status.rate))),
+            ("Awaiting retry", sum(|cursor| cursor.retrying)),
+            ("Expired", sum(|cursor| cursor.expired)),
+            ("Missed", sum(|cursor| cursor.missed)),
         ]))
-        (pause_form(query, topic, name, paused))
+        (problem_note(health.state, &problem))
+        (chart::row(&[("Lag", chart::LAG, &points), ("Handled/s", chart::RATE, &points)]))
+        (pause_form(query, topic, name, group_settings.paused()))
         h2 { "Parked events (dead letters)" }
         (parked::table(query, topic, name, now, parked))
         h2 { "Consumers" }
         (consumers(query, topic, &group, &record.handler))
         h2 { "Partitions" }
         (cursors(query, group.cursors))
+        h2 { "Seek" }
+        (seek::form(query, topic, name))
         h2 { "Settings" }
-        (settings(&record.settings.unwrap_or_default()))
+        (settings(&group_settings))
     };
     let above = query.link(&["topics", topic]);
     Ok(Page::new(format!("Group {name}"), body).below("Topics", query.link(&["topics"])).below(topic, above))
 }
 
-/// When the oldest event was stored that nobody has acked.
+/// Returns when the oldest unacked event was stored.
 async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupCursor]) -> Option<i64> {
     let behind = cursors.iter().filter(|cursor| cursor.lag > 0).take(OLDEST_OF_MAX);
     let offsets: BTreeMap<u32, u64> = behind.map(|cursor| (cursor.partition, cursor.acked_below)).collect();
@@ -63,15 +89,16 @@ async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupC
 
 fn pause_form(query: &Query, topic: &str, name: &str, paused: bool) -> Markup {
     html! {
+        (query.rejected_form("pause").error())
         form.inline method="post" action=(query.link(&["groups", topic, name, "pause"])) {
             @if paused { (button(None, "paused", "false", "Resume")) }
             @else { (button(Some("second"), "paused", "true", "Pause")) }
-            span.faint { @if paused { "Nothing is given out until it is resumed." } @else { "Pausing stops delivery. Events in flight can still be acked." } }
+            span.faint { @if paused { "No events are delivered until the group is resumed." } @else { "Pausing stops delivery. Events in flight can still be acked." } }
         }
     }
 }
 
-/// Pauses the group, or has it go on.
+/// Pauses or resumes the group.
 pub(super) async fn pause(
     console: &Console,
     query: &Query,

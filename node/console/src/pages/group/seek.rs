@@ -1,0 +1,76 @@
+//! The form that moves a consumer group to another position.
+
+use maud::{Markup, html};
+use weft_proto::v1::{SeekGroupRequest, StartAt};
+
+use crate::form::{Form, parse_number, parse_time};
+use crate::query::Query;
+use crate::{Console, Refusal, show};
+
+/// The value, label and meaning of each choice.
+const POSITIONS: [(&str, &str, StartAt); 4] = [
+    ("earliest", "the earliest event", StartAt::Earliest),
+    ("now", "the end", StartAt::Now),
+    ("offset", "an offset", StartAt::Offset),
+    ("time", "a time", StartAt::Time),
+];
+
+pub(super) fn form(query: &Query, topic: &str, group: &str) -> Markup {
+    let sent = query.rejected_form("seek");
+    html! {
+        @if let Some(count) = query.number("moved") {
+            p.note role="status" tabindex="-1" autofocus { "Moved the group in " (show::counted(count, "partition")) "." }
+        }
+        p.faint { "Seeking backwards redelivers events. Seeking forwards skips them without delivery." }
+        (sent.error())
+        form.search method="post" action=(query.link(&["groups", topic, group, "seek"])) {
+            label { "Move to" select name="to" required {
+                option value="" { "choose a position" }
+                @for (value, label, _) in POSITIONS { option value=(value) selected[sent.has("to", value)] { (label) } }
+            } }
+            label { "Partition" input.short name="partition" inputmode="numeric" value=(sent.get("partition")) placeholder="all"; }
+            label { "Offset" input.short name="offset" inputmode="numeric" value=(sent.get("offset")); }
+            label { "Time (UTC)" input type="datetime-local" name="time" step="1" value=(sent.get("time")); }
+            button.second { "Seek" }
+        }
+    }
+}
+
+/// Moves the group, and returns the link to its page.
+pub(in crate::pages) async fn seek(
+    console: &Console,
+    query: &Query,
+    topic: &str,
+    group: &str,
+    form: &Form,
+) -> Result<String, Refusal> {
+    let position = POSITIONS.iter().find(|(value, ..)| *value == form.get("to"));
+    let (.., to) = *position.ok_or_else(|| Refusal::invalid("Choose a position in \"Move to\""))?;
+    let partition = parse_number("Partition", form.get("partition"))?;
+    let offset = parse_number("Offset", form.get("offset"))?;
+    let time_ms = parse_time("Time", form.get("time"))?;
+    // A value that would be ignored is more likely a wrong choice of position, and a seek cannot be undone.
+    for (field, needs, is_set) in
+        [("Offset", StartAt::Offset, offset.is_some()), ("Time", StartAt::Time, time_ms.is_some())]
+    {
+        if to == needs && !is_set {
+            return Err(Refusal::invalid(format!("\"{field}\" is empty. Enter the position to move to")));
+        }
+        if to != needs && is_set {
+            return Err(Refusal::invalid(format!(
+                "\"{field}\" does not apply to this position. Clear it, or change \"Move to\""
+            )));
+        }
+    }
+    let request = SeekGroupRequest {
+        topic: topic.to_owned(),
+        namespace: query.namespace().to_owned(),
+        group: group.to_owned(),
+        partition,
+        to: to.into(),
+        offset: offset.unwrap_or_default(),
+        time_ms: time_ms.unwrap_or_default(),
+    };
+    let moved = console.backend().seek_group(request).await?.len();
+    Ok(query.link_with(&["groups", topic, group], &[("moved", &moved.to_string())]))
+}

@@ -1,0 +1,119 @@
+//! The list of current problems, across all namespaces.
+
+use maud::{Markup, html};
+use weft_cluster::call_stats;
+use weft_cluster::registry::names::namespace_or_default;
+use weft_proto::v1::{ClusterStatus, Service, ServiceTraffic, TrafficReport};
+
+use crate::health::{self, GroupState, TREND_SAMPLES};
+use crate::history::{History, SeriesKey};
+use crate::query::Query;
+use crate::show::{self, State};
+
+/// Number of problems that are listed, worst first.
+const LISTED_MAX: usize = 20;
+
+/// Something that needs an operator's attention.
+pub(super) struct Problem {
+    state: State,
+    /// What kind of thing has the problem.
+    kind: &'static str,
+    /// Its name and the link to its page. Empty for the cluster.
+    name: String,
+    link: String,
+    text: String,
+}
+
+impl Problem {
+    fn new(state: State, kind: &'static str, namespace: &str, segments: &[&str], text: String) -> Problem {
+        let is_default = namespace == namespace_or_default("");
+        let name = segments[1..].join("/");
+        let name = if is_default { name } else { format!("{name} in {namespace}") };
+        let params = [("namespace", namespace)];
+        let link = Query::default().link_with(segments, if is_default { &[] } else { &params });
+        Problem { state, kind, name, link, text }
+    }
+}
+
+pub(super) fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
+    let problem = |text: &String| Problem {
+        state: State::Bad,
+        kind: "Cluster",
+        name: String::new(),
+        link: String::new(),
+        text: show::sentence(text),
+    };
+    status.problems.iter().map(problem).collect()
+}
+
+pub(super) fn of_services(services: &[Service], report: &TrafficReport) -> Vec<Problem> {
+    let problem = |service: &Service| {
+        let traffic = super::services::traffic_of(report, service);
+        let state = health::of_service(service, traffic).state;
+        let segments = ["services", service.name.as_str()];
+        let text = service_problems(service, traffic).join(" ");
+        (state <= State::Warning).then(|| Problem::new(state, "Service", &service.namespace, &segments, text))
+    };
+    services.iter().filter_map(problem).collect()
+}
+
+/// Describes what is wrong with a service, in sentences.
+pub(super) fn service_problems(service: &Service, traffic: Option<&ServiceTraffic>) -> Vec<String> {
+    let unhealthy = service.instances.saturating_sub(service.instances_healthy);
+    let instances = show::counted(service.instances.into(), "instance");
+    let checks = (unhealthy > 0).then(|| format!("Unhealthy: {unhealthy} of {instances}."));
+    let none = (service.instances == 0 && traffic.is_some_and(|it| it.failing))
+        .then(|| "It is being called, but has no instances.".to_owned());
+    let calls = traffic.and_then(call_stats::service_state).map(|text| show::sentence(&text));
+    let limits = traffic.filter(|it| it.open_circuits.is_empty() && health::is_throttled(it)).and_then(|it| {
+        let stats = it.stats.as_ref()?;
+        Some(format!("Limits rejected {} of the calls.", show::percent(stats.rejections as f64 / stats.calls as f64)))
+    });
+    [none, calls, checks, limits].into_iter().flatten().collect()
+}
+
+/// Returns the problems of the groups in the latest sample.
+pub(super) fn of_groups(history: &History) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for group in &history.groups {
+        let Some(progress) = group.progress.filter(|progress| progress.lag > 0) else { continue };
+        let recent = history.latest(&SeriesKey::Group(group.id), TREND_SAMPLES);
+        let state = GroupState::of(group.is_paused, Some(progress), &recent);
+        let Some(text) = group_problem(state, progress.lag, group.has_handler) else { continue };
+        let segments = ["groups", group.topic.as_str(), group.name.as_str()];
+        problems.push(Problem::new(state.health().state, "Group", &group.namespace, &segments, text));
+    }
+    problems
+}
+
+/// Describes what is wrong with a group, if anything.
+pub(super) fn group_problem(state: GroupState, lag: u64, has_handler: bool) -> Option<String> {
+    let lag = show::counted(lag, "event");
+    let absent = if has_handler { "Its handler is not receiving events" } else { "No consumers are connected" };
+    Some(match state {
+        GroupState::Running | GroupState::Idle => return None,
+        GroupState::Unknown => "Some partition owners did not respond, so its lag is unknown.".to_owned(),
+        GroupState::Paused => format!("Paused with a lag of {lag}."),
+        GroupState::Unattended { is_growing: false } => format!("{absent}, and the lag is {lag}."),
+        GroupState::Unattended { is_growing: true } => format!("{absent}, and the lag has grown to {lag}."),
+        GroupState::Stalled => format!("Nothing was acked in the last minute, with a lag of {lag}."),
+        GroupState::FallingBehind => format!("Events arrive faster than they are handled. The lag has grown to {lag}."),
+    })
+}
+
+pub(super) fn list(mut problems: Vec<Problem>) -> Markup {
+    problems.sort_by_key(|problem| problem.state);
+    let unlisted = problems.split_off(problems.len().min(LISTED_MAX)).len();
+    html! {
+        @if problems.is_empty() { p { (show::state(State::Good, "healthy")) " No problems found." } } @else {
+            ul.problems aria-label="Problems" { @for problem in &problems {
+                li {
+                    (show::state(problem.state, if problem.state == State::Bad { "error" } else { "warning" }))
+                    span { (problem.kind) " " (super::linked(&problem.link, &problem.name)) }
+                    span { (problem.text) }
+                }
+            } }
+        }
+        @if unlisted > 0 { p { (show::counted(unlisted as u64, "more problem")) " not shown. See Services and Groups." } }
+    }
+}

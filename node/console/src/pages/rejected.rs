@@ -1,0 +1,75 @@
+//! Shows a rejected form again, with its input and the error.
+
+use http::StatusCode;
+use maud::{Markup, html};
+
+use super::{Page, SECTIONS, events, find, flow, search, why};
+use crate::form::{Form, RejectedForm, error_note};
+use crate::query::Query;
+use crate::{Console, Refusal};
+
+/// Returns the page that holds a form which was posted to `query`.
+///
+/// # Errors
+/// Returns `refusal` if there is no such form.
+pub(super) async fn after_post(
+    console: &Console,
+    query: &Query,
+    fields: Form,
+    refusal: Refusal,
+) -> Result<Page, Refusal> {
+    let segments = query.segments();
+    let (page, name) = match segments.as_slice() {
+        ["services", _, "call", _, _] => (&segments[..], "call"),
+        ["topics", _, name @ "publish"]
+        | ["groups", _, _, name @ ("pause" | "parked" | "seek")]
+        | ["schedules", _, name @ ("pause" | "fire")] => (&segments[..segments.len() - 1], *name),
+        _ => return Err(refusal),
+    };
+    let rejected = RejectedForm { name: name.to_owned(), fields: fields.clone(), message: refusal.message.clone() };
+    let page = match find(console, &query.with_rejected(page, rejected)).await {
+        Ok(page) if page.status == StatusCode::OK => page,
+        // The cause of the rejection can also make the page unavailable.
+        _ => Page::new("Request failed", html! { (error_note(&refusal.message)) (resubmit(query, &fields)) }),
+    };
+    // Live updates would replace the input and the error.
+    Ok(Page { status: refusal.status, ..page }.still())
+}
+
+/// A form that sends the same fields again.
+fn resubmit(query: &Query, fields: &Form) -> Markup {
+    html! {
+        form.grid method="post" action=(query.with(&[])) {
+            @for (name, value) in fields.iter() {
+                label.all { (name) textarea name=(name) { "\n" (value) } }
+            }
+            div.all { button { "Try again" } }
+        }
+    }
+}
+
+/// Returns the form whose parameters made a page fail.
+///
+/// # Errors
+/// Returns `refusal` if the page has no such form, or it was not filled in.
+pub(super) fn after_get(query: &Query, refusal: Refusal) -> Result<Page, Refusal> {
+    let section = |path: &str| SECTIONS.iter().find(|(known, _)| *known == path).map_or("", |(_, title)| title);
+    let error = error_note(&refusal.message);
+    let filled = |names: &[&str]| names.iter().any(|name| !query.get(name).is_empty());
+    let page = match query.segments().as_slice() {
+        ["topics", topic, "events"] if filled(&events::FIELDS) => events::framed(query, topic, error),
+        ["topics", _, "events", _, _] if filled(&["format"]) => {
+            Page::new("Event", html! { (events::format_form(query)) (error) })
+        }
+        ["flow"] | ["flow", _, _] if filled(&["within"]) => Page::new("Flow", html! { (flow::form(query)) (error) }),
+        ["why"] => why::framed(query, error),
+        [list @ ("topics" | "groups" | "services" | "schedules" | "handlers" | "observers")]
+            if filled(&["q", "namespace"]) =>
+        {
+            Page::new(section(list), html! { (search(query, "Filter")) (error) })
+        }
+        _ => return Err(refusal),
+    };
+    let is_transient = refusal.status == StatusCode::SERVICE_UNAVAILABLE && !events::is_search(query);
+    Ok(Page { status: refusal.status, live: is_transient, ..page })
+}

@@ -1,0 +1,127 @@
+//! One service: its state, history, subsets, instances, settings, methods and callers.
+
+use maud::{Markup, html};
+use weft_cluster::registry::names;
+use weft_proto::v1::{Instance, InstanceTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
+
+use super::{coverage, latency, settings, this_node, traffic, traffic_of, with_call_columns};
+use crate::history::SeriesKey;
+use crate::pages::{Page, empty, facts, map, methods, plain, problem_note, problems, why};
+use crate::query::Query;
+use crate::table::Table;
+use crate::{Console, Refusal, chart, health, show};
+
+/// An instance with its recent calls.
+struct InstanceRow<'a> {
+    instance: Instance,
+    traffic: Option<&'a InstanceTraffic>,
+}
+
+pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, Refusal> {
+    let backend = console.backend();
+    let ServiceDescription { service, instances, .. } = backend.service(query.namespace(), name).await?;
+    let service = service.unwrap_or_default();
+    let is_callable = names::is_grpc(name) && service.instances_healthy > 0;
+    let subject = format!("service:{name}");
+    let (report, methods, decisions) = tokio::join!(
+        traffic(console, query.namespace(), &service.name),
+        async { if is_callable { Some(methods::list(console, query, &service).await) } else { None } },
+        why::section(console, query, &subject),
+    );
+    let traffic = report.as_ref().ok().and_then(|report| traffic_of(report, &service));
+    let stats = traffic.and_then(|traffic| traffic.stats.as_ref());
+    let figure = |value: fn(&TrafficStats) -> Option<f64>, format: fn(f64) -> String| {
+        plain(stats.and_then(value).map_or_else(|| show::UNKNOWN.into(), format))
+    };
+    let health = health::of_service(&service, traffic);
+    let points = console.history().points(&SeriesKey::Service(service.namespace.clone(), service.name.clone()));
+    let subsets = traffic.map_or(&[][..], |traffic| &traffic.subsets);
+    let instance_traffic = traffic.map_or(&[][..], |traffic| &traffic.instances);
+    let mut callers = backend.callers(query.namespace());
+    callers.retain(|calls| calls.service == service.name);
+    let now = backend.now_ms();
+    let body = html! {
+        (facts(&[
+            ("State", health.render()),
+            ("Healthy instances", plain(format!("{} of {}", service.instances_healthy, service.instances))),
+            ("Calls/s", figure(|stats| Some(stats.calls_per_second), |rate| show::rate(Some(rate)))),
+            ("Success rate", figure(|stats| stats.success_rate, show::percent)),
+            ("p50", figure(|stats| latency(stats.p50_us), show::seconds)),
+            ("p99", figure(|stats| latency(stats.p99_us), show::seconds)),
+        ]))
+        (problem_note(health.state, &problems::service_problems(&service, traffic).join(" ")))
+        (chart::row(&[
+            ("Calls/s", chart::RATE, &points),
+            ("Error rate", chart::ERROR_RATE, &points),
+            ("Latency", chart::LATENCY, &points),
+        ]))
+        @if !subsets.is_empty() {
+            h2 { "Subsets" }
+            (subsets_table(query, subsets))
+        }
+        h2 { "Instances" }
+        @if instances.is_empty() {
+            (empty("No instances. To register one:", &format!("weft service register {name} --address 10.0.0.7:50051")))
+        } @else { (instances_table(query, now, instances, instance_traffic)) }
+        (coverage(&report))
+        @if let Some(slots) = backend.slots(&service.namespace, &service.name) {
+            h2 { "Key ownership" }
+            (settings::ownership(query, &slots))
+        }
+        h2 { "Policies" }
+        (settings::policies(query, &service, now))
+        (this_node::errors(&backend.metrics(), query.namespace(), &service.name))
+        @if let Some(methods) = methods {
+            h2 { "Methods" }
+            (methods)
+        }
+        @if !callers.is_empty() {
+            h2 { "Callers (this node)" }
+            (map::callers(console, query, callers))
+        }
+        (decisions)
+    };
+    Ok(Page::new(name, body).below("Services", query.link(&["services"])))
+}
+
+fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {
+    let total: f64 = subsets.iter().filter_map(|it| it.stats.as_ref()).map(|stats| stats.calls_per_second).sum();
+    let share = move |it: &SubsetTraffic| (total > 0.0).then_some(it.stats.as_ref()?.calls_per_second / total);
+    let table = Table::new("Subsets")
+        .text("subset", |it: &SubsetTraffic| it.subset.clone(), |it| plain(&it.subset))
+        .count("instances", |it| Some(it.instances.into()))
+        .number("share", share, show::percent);
+    with_call_columns(table, |it| it.stats.as_ref()).render_all(query, subsets.to_vec())
+}
+
+fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &[InstanceTraffic]) -> Markup {
+    let row = |instance: Instance| InstanceRow { traffic: traffic.iter().find(|it| it.id == instance.id), instance };
+    let metadata = |row: &InstanceRow<'_>| {
+        row.instance.metadata.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+    };
+    let table = Table::new("Instances")
+        .text("address", |row: &InstanceRow<'_>| row.instance.address.clone(), |row| plain(&row.instance.address))
+        .text("state", |row| health::of_instance(&row.instance, row.traffic).sort_key(), instance_state);
+    with_call_columns(table, |row| row.traffic?.stats.as_ref())
+        .text("metadata", metadata, move |row| plain(metadata(row)))
+        .text("home node", |row| row.instance.home.clone(), |row| plain(&row.instance.home))
+        .text("zone", |row| row.instance.zone.clone(), |row| plain(&row.instance.zone))
+        .count("weight", |row| Some(row.instance.weight.into()))
+        .text(
+            "registered",
+            |row| format!("{:020}", row.instance.registered_ms),
+            move |row| show::ago(row.instance.registered_ms, now),
+        )
+        .render(query, instances.into_iter().map(row).collect())
+}
+
+/// An instance's state, with the reason below it.
+fn instance_state(row: &InstanceRow<'_>) -> Markup {
+    let ejection = row.traffic.filter(|traffic| row.instance.healthy && !traffic.ejected_by.is_empty());
+    html! {
+        (health::of_instance(&row.instance, row.traffic).render())
+        @if let Some(ejection) = ejection {
+            small { "by " (ejection.ejected_by.join(", ")) ": " (ejection.ejection_reason) }
+        } @else if !row.instance.reason.is_empty() { small { (row.instance.reason) } }
+    }
+}

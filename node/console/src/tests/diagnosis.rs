@@ -1,0 +1,105 @@
+//! Tests of states, problems, charts and event search.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use super::*;
+
+#[tokio::test]
+async fn degraded_services_and_groups_are_shown_with_their_causes() {
+    for (path, expected) in [
+        ("", "href=\"/console/services/shop.Cart\">shop.Cart</a>"),
+        ("", "No consumers are connected, and the lag has grown to"),
+        ("", "The calls of weft-3 are missing"),
+        ("", "Error rate, last 60 minutes: peak 43\u{a0}%"),
+        ("/services", "<span class=\"state bad\">many errors</span>"),
+        (
+            "/services",
+            "<td class=\"n\">400</td><td class=\"n\">57\u{a0}%</td><td class=\"n\">7.0 ms</td><td class=\"n\">42 ms</td>",
+        ),
+        ("/services/shop.Cart", "ejected</span><small>by weft-1, weft-2: 5 consecutive failures"),
+        ("/services/shop.Cart", "<td>version=v2</td><td class=\"n\">1</td><td class=\"n\">50\u{a0}%</td>"),
+        ("/services/shop.Cart", "<td>Get</td>"),
+        ("/services/shop.Cart", "Latency, last 60 minutes"),
+        ("/services/shop.Audit", "<dt>Moving</dt><dd><span class=\"state warning\">1</span>"),
+        ("/groups", "<span class=\"state bad\">no consumers, lag growing</span>"),
+        ("/groups/orders/search", "Lag, last 60 minutes"),
+        ("/groups/orders/billing", "No history."),
+    ] {
+        let body = get(&used(false), path).await.body;
+        assert!(body.contains(expected) && !body.contains(HOSTILE), "{path} has no {expected:?}: {body}");
+    }
+    assert!(get(&used(true), "").await.body.contains("No problems found"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_is_recorded_before_anybody_opens_the_console() {
+    let console = Console::new(used(false), Vec::new());
+    tokio::time::timeout(SAMPLE_INTERVAL * 7 / 2, console.record_history()).await.expect_err("it does not end");
+    assert_eq!(console.history().points(&SeriesKey::Calls).iter().filter(|point| point.rate > 0.0).count(), 4);
+}
+
+#[tokio::test]
+async fn history_and_problems_require_a_role() {
+    let fake = Arc::new(Fake { visitor: Visitor::Unknown, ..Fake::new(false) });
+    let got = get(&fake, "").await;
+    assert_eq!(got.status, StatusCode::UNAUTHORIZED);
+    assert!(!got.body.contains("shop.Cart") && !got.body.contains("<figure"), "{}", got.body);
+}
+
+#[tokio::test]
+async fn silent_owners_are_not_mistaken_for_an_empty_topic() {
+    let fake = used(false);
+    fake.owners_are_silent.store(true, Ordering::Relaxed);
+    let topic = get(&fake, "/topics/orders").await.body;
+    assert!(topic.contains("No response from the owners of 4 of 4 partitions"), "{topic}");
+    assert!(topic.contains("<dt>Events</dt><dd>–</dd>") && !topic.contains("This topic is empty"), "{topic}");
+    let group = get(&fake, "/groups/orders/billing").await.body;
+    assert!(group.contains("<dt>Lag</dt><dd>–</dd>") && !group.contains("No parked events"), "{group}");
+    assert_eq!(get(&fake, "/topics/orders/events?key=a").await.status, StatusCode::SERVICE_UNAVAILABLE);
+}
+
+/// Follows a search to its end. Returns the events found, and the number of pages.
+async fn search(fake: &Arc<Fake>, parameters: &str) -> (Vec<String>, usize) {
+    let mut next = Some(format!("/topics/orders/events?{parameters}"));
+    let mut found = Vec::new();
+    let mut pages = 0;
+    while let Some(path) = next {
+        let Got { status, body, .. } = get(fake, &path).await;
+        assert!(status == StatusCode::OK && !body.contains("data-live") && pages < 500, "{path}: {body}");
+        let target = |rest: &str| rest.split('"').next().unwrap().replace("&amp;", "&");
+        found.extend(body.split("href=\"/console/topics/orders/events/").skip(1).map(target));
+        next = body.split_once("rel=\"next\" href=\"/console").map(|(_, rest)| target(rest));
+        assert_eq!(body.contains("The search is complete"), next.is_none(), "{body}");
+        pages += 1;
+    }
+    (found, pages)
+}
+
+#[tokio::test]
+async fn a_search_returns_each_match_once() {
+    let fake = used(false);
+    let partition = weft_cluster::hashing::partition_of(b"customer-7", 4);
+    assert_eq!(search(&fake, "key=customer-7").await, (vec![format!("{partition}/7")], 1));
+    assert_eq!(search(&fake, "key=customer-7&filter=type+%3D+other").await, (vec![], 1));
+
+    let (found, pages) = search(&fake, "filter=header.tenant&since=2026-12-20T06:44:00").await;
+    let since = |partition: u64| (1_040..1_200 + partition * 17).map(move |offset| format!("{partition}/{offset}"));
+    assert_eq!((found.len(), found[0].as_str(), pages), (742, "3/1250", 15));
+    assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), (0..4).flat_map(since).collect());
+
+    let (found, _) = search(&fake, "filter=header.tenant&partition=0&offset=1198").await;
+    assert_eq!(found, ["0/1199", "0/1198"]);
+}
+
+#[tokio::test]
+async fn a_search_of_large_events_stops_at_its_limit_and_continues() {
+    let fake = Arc::new(Fake { event_bytes: 1 << 20, ..Fake::new(false) });
+    let first = get(&fake, "/topics/orders/events?key=customer-7&partition=0").await.body;
+    assert!(
+        first.contains("0 matches in the newest 56 events of partition 0. Not searched yet: 1\u{202f}144"),
+        "{first}"
+    );
+    assert!(first.contains("1144 to 1199"), "{first}");
+    assert_eq!(search(&fake, "key=customer-7&partition=0").await, (vec!["0/7".to_owned()], 22));
+}

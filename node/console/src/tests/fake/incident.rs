@@ -1,0 +1,103 @@
+//! The incident in the made-up cluster: a canary of `shop.Cart` fails, and the group `search` has lost its consumers.
+
+use tokio::time::Instant;
+use weft_proto::v1;
+
+use crate::{Console, GroupProgress, GroupSample, SAMPLE_INTERVAL, Sample};
+
+/// Number of samples in the history, and the one at which the incident begins.
+const SAMPLES: u32 = 360;
+const BEGINS: u32 = 290;
+
+fn stats(calls_per_second: f64, error_share: f64, p99_us: u64) -> Option<v1::TrafficStats> {
+    let calls = calls_per_second * 30.0;
+    Some(v1::TrafficStats {
+        calls: calls as u64,
+        failures: (calls * error_share) as u64,
+        calls_per_second,
+        success_rate: Some(1.0 - error_share),
+        p50_us: p99_us / 6,
+        p99_us,
+        ..v1::TrafficStats::default()
+    })
+}
+
+fn report(cart: v1::ServiceTraffic) -> v1::TrafficReport {
+    let services = vec![v1::ServiceTraffic { namespace: "default".into(), service: "shop.Cart".into(), ..cart }];
+    v1::TrafficReport { services, nodes: 2, ..v1::TrafficReport::default() }
+}
+
+/// The calls during the incident.
+pub(super) fn traffic() -> v1::TrafficReport {
+    let subset = |subset: &str, stats| v1::SubsetTraffic { subset: subset.into(), instances: 1, stats };
+    let canary = v1::InstanceTraffic {
+        id: 1,
+        address: "10.0.1.1:50051".into(),
+        stats: stats(200.0, 0.86, 48_000),
+        failing: true,
+        ejected_by: vec!["weft-1".into(), "weft-2".into()],
+        ejection_reason: "5 consecutive failures".into(),
+    };
+    let cart = v1::ServiceTraffic {
+        stats: stats(400.0, 0.43, 42_000),
+        failing: true,
+        subsets: vec![subset("version=v1", stats(200.0, 0.0, 9_000)), subset("version=v2", canary.stats)],
+        instances: vec![canary],
+        ..v1::ServiceTraffic::default()
+    };
+    let missing = v1::MissingNode { name: "weft-3".into(), reason: "it did not respond".into() };
+    v1::TrafficReport { missing_nodes: vec![missing], ..report(cart) }
+}
+
+pub(super) fn policies() -> Vec<v1::Policy> {
+    let target = |version: &str| {
+        let subset = v1::Subset { metadata: [("version".to_owned(), version.to_owned())].into() };
+        v1::SplitTarget { subset: Some(subset), percent: 50 }
+    };
+    let limit = v1::RateLimit { calls_per_second: 1_000, caller: super::HOSTILE.into() };
+    vec![
+        v1::Policy { split: vec![target("v1"), target("v2")], ..v1::Policy::default() },
+        v1::Policy { method: "Get".into(), rate_limits: vec![limit], ..v1::Policy::default() },
+    ]
+}
+
+/// Eight slots at two owners, of which one slot is moving.
+pub(super) fn slots() -> v1::DescribeSlotsResponse {
+    let slot = |slot: u32| v1::SlotOwner {
+        slot,
+        state: if slot == 0 { v1::SlotState::Releasing } else { v1::SlotState::Active }.into(),
+        instance: u64::from(slot % 2 + 1),
+        address: format!("10.0.1.{}:50051", slot % 2 + 1),
+        epoch: 17,
+    };
+    v1::DescribeSlotsResponse { slots_total: 8, serial: true, slots: (0..8).map(slot).collect() }
+}
+
+/// The sample at one tick of the hour.
+pub(super) fn sample(tick: u32) -> Sample {
+    let wave = 1.0 + (f64::from(tick) / 20.0).sin() / 5.0 + f64::from(tick * 7 % 5) / 50.0;
+    let (error_share, p99_us) = if tick < BEGINS { (0.001, 9_000.0) } else { (0.43, 42_000.0) };
+    let cart =
+        v1::ServiceTraffic { stats: stats(400.0 * wave, error_share, (p99_us * wave) as u64), ..Default::default() };
+    let stored = |tick: u32| u64::from(tick) * 14 + u64::from(tick * 7 % 5);
+    let handled = stored(tick.min(SAMPLES - 8));
+    let progress = GroupProgress { lag: stored(tick) - handled, handled, has_consumers: tick < SAMPLES - 8 };
+    let search = GroupSample {
+        id: 3,
+        namespace: "default".into(),
+        topic: "orders".into(),
+        name: "search".into(),
+        progress: Some(progress),
+        ..GroupSample::default()
+    };
+    let topics = [(1, Some(stored(tick)))].into();
+    Sample { traffic: Some(report(cart)), topics, groups: vec![search], omits_groups: false }
+}
+
+/// Fills a console's history with the hour that ends in the incident.
+pub(crate) fn record(console: &Console) {
+    let start = Instant::now();
+    for tick in 0..SAMPLES {
+        console.add_sample(start + SAMPLE_INTERVAL * tick, sample(tick));
+    }
+}

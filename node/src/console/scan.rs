@@ -1,0 +1,60 @@
+//! Reads one chunk of a partition for the console's event search.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, SubscriptionOpener, event};
+use weft_cluster::caller::Caller;
+use weft_console::{Scan, Scanned, Stored};
+use weft_proto::v1::{Error, StartAt, SubscribeOpen};
+
+use super::browse::{EVENTS_MAX, READ_BYTES_MAX, no_response, with_json};
+
+/// How long the partition's owner may take for one chunk.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the matching events of a range of offsets.
+///
+/// # Errors
+/// Those of an observer, and `NO_OWNER` if the owner does not respond.
+pub(super) async fn scan(opener: SubscriptionOpener, caller: Caller, scan: Scan<'_>) -> Result<Scanned, Error> {
+    let scanned = timeout(TIMEOUT, read(&opener, caller, &scan)).await.map_err(|_| no_response(TIMEOUT))??;
+    Ok(Scanned { matches: with_json(&opener, scan.namespace, scan.topic, scanned.matches), ..scanned })
+}
+
+async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &Scan<'_>) -> Result<Scanned, Error> {
+    let open = SubscribeOpen {
+        topic: scan.topic.to_owned(),
+        namespace: scan.namespace.to_owned(),
+        start: StartAt::Offset.into(),
+        offsets: [(scan.partition, scan.offsets.start)].into(),
+        until_end: true,
+        ..SubscribeOpen::default()
+    };
+    let mut observer = PolledObserver::open(opener, caller, open).await?;
+    let never = CancellationToken::new();
+    let mut scanned = Scanned { is_complete: true, ..Scanned::default() };
+    while !observer.is_over() {
+        for observed in observer.read(EVENTS_MAX, READ_BYTES_MAX, Instant::now() + TIMEOUT, &never).await? {
+            let ObservedEvent { partition, offset, stored_ms, record, .. } = observed;
+            // Compaction leaves gaps, so the last offset of the range may not exist.
+            if offset >= scan.offsets.end {
+                return Ok(scanned);
+            }
+            if scanned.bytes >= READ_BYTES_MAX {
+                return Ok(Scanned { bytes: scanned.bytes, ..Scanned::default() });
+            }
+            scanned.bytes += record.len();
+            scanned.oldest_ms.get_or_insert(stored_ms);
+            let event = event(record)?;
+            if (scan.predicate)(&event) {
+                scanned.matches.push(Stored { partition, offset, stored_ms, event, json: None });
+            }
+            if offset + 1 == scan.offsets.end {
+                return Ok(scanned);
+            }
+        }
+    }
+    Ok(scanned)
+}
