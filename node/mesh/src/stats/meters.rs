@@ -120,7 +120,7 @@ impl ServiceMeter {
         self.open_circuits.lock().remove(method);
         let ServiceLabel { namespace, service } = &self.name;
         tracing::info!(namespace, service, method, "closed a circuit");
-        self.context.note(&self.name, format!("closes {}: a probe call succeeded", circuit_name(method)));
+        self.context.note(&self.name, format!("closes {} and admits calls again", circuit_name(method)));
     }
 
     /// Returns the methods of the open circuits, and forgets those whose circuit breaker has been removed from `service`.
