@@ -1,9 +1,11 @@
 //! Schedules and delayed events.
 
+use std::time::Duration;
+
 use weft_proto::v1::schedules_client::SchedulesClient;
 use weft_proto::v1::{
-    CreateScheduleRequest, ListSchedulesRequest, PauseScheduleRequest, Receipt, Schedule, ScheduleDescription,
-    ScheduleRequest, Ticket, TicketRequest,
+    CreateScheduleRequest, ListSchedulesRequest, ListSchedulesResponse, PauseScheduleRequest, Receipt, Schedule,
+    ScheduleDescription, ScheduleRequest, Ticket, TicketRequest,
 };
 
 use crate::client::Client;
@@ -62,14 +64,25 @@ impl Schedules {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Schedule>, Error> {
+        Ok(self.listing().await?.schedules)
+    }
+
+    /// Returns the shortest interval between ticks that the node accepts, or zero if the node does not report it.
+    ///
+    /// # Errors
+    ///
+    /// Only the [common errors](crate#common-errors).
+    pub async fn interval_min(&self) -> Result<Duration, Error> {
+        Ok(Duration::from_millis(self.listing().await?.interval_ms_min))
+    }
+
+    async fn listing(&self) -> Result<ListSchedulesResponse, Error> {
         let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned() };
-        let response = self
-            .client
+        self.client
             .rpc("list schedules", request, |channel, request| async move {
                 SchedulesClient::new(channel).list_schedules(request).await
             })
-            .await?;
-        Ok(response.schedules)
+            .await
     }
 
     /// Returns a schedule with its tick count and next firing time.

@@ -48,6 +48,11 @@ impl ScheduleAdmin {
         ScheduleAdmin { store, forward, sessions, host, interval_min }
     }
 
+    /// Returns the shortest accepted interval between ticks, in milliseconds.
+    pub fn interval_ms_min(&self) -> u64 {
+        u64::try_from(self.interval_min.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Creates a schedule.
     ///
     /// # Errors
@@ -56,7 +61,7 @@ impl ScheduleAdmin {
         self.store.settled()?;
         checks::name("schedule", &schedule.name)?;
         let topic = self.topic(&schedule.namespace, &schedule.topic).await?;
-        let interval = i64::try_from(self.interval_min.as_millis()).unwrap_or(i64::MAX);
+        let interval = i64::try_from(self.interval_ms_min()).unwrap_or(i64::MAX);
         checks::schedule(&schedule, self.host.wall(), interval, topic.1)?;
         self.sessions.fits(TopicId(topic.0), &schedule.event.clone().unwrap_or_default()).await?;
         let command = CreateSchedule { topic: topic.0, schedule: Some(schedule) };

@@ -34,7 +34,7 @@ impl schedules_server::Schedules for SchedulesService {
 
     async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ListSchedulesResponse> {
         let schedules = self.0.list(&caller(&request), &request.into_inner().namespace).await.map_err(status)?;
-        Ok(Response::new(v1::ListSchedulesResponse { schedules }))
+        Ok(Response::new(v1::ListSchedulesResponse { schedules, interval_ms_min: self.0.interval_ms_min() }))
     }
 
     async fn describe_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::ScheduleDescription> {
