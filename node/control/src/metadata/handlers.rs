@@ -47,16 +47,7 @@ impl HandlerAdmin {
         checks::name("group", &group)?;
         checks::filter(&filter)?;
         let start = checks::group_start(start)? as u32;
-        let handler = record(service, method, structured);
-        check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
-        if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
-            let message = format!(
-                "Thrift handlers receive one event at a time: bind {}/{}",
-                handler.service,
-                weft_thrift::HANDLE
-            );
-            return Err(error(ErrorCode::InvalidArgument, message));
-        }
+        let handler = handler_record(service, method, structured)?;
         let record = self.topic(&namespace, &topic).await?;
         let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
         let create = CreateGroup {
@@ -147,14 +138,24 @@ fn fresh(now_ms: i64) -> HandlerStat {
     HandlerStat { state: v1::HandlerState::Waiting.into(), problem, since_ms: now_ms, ..HandlerStat::default() }
 }
 
-/// A handler as the registry has it. The method of Thrift services has its name in `weft.thrift` elsewhere, and webhooks have none.
-fn record(service: String, method: String, structured: bool) -> HandlerRecord {
+/// Validates a handler and returns its registry record, in which Thrift services and webhooks also have the method `Handle`.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`.
+pub fn handler_record(service: String, method: String, structured: bool) -> Result<HandlerRecord, v1::Error> {
     let method = if only_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
-    HandlerRecord { service, method, structured }
+    let handler = HandlerRecord { service, method, structured };
+    check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
+    if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
+        let message =
+            format!("Thrift handlers receive one event at a time: bind {}/{}", handler.service, weft_thrift::HANDLE);
+        return Err(error(ErrorCode::InvalidArgument, message));
+    }
+    Ok(handler)
 }
 
-/// Its method, as clients know it.
-pub(super) fn method(handler: &HandlerRecord) -> &str {
+/// Returns the name that clients use for a handler's method.
+pub fn method(handler: &HandlerRecord) -> &str {
     only_method(&handler.service).unwrap_or(&handler.method)
 }
 

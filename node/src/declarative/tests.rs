@@ -1,0 +1,68 @@
+//! Every value is read back as it was written.
+
+use std::fmt::Debug;
+
+use weft_batch::rng::SeededRng;
+use weft_proto::v1::{Policy, SplitTarget, Subset};
+
+use super::syntax::{Milliseconds, Size, Syntax, Table, Text};
+use super::*;
+
+/// Writes a value into a document, and checks that TOML and JSON both return it.
+fn assert_round_trip<T: Debug + PartialEq>(syntax: &dyn Syntax<T>, value: &T) {
+    let document = vec![("key".to_owned(), syntax.write(value).into())];
+    for text in [render_document(&document), to_json(&Value::Table(document)).to_string()] {
+        let Value::Table(entries) = parse_document(&text).expect(&text).value else { panic!("{text}") };
+        assert_eq!(syntax.read(&entries[0].1).as_ref(), Ok(value), "{text}");
+    }
+}
+
+fn awkward_text(rng: &mut SeededRng) -> String {
+    const PIECES: [&str; 16] =
+        ["a", "'", "'''", "\"", "\\", "\n", "\r", "\t", " ", ",", "=", ":", "#", "ü", "\u{7f}", "\u{202e}"];
+    (0..rng.below(8)).map(|_| PIECES[rng.below(16) as usize]).collect()
+}
+
+#[test]
+fn values_survive_a_round_trip() {
+    let mut rng = SeededRng::new(1);
+    for _ in 0..1_000 {
+        assert_round_trip(&Text, &awkward_text(&mut rng));
+        let amount = (rng.draw() >> rng.below(64)) << rng.below(41);
+        assert_round_trip(&Size, &amount);
+        assert_round_trip(&Milliseconds, &(rng.below(100_000) * [1, 1_000, 3_600_000][rng.below(3) as usize]));
+
+        let subset = Some(Subset { metadata: [(awkward_text(&mut rng), awkward_text(&mut rng))].into() });
+        let policy =
+            Policy { split: vec![SplitTarget { subset, percent: rng.below(101) as u32 }], ..Policy::default() };
+        assert_round_trip(&Table, &policy);
+    }
+}
+
+#[test]
+fn durations_need_a_unit_and_must_fit() {
+    let cases = [
+        ("5s", Some(5_000)),
+        ("'1h 30m'", Some(5_400_000)),
+        ("1.5s", Some(1_500)),
+        ("0", Some(0)),
+        ("5", None),
+        ("-5s", None),
+        ("1,5s", None),
+        ("500us", None),
+        ("50d", None),
+    ];
+    for (text, expected) in cases {
+        let ms: Option<u32> = Milliseconds.read(&parse_annotation(text).unwrap()).ok();
+        assert_eq!(ms, expected, "{text}");
+    }
+}
+
+#[test]
+fn deep_nesting_is_an_error() {
+    let texts =
+        [format!("a = {}", "[".repeat(20_000)), "{\"a\":".repeat(20_000), format!("{}a = 1", "a.".repeat(20_000))];
+    for text in texts {
+        assert!(parse_document(&text).is_err(), "{text:.20}");
+    }
+}
