@@ -80,7 +80,8 @@ fn read_text(file: &Path) -> Result<String, Failure> {
     Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
 }
 
-fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
+/// Reads a schema from its file.
+pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
     let (file, name) = (&schema.file, schema.message.clone().unwrap_or_default());
     let kind = match schema.kind {
         SchemaType::JsonSchema => {

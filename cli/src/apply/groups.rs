@@ -1,0 +1,143 @@
+//! The `[[groups]]` entries of a file.
+
+use weft_cluster::delivery::Config;
+use weft_cluster::ids::TopicId;
+use weft_cluster::registry::{State, dead_letter_topic};
+use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
+use weft_node::declarative::{Entries, Fields, Section, check_accept, write_section};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, GroupRecord, TopicRecord};
+use weft_proto::v1::{Error, GroupOrder, GroupSettings, StartAt};
+
+use super::resource::{PlanContext, Resource};
+
+const STARTS: Choice = Choice(&[("earliest", StartAt::Earliest as i32), ("now", StartAt::Now as i32)]);
+const ORDERS: Choice = Choice(&[("keyed", GroupOrder::Keyed as i32), ("none", GroupOrder::None as i32)]);
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct GroupEntry {
+    topic: String,
+    name: String,
+    /// A [`StartAt`]. Applies only when the group is created.
+    start: i32,
+    settings: GroupSettings,
+}
+
+impl Section for GroupEntry {
+    fn visit(&mut self, fields: &mut Fields<'_>) {
+        let settings = &mut self.settings;
+        fields.required("topic", &mut self.topic, &Text);
+        fields.required("name", &mut self.name, &Text);
+        fields.field("start", &mut self.start, &STARTS);
+        fields.field("filter", &mut settings.filter, &Optional(Text));
+        fields.field("order", &mut settings.order, &Optional(ORDERS));
+        fields.field("ack_deadline", &mut settings.ack_deadline_ms, &Optional(Milliseconds));
+        fields.field("max_deliveries", &mut settings.max_deliveries, &Optional(Number));
+        fields.field("max_in_flight", &mut settings.max_in_flight, &Optional(Number));
+        fields.field("backoff_first", &mut settings.backoff_first_ms, &Optional(Milliseconds));
+        fields.field("backoff_max", &mut settings.backoff_max_ms, &Optional(Milliseconds));
+        fields.field("backoff_factor", &mut settings.backoff_factor, &Optional(Number));
+        fields.field("backoff_jitter", &mut settings.backoff_jitter, &Optional(Number));
+        fields.field("dead_letter_topic", &mut settings.dead_letter_topic, &Optional(Text));
+        fields.field("accept", &mut settings.accept, &Optional(Text));
+        fields.field("paused", &mut settings.paused, &Optional(Flag));
+    }
+}
+
+impl GroupEntry {
+    fn of(topic: &TopicRecord, group: &GroupRecord) -> GroupEntry {
+        GroupEntry {
+            topic: topic.name.clone(),
+            name: group.name.clone(),
+            start: if group.start == StartAt::Now as u32 { StartAt::Now.into() } else { 0 },
+            settings: difference(&effective(topic, group), &with_defaults(&GroupSettings::default())),
+        }
+    }
+}
+
+/// Returns a group's settings with every field set. The default dead-letter topic is empty.
+fn effective(topic: &TopicRecord, group: &GroupRecord) -> GroupSettings {
+    let mut settings = with_defaults(&group.settings.clone().unwrap_or_default());
+    if settings.dead_letter_topic() == dead_letter_topic(&topic.name, &GroupRecord { settings: None, ..group.clone() })
+    {
+        settings.dead_letter_topic = Some(String::new());
+    }
+    settings
+}
+
+fn with_defaults(settings: &GroupSettings) -> GroupSettings {
+    GroupSettings {
+        dead_letter_topic: Some(settings.dead_letter_topic().to_owned()),
+        filter: Some(settings.filter().to_owned()),
+        accept: Some(settings.accept().to_owned()),
+        ..Config::of(settings).settings()
+    }
+}
+
+/// Returns the fields of `settings` that differ from `base`.
+fn difference(settings: &GroupSettings, base: &GroupSettings) -> GroupSettings {
+    fn unless<T: Clone + PartialEq>(value: &Option<T>, base: &Option<T>) -> Option<T> {
+        value.clone().filter(|_| value != base)
+    }
+    GroupSettings {
+        ack_deadline_ms: unless(&settings.ack_deadline_ms, &base.ack_deadline_ms),
+        max_deliveries: unless(&settings.max_deliveries, &base.max_deliveries),
+        backoff_first_ms: unless(&settings.backoff_first_ms, &base.backoff_first_ms),
+        backoff_max_ms: unless(&settings.backoff_max_ms, &base.backoff_max_ms),
+        backoff_factor: unless(&settings.backoff_factor, &base.backoff_factor),
+        backoff_jitter: unless(&settings.backoff_jitter, &base.backoff_jitter),
+        max_in_flight: unless(&settings.max_in_flight, &base.max_in_flight),
+        order: unless(&settings.order, &base.order),
+        paused: unless(&settings.paused, &base.paused),
+        dead_letter_topic: unless(&settings.dead_letter_topic, &base.dead_letter_topic),
+        filter: unless(&settings.filter, &base.filter),
+        accept: unless(&settings.accept, &base.accept),
+    }
+}
+
+impl Resource for GroupEntry {
+    fn name(&self) -> String {
+        format!("{}/{}", self.topic, self.name)
+    }
+
+    fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
+        let topic = registry.topic(namespace, &self.topic)?;
+        Some(write_section(&GroupEntry::of(topic, registry.group(TopicId(topic.id), &self.name)?)))
+    }
+
+    fn commands(&self, context: &mut PlanContext<'_>) -> Result<Vec<Command>, Error> {
+        let topic = context.topic(&self.topic)?;
+        let name = self.name.clone();
+        check_accept(Some(&self.settings))?;
+        let Some(current) = context.registry.group(TopicId(topic.id), &self.name) else {
+            let start = self.start.unsigned_abs();
+            let settings = Some(self.settings.clone());
+            return Ok(vec![Command::CreateGroup(CreateGroup {
+                topic: topic.id,
+                name,
+                start,
+                settings,
+                ack_deadline_ms: 0,
+            })]);
+        };
+        if self.start != 0 && self.start.unsigned_abs() != current.start {
+            context.warnings.push("start applies only to a new group; move this one with `weft group seek`".to_owned());
+        }
+
+        // A group that an operator has paused stays paused unless the file sets `paused`.
+        let wanted = GroupSettings { paused: self.settings.paused, ..with_defaults(&self.settings) };
+        let changes = difference(&wanted, &effective(topic, current));
+        if changes == GroupSettings::default() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Command::ConfigureGroup(ConfigureGroup { topic: topic.id, name, settings: Some(changes) })])
+    }
+}
+
+pub(super) fn export(registry: &State, namespace: &str) -> Vec<Entries> {
+    let mut entries = Vec::new();
+    for topic in registry.topics(namespace) {
+        entries.extend(registry.groups_of(TopicId(topic.id)).map(|group| write_section(&GroupEntry::of(topic, group))));
+    }
+    entries
+}

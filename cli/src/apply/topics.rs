@@ -1,0 +1,131 @@
+//! The `[[topics]]` entries of a file.
+
+use weft_cluster::registry::State;
+use weft_cluster::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
+use weft_cluster::retention;
+use weft_node::declarative::syntax::{Flag, Milliseconds, Number, Optional, Size, Table, Text};
+use weft_node::declarative::{Entries, Fields, Section, write_section};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, TopicRecord};
+use weft_proto::v1::{Error, Retention};
+
+use super::resource::{PlanContext, Resource, invalid};
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct TopicEntry {
+    name: String,
+    /// Fixed, so `None` accepts the count of an existing topic.
+    partitions: Option<u32>,
+    /// Cannot be lowered, so `None` accepts the limit of an existing topic.
+    event_bytes_max: Option<u32>,
+    dedup_window_ms: u32,
+    retention: RetentionEntry,
+}
+
+impl Section for TopicEntry {
+    fn visit(&mut self, fields: &mut Fields<'_>) {
+        fields.required("name", &mut self.name, &Text);
+        fields.field("partitions", &mut self.partitions, &Optional(Number));
+        fields.field("event_bytes_max", &mut self.event_bytes_max, &Optional(Size));
+        fields.field("dedup_window", &mut self.dedup_window_ms, &Milliseconds);
+        fields.field("retention", &mut self.retention, &Table);
+    }
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct RetentionEntry {
+    age_ms: u64,
+    partition_bytes: u64,
+    acked: bool,
+    compacted: bool,
+    compact_after_ms: u64,
+    tombstones_ms: u64,
+}
+
+impl Section for RetentionEntry {
+    fn visit(&mut self, fields: &mut Fields<'_>) {
+        fields.field("age", &mut self.age_ms, &Milliseconds);
+        fields.field("partition_bytes", &mut self.partition_bytes, &Size);
+        fields.field("acked", &mut self.acked, &Flag);
+        fields.field("compacted", &mut self.compacted, &Flag);
+        fields.field("compact_after", &mut self.compact_after_ms, &Milliseconds);
+        fields.field("tombstones", &mut self.tombstones_ms, &Milliseconds);
+    }
+}
+
+impl TopicEntry {
+    fn of(record: &TopicRecord) -> TopicEntry {
+        let retention = record.retention.unwrap_or_default();
+        TopicEntry {
+            name: record.name.clone(),
+            partitions: Some(record.partitions),
+            event_bytes_max: Some(record.event_bytes_max).filter(|bytes| *bytes != EVENT_BYTES_DEFAULT),
+            dedup_window_ms: record.dedup_window_ms,
+            retention: RetentionEntry {
+                age_ms: retention.age_ms(),
+                partition_bytes: retention.partition_bytes(),
+                acked: retention.acked(),
+                compacted: retention.compacted(),
+                compact_after_ms: retention.compact_after_ms(),
+                tombstones_ms: retention.tombstones_ms(),
+            },
+        }
+    }
+
+    /// Returns the retention with every field set, so that it replaces the stored one.
+    fn retention(&self) -> Retention {
+        Retention {
+            age_ms: Some(self.retention.age_ms),
+            partition_bytes: Some(self.retention.partition_bytes),
+            acked: Some(self.retention.acked),
+            compacted: Some(self.retention.compacted),
+            compact_after_ms: Some(self.retention.compact_after_ms),
+            tombstones_ms: Some(self.retention.tombstones_ms),
+        }
+    }
+}
+
+impl Resource for TopicEntry {
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn stored(&self, registry: &State, namespace: &str) -> Option<Entries> {
+        registry.topic(namespace, &self.name).map(|record| write_section(&TopicEntry::of(record)))
+    }
+
+    fn commands(&self, context: &mut PlanContext<'_>) -> Result<Vec<Command>, Error> {
+        let Some(current) = context.registry.topic(context.namespace, &self.name) else {
+            return Ok(vec![Command::CreateTopic(CreateTopic {
+                namespace: context.namespace.to_owned(),
+                name: self.name.clone(),
+                partitions: self.partitions.unwrap_or(PARTITIONS_DEFAULT),
+                event_bytes_max: self.event_bytes_max.unwrap_or(EVENT_BYTES_DEFAULT),
+                dedup_window_ms: self.dedup_window_ms,
+                retention: retention::changed(None, Some(self.retention())),
+                ..CreateTopic::default()
+            })]);
+        };
+        if let Some(partitions) = self.partitions.filter(|partitions| *partitions != current.partitions) {
+            let count = current.partitions;
+            return Err(invalid(format!(
+                "partitions is {count} and cannot be changed to {partitions}; keep {count}, or create another topic"
+            )));
+        }
+
+        let command = ConfigureTopic {
+            namespace: context.namespace.to_owned(),
+            name: self.name.clone(),
+            dedup_window_ms: Some(self.dedup_window_ms).filter(|window_ms| *window_ms != current.dedup_window_ms),
+            event_bytes_max: self.event_bytes_max.filter(|bytes| *bytes != current.event_bytes_max),
+            retention: (self.retention != TopicEntry::of(current).retention).then(|| self.retention()),
+        };
+        let has_changes =
+            command.dedup_window_ms.is_some() || command.event_bytes_max.is_some() || command.retention.is_some();
+        Ok(Vec::from_iter(has_changes.then_some(Command::ConfigureTopic(command))))
+    }
+}
+
+pub(super) fn export(registry: &State, namespace: &str) -> Vec<Entries> {
+    registry.topics(namespace).map(|record| write_section(&TopicEntry::of(record))).collect()
+}
