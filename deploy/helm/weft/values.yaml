@@ -21,8 +21,8 @@ fullnameOverride: ""
 #   config:
 #     raft: {forget_after: 30m}
 #     log: {format: json}
-# `kubernetes: {services: true}` lets the nodes read Services and EndpointSlices in all namespaces, or only in those listed
-# in `namespaces: "shop,bank"`.
+# `kubernetes: {services: true}` lets the nodes read Services, EndpointSlices and Pods in all namespaces, or only in those
+# listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods.
 config: {}
 
 # Address family of the pod network: IPv4, or IPv6 for IPv6-only and IPv6-first clusters.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result};
 use rustls::pki_types::pem::PemObject;
@@ -29,6 +30,8 @@ struct Change {
 /// The server, which stops accepting connections when it is dropped.
 pub(super) struct MockApi {
     pub(super) port: u16,
+    /// While it is set, new requests for pods fail with 403.
+    pub(super) forbids_pods: Arc<AtomicBool>,
     history: watch::Sender<Vec<Change>>,
     _server: JoinSet<()>,
 }
@@ -52,13 +55,15 @@ impl MockApi {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
         let (history, changes) = watch::channel(Vec::new());
+        let forbids_pods = Arc::new(AtomicBool::new(false));
+        let forbids = forbids_pods.clone();
         let mut server = JoinSet::new();
         server.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve(tls.clone(), stream, changes.clone()));
+                tokio::spawn(serve(tls.clone(), stream, changes.clone(), forbids.load(Ordering::Relaxed)));
             }
         });
-        Ok(MockApi { port, history, _server: server })
+        Ok(MockApi { port, forbids_pods, history, _server: server })
     }
 
     /// Records an event (`ADDED`, `MODIFIED` or `DELETED`) for an object of the namespace `shop`.
@@ -73,7 +78,12 @@ impl MockApi {
 }
 
 /// Serves one request.
-async fn serve(tls: TlsAcceptor, stream: TcpStream, mut history: watch::Receiver<Vec<Change>>) -> Result<()> {
+async fn serve(
+    tls: TlsAcceptor,
+    stream: TcpStream,
+    mut history: watch::Receiver<Vec<Change>>,
+    forbids_pods: bool,
+) -> Result<()> {
     let mut stream = BufReader::new(tls.accept(stream).await?);
     let mut head = String::new();
     while stream.read_line(&mut head).await? > "\r\n".len() {}
@@ -84,7 +94,7 @@ async fn serve(tls: TlsAcceptor, stream: TcpStream, mut history: watch::Receiver
     let respond =
         |status: &str| format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n");
 
-    if collection.starts_with(FORBIDDEN) {
+    if collection.starts_with(FORBIDDEN) || (forbids_pods && collection.ends_with("/pods")) {
         let body =
             json!({"kind": "Status", "status": "Failure", "reason": "Forbidden", "message": "no access", "code": 403});
         stream.write_all(format!("{}{body}", respond("403 Forbidden")).as_bytes()).await?;

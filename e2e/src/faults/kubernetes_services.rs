@@ -1,7 +1,8 @@
 //! Service discovery against a mock Kubernetes API: a Service keeps its routes without ready pods, terminating pods serve while no
-//! other can, and a forbidden namespace does not affect the others.
+//! other can, a forbidden namespace does not affect the others, and labels and annotations control a traffic split.
 
 use std::process::Command;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
 
 use super::kubernetes_api::{FORBIDDEN, MockApi};
 use super::{Unsupported, eventually, http2};
@@ -77,7 +78,72 @@ pub(super) async fn check() -> Result<Value> {
     api.change("services", "DELETED", service("cart", "http:cart", "/basket"));
     responds(node, "/basket/1", "200 site").await.context("a deleted Service")?;
     ensure!(cluster.metric(0, "weft_kubernetes_faults").await? == 1.0, "the forbidden namespace is not counted");
+
+    labels_and_settings(&api, &mut cluster).await?;
     Ok(json!({}))
+}
+
+async fn labels_and_settings(api: &MockApi, cluster: &mut Cluster) -> Result<()> {
+    let node = &cluster.addresses()[0];
+    let annotate = |split: Option<&str>| {
+        let mut object = service("web", "http:web", "/web");
+        if let Some(split) = split {
+            object["metadata"]["annotations"]["weft.dev/split"] = json!(split);
+        }
+        api.change("services", "MODIFIED", object);
+    };
+    let label = |name: &str, version: &str| {
+        api.change("pods", "MODIFIED", json!({"metadata": {"name": name, "labels": {"version": version}}}));
+    };
+    for (name, version) in [("blue", "v1"), ("green", "v2")] {
+        label(name, version);
+        let mut object = slice("web", pod(name).await?, &json!({}));
+        object["metadata"]["name"] = json!(name);
+        object["endpoints"][0]["targetRef"] = json!({"kind": "Pod", "name": name});
+        api.change("endpointslices", "ADDED", object);
+    }
+
+    annotate(Some("version=v2:100"));
+    always_responds(node, "200 green").await.context("a split by pod label")?;
+    label("blue", "v2");
+    label("green", "v1");
+    always_responds(node, "200 blue").await.context("changed labels")?;
+    annotate(Some("version=v1:70"));
+    has_faults(cluster, 2.0).await.context("an invalid split")?;
+    ensure!(cluster.log(0)?.contains("shop/web"), "the log does not name the Service with the invalid split");
+    always_responds(node, "200 blue").await.context("after an invalid split")?;
+
+    // The annotation is removed while no node watches, and the restarted node may not read pods.
+    cluster.terminate(0, Duration::from_secs(120)).await?;
+    annotate(None);
+    api.forbids_pods.store(true, Ordering::Relaxed);
+    cluster.start_node(0)?;
+    responds(node, "/web", "200 green").await.context("a removed split")?;
+    has_faults(cluster, 2.0).await.context("forbidden pods")?;
+    let exported = weft(&["--server", node, "export", "services"])?;
+    ensure!(!exported.contains("split"), "the split outlives its annotation: {exported}");
+    annotate(Some("version=v1:100"));
+    always_responds(node, "200 green").await.context("labels that were registered before pods were forbidden")
+}
+
+/// Waits until 20 consecutive requests get the same response.
+async fn always_responds(node: &str, expected: &str) -> Result<()> {
+    eventually(async || {
+        for _ in 0..20 {
+            responds_now(node, "/web", expected).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn has_faults(cluster: &Cluster, expected: f64) -> Result<()> {
+    eventually(async || {
+        let faults = cluster.metric(0, "weft_kubernetes_faults").await?;
+        ensure!(faults == expected, "weft_kubernetes_faults is {faults}, not {expected}");
+        Ok(())
+    })
+    .await
 }
 
 fn service(name: &str, service: &str, path: &str) -> Value {
@@ -115,18 +181,19 @@ async fn pod(name: &'static str) -> Result<u16> {
 
 /// Waits until the status and body of the response to a POST, separated by a space, begin with `expected`.
 async fn responds(node: &str, path: &str, expected: &str) -> Result<()> {
-    eventually(async || {
-        let mut stream = TcpStream::connect(node).await?;
-        let request = format!("POST {path} HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        let status = response.split(' ').nth(1).context("a status")?;
-        let body = response.split_once("\r\n\r\n").context("a body")?.1;
-        ensure!(format!("{status} {body}").starts_with(expected), "{path}: expected {expected}, got {status} {body}");
-        Ok(())
-    })
-    .await
+    eventually(async || responds_now(node, path, expected).await).await
+}
+
+async fn responds_now(node: &str, path: &str, expected: &str) -> Result<()> {
+    let mut stream = TcpStream::connect(node).await?;
+    let request = format!("POST {path} HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let status = response.split(' ').nth(1).context("a status")?;
+    let body = response.split_once("\r\n\r\n").context("a body")?.1;
+    ensure!(format!("{status} {body}").starts_with(expected), "{path}: expected {expected}, got {status} {body}");
+    Ok(())
 }
 
 /// Returns the status of a gRPC call that fails without a response message.

@@ -22,7 +22,7 @@ impl Metrics {
         );
         registry.register(
             "weft_kubernetes_faults",
-            "Number of Kubernetes Services, instances and namespaces that cannot be registered or read; see the log for the reason",
+            "Number of Kubernetes Services, settings, instances and namespaces that cannot be applied or read; see the log for the reason",
             self.faults.clone(),
         );
         registry.register(

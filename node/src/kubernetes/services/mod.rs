@@ -1,24 +1,18 @@
 //! Registers annotated Kubernetes Services as Weft services. The current registry leader watches the Services and their endpoints,
-//! and registers and deregisters instances as they change.
+//! and updates instances and service settings as they change.
 
+mod labels;
+mod offer;
+mod settings;
 mod wanted;
+mod watch;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{BoxStream, select_all};
-use futures::{FutureExt, StreamExt};
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::Api;
-use kube::core::NamespaceResourceScope;
-use kube::runtime::reflector::{self, Store};
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use futures::StreamExt;
 use tokio::time::Instant;
+use weft_cluster::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 use weft_cluster::registry::{DECLARED_SERVICES, command};
 use weft_control::instances::InstanceManager;
 use weft_host::instants::interval;
@@ -27,7 +21,8 @@ use weft_registry::RegistryHandle;
 
 use super::Metrics;
 use crate::config::KubernetesConfig;
-use wanted::{Changes, Wanted, concerns};
+use wanted::{Changes, Wanted};
+use watch::Cluster;
 
 /// What has changed is looked at so often, together.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -37,7 +32,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Instances that are registered or deregistered at a time.
 const CHANGES_MAX: usize = 32;
-/// How long a declaration may take to commit.
+/// How long a declaration or a change of settings may take to commit.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Follows the Services while this node leads the registry, for as long as the node runs.
@@ -53,7 +48,7 @@ pub(crate) async fn follow(
         if registry.acting() {
             match super::client() {
                 Ok(client) => {
-                    let cluster = Cluster::watch(&client, &config.namespaces, &metrics);
+                    let cluster = Cluster::watch(&client, &config, &metrics);
                     Follower { instances: &instances, registry: &registry, metrics: &metrics, faults: BTreeMap::new() }
                         .run(cluster)
                         .await;
@@ -69,102 +64,6 @@ pub(crate) async fn follow(
         }
         tokio::time::sleep(AGAIN_AFTER).await;
     }
-}
-
-/// What is known of the Kubernetes cluster.
-struct Cluster {
-    scopes: Vec<Scope>,
-    /// Yields when something has changed. A lost watch restarts by itself.
-    changes: BoxStream<'static, ()>,
-}
-
-/// The objects of one namespace, or of all.
-struct Scope {
-    namespace: Option<String>,
-    services: Store<Service>,
-    slices: Store<EndpointSlice>,
-}
-
-impl Scope {
-    /// Returns whether both kinds have been listed once.
-    fn is_read(&self) -> bool {
-        let services = self.services.wait_until_ready().now_or_never();
-        let slices = self.slices.wait_until_ready().now_or_never();
-        matches!((services, slices), (Some(Ok(())), Some(Ok(()))))
-    }
-}
-
-impl Cluster {
-    fn watch(client: &kube::Client, namespaces: &[String], metrics: &Metrics) -> Cluster {
-        let mut scopes = Vec::new();
-        let mut changes = Vec::new();
-        let namespaces: Vec<Option<&String>> =
-            if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-        for namespace in namespaces {
-            // Only the names of Services without Weft's annotations are kept.
-            let (services, changed) = watch(client, namespace, metrics, |service: &mut Service| {
-                if !concerns(service) {
-                    (service.spec, service.metadata.annotations) = (None, None);
-                }
-                service.status = None;
-            });
-            changes.push(changed);
-            let (slices, changed) = watch(client, namespace, metrics, |slice: &mut EndpointSlice| {
-                for endpoint in &mut slice.endpoints {
-                    (endpoint.target_ref, endpoint.node_name, endpoint.hints) = (None, None, None);
-                }
-            });
-            changes.push(changed);
-            scopes.push(Scope { namespace: namespace.cloned(), services, slices });
-        }
-        Cluster { scopes, changes: select_all(changes).boxed() }
-    }
-
-    /// Returns what the namespaces that have been read define, or `None` while a watch of all namespaces has not been read.
-    fn wanted(&self) -> Option<Wanted> {
-        let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
-        let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
-        let services: Vec<Arc<Service>> = read.iter().flat_map(|scope| scope.services.state()).collect();
-        let slices: Vec<Arc<EndpointSlice>> = read.iter().flat_map(|scope| scope.slices.state()).collect();
-        Some(Wanted { unread, ..Wanted::of(&services, &slices) })
-    }
-}
-
-/// Watches all objects of a kind, in one namespace or in all.
-fn watch<K>(
-    client: &kube::Client,
-    namespace: Option<&String>,
-    metrics: &Metrics,
-    mut reduce: impl FnMut(&mut K) + Send + 'static,
-) -> (Store<K>, BoxStream<'static, ()>)
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
-{
-    let api: Api<K> = match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
-    };
-    let (store, writer) = reflector::store();
-    let errors = metrics.errors.clone();
-    let namespace = namespace.cloned();
-    let reduced = move |object: &mut K| {
-        object.managed_fields_mut().clear();
-        reduce(object);
-    };
-    let changes = watcher(api, watcher::Config::default()).default_backoff().modify(reduced).reflect(writer);
-    let changes = changes.map(move |change| {
-        if let Err(error) = change {
-            errors.inc();
-            tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::plural(&()));
-        }
-    });
-    (store, changes.boxed())
 }
 
 struct Follower<'a> {
@@ -186,7 +85,7 @@ impl Follower<'_> {
                 Some(()) = cluster.changes.next() => changed = true,
                 _ = look.tick() => if changed || compared.elapsed() >= COMPARE_EVERY {
                     if let Some(wanted) = cluster.wanted() {
-                        self.compare(wanted).await;
+                        self.compare(wanted, cluster.pod_faults().collect()).await;
                     }
                     (changed, compared) = (false, Instant::now());
                 },
@@ -194,9 +93,13 @@ impl Follower<'_> {
         }
     }
 
-    /// Has the registry hold what is wanted, as far as it can be had now.
-    async fn compare(&mut self, wanted: Wanted) {
-        let undeclared = self.declare(&wanted).await;
+    /// Updates the registry to match `wanted`, and reports what prevents that, together with `pod_faults`.
+    async fn compare(&mut self, wanted: Wanted, pod_faults: Vec<(String, String)>) {
+        // A service is declared before it is configured, and its keys are recorded after that. Both precede its instances.
+        let mut undeclared = self.declare(&wanted).await;
+        let unconfigured = self.configure(&wanted).await;
+        undeclared.extend(self.declare(&wanted).await);
+
         let Changes { gone, put } = wanted.changes(&self.registry.state());
         let (instances, own) = (self.instances, self.registry.own());
         let removed = futures::stream::iter(gone).map(|id| {
@@ -227,13 +130,42 @@ impl Follower<'_> {
         let registered: Vec<_> = registered.buffer_unordered(CHANGES_MAX).collect().await;
         let refused =
             removed.into_iter().chain(registered).filter_map(|(what, done)| Some((what, done.err()?.message)));
-        let faults: BTreeMap<String, String> = wanted.faults.into_iter().chain(undeclared).chain(refused).collect();
+        let truncated = wanted.truncated.iter().map(|origin| {
+            let problem = format!(
+                "a pod has more than the {INSTANCE_METADATA_MAX} entries or {INSTANCE_METADATA_BYTES_MAX} bytes of \
+                 instance metadata, so the labels with the longest keys are omitted; remove some labels"
+            );
+            (format!("the pod labels of {origin}"), problem)
+        });
+        let mut faults = wanted.faults;
+        faults.extend(undeclared.into_iter().chain(unconfigured).chain(refused).chain(truncated).chain(pod_faults));
         for (what, why) in faults.iter().filter(|(what, why)| self.faults.get(*what) != Some(why)) {
             tracing::warn!("{what}, from Kubernetes: {why}");
         }
         self.metrics.instances.set(i64::try_from(wanted.instances.len()).unwrap_or(i64::MAX));
         self.metrics.faults.set(i64::try_from(faults.len() + wanted.unread.len()).unwrap_or(i64::MAX));
         self.faults = faults;
+    }
+
+    /// Applies the settings of annotations. Returns the errors by service.
+    async fn configure(&self, wanted: &Wanted) -> Vec<(String, String)> {
+        let own = &self.registry.own();
+        let mut faults = Vec::new();
+        for (subject, configuration) in wanted.configurations(&self.registry.state()) {
+            let result = match configuration {
+                Ok(configure) => {
+                    let proposal =
+                        self.registry.propose(own, command(Command::ConfigureService(configure)), PROPOSE_TIMEOUT);
+                    proposal.await.map_err(|error| error.message)
+                }
+                Err(fault) => Err(fault),
+            };
+            match result {
+                Ok(_) => tracing::info!("updated {subject} from Kubernetes annotations"),
+                Err(fault) => faults.push((subject, fault)),
+            }
+        }
+        faults
     }
 
     /// Makes the registry keep the services of existing Services, before their last instances go. Returns the errors by service.

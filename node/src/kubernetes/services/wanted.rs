@@ -4,20 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use weft_cluster::ids::InstanceId;
-use weft_cluster::registry::{State, names};
-use weft_proto::internal::v1::{DeclareService, InstanceRecord, PutInstance, ServiceDeclaration};
+use weft_cluster::registry::State;
+use weft_proto::internal::v1::{
+    ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
+};
 
+use super::labels::{PodLabels, add_labels};
+use super::offer::{Offer, PREFIX};
+use super::settings::AnnotatedSettings;
 use crate::config::ServiceConfig;
 
-/// What annotations of Weft's own begin with.
-const PREFIX: &str = "weft.dev/";
-/// What may follow; `service` must be there.
-const KEYS: [&str; 8] = ["service", "namespace", "port", "protocol", "check", "tls", "host", "path"];
-/// The protocols that instances speak, and what the names of their services begin with.
-const PROTOCOLS: [(&str, &str); 3] = [("thrift", names::THRIFT), ("http", names::HTTP), ("grpc", "")];
 /// An instance with this metadata comes from Kubernetes, from the Service that it names, and goes with its endpoint.
 pub(super) const ORIGIN: &str = "weft.dev/kubernetes";
 /// The label by which a slice names its Service.
@@ -25,16 +24,26 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// As for nodes that name none.
 const ZONE_DEFAULT: &str = "default";
 
-/// What Kubernetes asks for.
+/// The namespace and name of a service.
+type ServiceKey = (String, String);
+/// The namespace, service and address of an instance.
+type InstanceKey = (String, String, String);
+
+/// The services and instances that Kubernetes defines.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
-    /// By namespace, service and address.
-    pub(super) instances: BTreeMap<(String, String, String), PutInstance>,
+    pub(super) instances: BTreeMap<InstanceKey, PutInstance>,
+    /// The instances whose pod's labels are not known. They keep their registered metadata.
+    pub(super) unlabelled: BTreeSet<InstanceKey>,
+    /// The Services with pods whose labels exceed the limits of instance metadata.
+    pub(super) truncated: BTreeSet<String>,
+    /// The settings of each service, or the reason why they are invalid. Invalid settings do not affect instances.
+    pub(super) settings: BTreeMap<ServiceKey, Result<AnnotatedSettings, String>>,
     /// Services, as `namespace/name`, whose annotations are wrong: why, and what would be right. What is registered for them
     /// stays as it is.
     pub(super) faults: BTreeMap<String, String>,
     /// The services that exist even without a ready endpoint, by namespace and name.
-    pub(super) services: BTreeMap<(String, String), ServiceDeclaration>,
+    pub(super) services: BTreeMap<ServiceKey, ServiceDeclaration>,
     /// Kubernetes namespaces that have not been read yet. What is registered for them stays as it is.
     pub(super) unread: BTreeSet<String>,
 }
@@ -53,7 +62,7 @@ pub(super) fn concerns(service: &Service) -> bool {
 
 impl Wanted {
     /// Reads all Services, and the endpoints of those that are annotated.
-    pub(super) fn of(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>]) -> Wanted {
+    pub(super) fn of(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], pods: PodLabels<'_>) -> Wanted {
         let mut by_service: BTreeMap<(&str, &str), Vec<&EndpointSlice>> = BTreeMap::new();
         for slice in slices {
             let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
@@ -65,12 +74,12 @@ impl Wanted {
             let (namespace, name) = (text(&service.metadata.namespace), text(&service.metadata.name));
             let slices = by_service.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
             let origin = format!("{namespace}/{name}");
-            if let Err(fault) = wanted.add(&origin, service, slices) {
+            if let Err(fault) = wanted.add(&origin, service, slices, pods) {
                 wanted.faults.insert(origin, fault);
             }
         }
         // Services arrive in no particular order.
-        for ServiceDeclaration { origins, routes } in wanted.services.values_mut() {
+        for ServiceDeclaration { origins, routes, .. } in wanted.services.values_mut() {
             for list in [origins, routes] {
                 list.sort();
                 list.dedup();
@@ -83,11 +92,36 @@ impl Wanted {
     ///
     /// # Errors
     /// Names the invalid annotation and its valid values.
-    fn add(&mut self, origin: &str, service: &Service, slices: &[&EndpointSlice]) -> Result<(), String> {
+    fn add(
+        &mut self,
+        origin: &str,
+        service: &Service,
+        slices: &[&EndpointSlice],
+        pods: PodLabels<'_>,
+    ) -> Result<(), String> {
         let offer = Offer::of(service)?;
         let templates = offer.templates()?;
-        self.instances.extend(instances(&offer, service, slices)?);
+        for (mut put, pod) in instances(&offer, service, slices)? {
+            let instance = put.instance.get_or_insert_default();
+            let key = (put.namespace.clone(), put.service.clone(), instance.address.clone());
+            match pod.map(|pod| pods(text(&service.metadata.namespace), pod)) {
+                Some(Some(labels)) => {
+                    let omitted = add_labels(&mut instance.metadata, labels);
+                    self.truncated.extend((omitted > 0).then(|| origin.to_owned()));
+                }
+                Some(None) => drop(self.unlabelled.insert(key.clone())),
+                None => {}
+            }
+            self.instances.insert(key, put);
+        }
         for put in templates {
+            let known = self.settings.entry((put.namespace.clone(), put.service.clone()));
+            let known = known.or_insert_with(|| Ok(AnnotatedSettings::default()));
+            if let Ok(settings) = known
+                && let Err(fault) = offer.settings(&put.service).and_then(|added| settings.merge(added))
+            {
+                *known = Err(fault);
+            }
             let routes: Vec<String> = put.grpc_services.into_iter().filter(|name| *name != put.service).collect();
             let declaration = self.services.entry((put.namespace, put.service)).or_default();
             declaration.origins.push(origin.to_owned());
@@ -102,6 +136,30 @@ impl Wanted {
         self.faults.contains_key(origin) || namespace.is_some_and(|namespace| self.unread.contains(namespace))
     }
 
+    /// Returns the command that a registered service's settings need, if any.
+    fn configuration(&self, registered: &State, record: &ServiceRecord) -> Result<Option<ConfigureService>, String> {
+        let mut origins = record.declaration.iter().flat_map(|declaration| &declaration.origins);
+        if origins.any(|origin| self.is_unknown(origin)) {
+            return Ok(None);
+        }
+        match self.settings.get(&(record.namespace.clone(), record.name.clone())) {
+            Some(settings) => settings.as_ref().map_err(String::clone)?.command(registered, record),
+            None => AnnotatedSettings::default().command(registered, record),
+        }
+    }
+
+    /// Returns, for each service whose settings differ from its annotations, a description and the command or the fault.
+    pub(super) fn configurations(&self, registered: &State) -> Vec<(String, Result<ConfigureService, String>)> {
+        let configuration = |record: &ServiceRecord| {
+            let result = self.configuration(registered, record).transpose()?;
+            let declaration = self.services.get(&(record.namespace.clone(), record.name.clone()));
+            let origins =
+                declaration.map_or_else(|| "deleted".to_owned(), |declaration| declaration.origins.join(", "));
+            Some((format!("the settings of {} ({origins})", record.name), result))
+        };
+        registered.services_all().filter_map(|service| configuration(service.record())).collect()
+    }
+
     /// Returns the declarations that differ from the registered ones. Withdrawals come first, because they free routes.
     pub(super) fn declarations(&self, registered: &State) -> Vec<DeclareService> {
         let mut withdrawals = Vec::new();
@@ -109,9 +167,17 @@ impl Wanted {
         for record in registered.services_all().map(|service| service.record()) {
             let Some(current) = &record.declaration else { continue };
             let key = (record.namespace.clone(), record.name.clone());
+            // The recorded keys change only after the settings have, so that no removed setting is forgotten.
+            let configuration = self.configuration(registered, record);
+            if let Some(wanted) = changed.get_mut(&key) {
+                wanted.settings = match (&configuration, self.settings.get(&key)) {
+                    (Ok(None), Some(Ok(settings))) => settings.keys(),
+                    _ => current.settings.clone(),
+                };
+            }
             if current.origins.iter().any(|origin| self.is_unknown(origin)) || changed.get(&key) == Some(current) {
                 changed.remove(&key);
-            } else if !changed.contains_key(&key) {
+            } else if !changed.contains_key(&key) && !matches!(configuration, Ok(Some(_))) {
                 withdrawals.push((key, None));
             }
         }
@@ -122,21 +188,24 @@ impl Wanted {
     /// Compares with what is registered. Instances that are not from Kubernetes stay, unless a Service has their place.
     pub(super) fn changes(&self, registered: &State) -> Changes {
         let mut changes = Changes::default();
-        let mut kept = BTreeSet::new();
+        let mut missing = self.instances.clone();
         for instance in registered.instances() {
             let Some(origin) = instance.metadata.get(ORIGIN) else { continue };
             let place = (instance.namespace.clone(), instance.service.clone(), instance.address.clone());
-            match self.instances.get(&place) {
-                Some(put) if is_registered(put, instance, registered) => {
-                    kept.insert(place);
+            match missing.get_mut(&place) {
+                Some(put) => {
+                    if let Some(wanted) = put.instance.as_mut().filter(|_| self.unlabelled.contains(&place)) {
+                        add_labels(&mut wanted.metadata, instance.metadata.clone());
+                    }
+                    if is_registered(put, instance, registered) {
+                        missing.remove(&place);
+                    }
                 }
-                Some(_) => {}
                 None if self.is_unknown(origin) => {}
                 None => changes.gone.push(InstanceId(instance.id)),
             }
         }
-        changes.put =
-            self.instances.iter().filter(|(place, _)| !kept.contains(*place)).map(|it| it.1.clone()).collect();
+        changes.put = missing.into_values().collect();
         changes
     }
 }
@@ -163,17 +232,19 @@ fn settings(instance: &InstanceRecord) -> InstanceRecord {
     }
 }
 
-fn text(field: &Option<String>) -> &str {
+pub(super) fn text(field: &Option<String>) -> &str {
     field.as_deref().unwrap_or_default()
 }
 
-type Instances = BTreeMap<(String, String, String), PutInstance>;
-
-/// The instances of one Service.
+/// Returns the instances of one Service, each with the name of its pod if it has one.
 ///
 /// # Errors
 /// One sentence that names the annotation and what would be right.
-fn instances(offer: &Offer, service: &Service, slices: &[&EndpointSlice]) -> Result<Instances, String> {
+fn instances<'a>(
+    offer: &Offer<'_>,
+    service: &Service,
+    slices: &[&'a EndpointSlice],
+) -> Result<Vec<(PutInstance, Option<&'a str>)>, String> {
     let mut endpoints = Vec::new();
     // Pods of a dual-stack cluster are there twice, once for each family.
     let family = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
@@ -182,22 +253,23 @@ fn instances(offer: &Offer, service: &Service, slices: &[&EndpointSlice]) -> Res
         let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
         endpoints.extend(slice.endpoints.iter().filter_map(|endpoint| {
             let ip: IpAddr = endpoint.addresses.first()?.parse().ok()?;
-            Some((Readiness::of(endpoint)?, SocketAddr::new(ip, port), &endpoint.zone))
+            Some((Readiness::of(endpoint)?, SocketAddr::new(ip, port), endpoint))
         }));
     }
 
     let best = endpoints.iter().map(|(readiness, ..)| *readiness).max();
-    let mut found = Instances::new();
-    for (_, address, zone) in endpoints.into_iter().filter(|(readiness, ..)| Some(*readiness) == best) {
+    let mut found = Vec::new();
+    for (_, address, endpoint) in endpoints.into_iter().filter(|(readiness, ..)| Some(*readiness) == best) {
+        let pod = endpoint.target_ref.as_ref().filter(|target| text(&target.kind) == "Pod");
         for name in &offer.names {
             let put = ServiceConfig {
                 name: name.clone(),
                 address: address.to_string(),
-                zone: zone.clone().unwrap_or_else(|| ZONE_DEFAULT.into()),
-                ..offer.settings.clone()
+                zone: endpoint.zone.clone().unwrap_or_else(|| ZONE_DEFAULT.into()),
+                ..offer.instance.clone()
             }
             .registration()?;
-            found.insert((put.namespace.clone(), put.service.clone(), address.to_string()), put);
+            found.push((put, pod.map(|pod| text(&pod.name))));
         }
     }
     Ok(found)
@@ -220,118 +292,6 @@ impl Readiness {
             // `ready` is true without `serving` if the Service sets publishNotReadyAddresses.
             false => conditions.ready.unwrap_or(is_serving).then_some(Readiness::Ready),
         }
-    }
-}
-
-/// What the annotations of a Service say.
-struct Offer {
-    /// The names of the services that its pods serve.
-    names: Vec<String>,
-    /// The name of the port in its slices; a Service's only port may have none.
-    port: String,
-    /// What all of its instances have in common.
-    settings: ServiceConfig,
-}
-
-impl Offer {
-    fn of(service: &Service) -> Result<Offer, String> {
-        let metadata = &service.metadata;
-        let said: BTreeMap<&str, &str> = metadata
-            .annotations
-            .iter()
-            .flatten()
-            .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())))
-            .collect();
-        if let Some(unknown) = said.keys().find(|key| !KEYS.contains(key)) {
-            return Err(format!("there is no annotation {PREFIX}{unknown}; there are {PREFIX}{}", KEYS.join(", ")));
-        }
-        let value = |key: &str| said.get(key).copied().unwrap_or_default();
-        let names = value("service").split(',').map(str::trim).filter(|name| !name.is_empty());
-        let names: Vec<String> = names.map(str::to_owned).collect();
-        if names.is_empty() {
-            let message = "names no service: use its full gRPC name, such as shop.Cart, or http:NAME for HTTP";
-            return Err(format!("{PREFIX}service {message}"));
-        }
-        check_protocol(value("protocol"), &names)?;
-        let tls = match value("tls") {
-            "" | "false" => false,
-            "true" => true,
-            other => return Err(format!("{PREFIX}tls is `{other}`: use \"true\" or \"false\"")),
-        };
-        let (namespace, name) = (text(&metadata.namespace), text(&metadata.name));
-        let settings = ServiceConfig {
-            namespace: value("namespace").to_owned(),
-            grpc_services: routes(&names, value("host"), value("path"))?,
-            tls,
-            // No certificate names the address of a pod.
-            tls_name: if tls { format!("{name}.{namespace}.svc") } else { String::new() },
-            check: value("check").to_owned(),
-            metadata: [(ORIGIN.to_owned(), format!("{namespace}/{name}"))].into(),
-            ..ServiceConfig::default()
-        };
-        let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
-        let port = port(ports, value("port"))?.to_owned();
-        Ok(Offer { names, port, settings })
-    }
-
-    /// Returns a checked registration for each service, with a placeholder address, so that errors show before there is an endpoint.
-    fn templates(&self) -> Result<Vec<PutInstance>, String> {
-        let template = |name: &String| {
-            ServiceConfig { name: name.clone(), address: "10.0.0.1:80".into(), ..self.settings.clone() }.registration()
-        };
-        self.names.iter().map(template).collect()
-    }
-}
-
-/// A protocol that is named is that of all the services.
-fn check_protocol(protocol: &str, services: &[String]) -> Result<(), String> {
-    let of = |service: &String| PROTOCOLS.iter().find(|(_, prefix)| service.starts_with(prefix)).map(|(name, _)| *name);
-    if protocol.is_empty() {
-        return Ok(());
-    }
-    if !PROTOCOLS.iter().any(|(name, _)| *name == protocol) {
-        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift or http, or omit it"));
-    }
-    match services.iter().find(|service| of(service) != Some(protocol)) {
-        None => Ok(()),
-        Some(other) => Err(format!(
-            "{PREFIX}protocol is `{protocol}`, but the service `{other}` uses another protocol: use \
-             thrift:NAME for Thrift and http:NAME for HTTP"
-        )),
-    }
-}
-
-/// Which requests an HTTP service takes: those to its hosts, with commas between them, whose path begins with `path`. None are
-/// named if both are empty.
-fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, String> {
-    if hosts.is_empty() && path.is_empty() {
-        return Ok(Vec::new());
-    }
-    match services {
-        [service] if service.starts_with(names::HTTP) => {
-            Ok(hosts.split(',').map(|host| names::http_route(host.trim(), path)).collect())
-        }
-        _ => Err(format!(
-            "{PREFIX}host and {PREFIX}path require exactly one HTTP service: name it http:NAME in {PREFIX}service"
-        )),
-    }
-}
-
-/// The name of the port that is meant: by its name, its number, or as the only one.
-fn port<'a>(ports: &'a [ServicePort], meant: &str) -> Result<&'a str, String> {
-    let found = match (meant, ports) {
-        ("", [only]) => Some(only),
-        ("", _) => None,
-        (meant, _) => ports.iter().find(|port| text(&port.name) == meant || port.port.to_string() == meant),
-    };
-    let there =
-        || ports.iter().map(|port| format!("{} ({})", text(&port.name), port.port)).collect::<Vec<_>>().join(", ");
-    match (found, meant) {
-        (Some(port), _) => Ok(text(&port.name)),
-        (None, "") => {
-            Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", there()))
-        }
-        (None, _) => Err(format!("{PREFIX}port is `{meant}`, but the Service has these: {}", there())),
     }
 }
 

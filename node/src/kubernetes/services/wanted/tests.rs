@@ -8,6 +8,8 @@ use weft_proto::v1::health_check::Kind;
 
 use super::*;
 
+mod metadata_and_settings;
+
 fn service(name: &str, annotations: Value, ports: Value) -> Arc<Service> {
     let service = json!({
         "metadata": {"namespace": "shop", "name": name, "annotations": annotations},
@@ -23,6 +25,10 @@ fn slice(name: &str, family: &str, endpoints: Value) -> Arc<EndpointSlice> {
         "ports": [{"name": "grpc", "port": 8080, "protocol": "TCP"}, {"name": "web", "port": 8081}],
     });
     Arc::new(serde_json::from_value(slice).expect("an EndpointSlice"))
+}
+
+fn unlabelled(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>]) -> Wanted {
+    Wanted::of(services, slices, &|_, _| None)
 }
 
 fn ports() -> Value {
@@ -83,7 +89,7 @@ fn endpoints_that_are_ready_are_instances_and_go_when_they_are_not() {
     ]);
     let six = json!([endpoint("fd00::1", json!(true))]);
     let slices = [slice("cart", "IPv4", all), slice("cart", "IPv6", six.clone()), slice("other", "IPv4", six)];
-    let wanted = Wanted::of(&services, &slices);
+    let wanted = unlabelled(&services, &slices);
     assert!(wanted.faults.is_empty(), "{:?}", wanted.faults);
     let places: Vec<_> = wanted.instances.keys().map(|(_, service, address)| format!("{service} {address}")).collect();
     let there =
@@ -96,10 +102,10 @@ fn endpoints_that_are_ready_are_instances_and_go_when_they_are_not() {
     let registered = registry(&changes.put);
     assert_eq!(wanted.changes(&registered), Changes::default(), "what is there stays");
 
-    let fewer = Wanted::of(&services, &[slice("cart", "IPv4", json!([endpoint("10.1.0.2", json!(true))]))]);
+    let fewer = unlabelled(&services, &[slice("cart", "IPv4", json!([endpoint("10.1.0.2", json!(true))]))]);
     let changes = fewer.changes(&registered);
     assert_eq!((changes.gone.as_slice(), changes.put.len()), ([1, 3].map(InstanceId).as_slice(), 0));
-    let none = Wanted::of(&[], &[]).changes(&registered);
+    let none = unlabelled(&[], &[]).changes(&registered);
     assert_eq!(none.gone, [1, 2, 3, 4].map(InstanceId), "what was registered by hand stays");
 }
 
@@ -109,7 +115,7 @@ fn settings_that_change_are_registered_anew() {
     let slices = [slice("cart", "IPv4", one)];
     let offered = |check: &str| {
         let annotations = json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "80", "weft.dev/check": check, "weft.dev/tls": "true"});
-        Wanted::of(&[service("cart", annotations, ports())], &slices)
+        unlabelled(&[service("cart", annotations, ports())], &slices)
     };
     let registered = registry(&offered("tcp").changes(&registry(&[])).put);
     let changes = offered("grpc").changes(&registered);
@@ -125,7 +131,7 @@ fn an_http_service_takes_the_requests_that_its_annotations_say() {
         let mut annotations =
             json!({"weft.dev/service": "http:cart", "weft.dev/port": "web", "weft.dev/check": "http:/healthz"});
         annotations.as_object_mut().expect("an object").extend(more.as_object().cloned().expect("an object"));
-        let wanted = Wanted::of(&[service("cart", annotations, ports())], &slices);
+        let wanted = unlabelled(&[service("cart", annotations, ports())], &slices);
         assert!(wanted.faults.is_empty(), "{:?}", wanted.faults);
         wanted
     };
@@ -171,10 +177,10 @@ fn wrong_annotations_are_told_and_take_nothing_away() {
     ];
     let slices = [slice("cart", "IPv4", json!([{"addresses": ["10.1.0.1"]}]))];
     let good = json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc"});
-    let before = Wanted::of(&[service("cart", good, ports())], &slices).changes(&registry(&[]));
+    let before = unlabelled(&[service("cart", good, ports())], &slices).changes(&registry(&[]));
     let registered = registry(&before.put);
     for (annotations, said) in cases {
-        let wanted = Wanted::of(&[service("cart", annotations.clone(), ports())], &slices);
+        let wanted = unlabelled(&[service("cart", annotations.clone(), ports())], &slices);
         let fault = wanted.faults.get("shop/cart").unwrap_or_else(|| panic!("{annotations} is taken"));
         assert!(fault.contains(said), "{annotations}: {fault}");
         assert_eq!(wanted.changes(&registered), Changes::default());
@@ -203,7 +209,7 @@ fn terminating_endpoints_are_used_only_while_they_serve_and_none_is_ready() {
         let endpoints = conditions.iter().zip(1..).map(|(conditions, host)| {
             slice("cart", "IPv4", json!([{"addresses": [format!("10.1.0.{host}")], "conditions": conditions}]))
         });
-        let wanted = Wanted::of(&services, &endpoints.collect::<Vec<_>>());
+        let wanted = unlabelled(&services, &endpoints.collect::<Vec<_>>());
         let addresses: Vec<String> = wanted.instances.into_keys().map(|(.., address)| address).collect();
         let expected: Vec<String> = expected.iter().map(|host| format!("10.1.0.{host}:8080")).collect();
         assert_eq!(addresses, expected, "{conditions:?}");
@@ -225,7 +231,7 @@ fn declared_routes(wanted: &Wanted, state: &mut State) -> Option<Vec<String>> {
 fn routes_follow_the_annotations_of_a_service_without_endpoints() {
     let at = |path: &str| {
         let annotations = json!({"weft.dev/service": "http:cart", "weft.dev/port": "web", "weft.dev/path": path});
-        Wanted::of(&[service("cart", annotations, ports())], &[])
+        unlabelled(&[service("cart", annotations, ports())], &[])
     };
     let mut state = registry(&[]);
     let unread = Wanted { unread: ["shop".to_owned()].into(), ..Wanted::default() };
@@ -246,7 +252,7 @@ fn routes_follow_the_annotations_of_a_service_without_endpoints() {
 fn instances_of_an_unread_namespace_stay() {
     let services = [service("cart", json!({"weft.dev/service": "shop.Cart", "weft.dev/port": "grpc"}), ports())];
     let slices = [slice("cart", "IPv4", json!([{"addresses": ["10.1.0.1"]}]))];
-    let registered = registry(&Wanted::of(&services, &slices).changes(&registry(&[])).put);
+    let registered = registry(&unlabelled(&services, &slices).changes(&registry(&[])).put);
     for (namespace, gone) in [("shop", 0), ("bank", 1)] {
         let wanted = Wanted { unread: [namespace.to_owned()].into(), ..Wanted::default() };
         assert_eq!(wanted.changes(&registered).gone.len(), gone, "{namespace}");

@@ -1,0 +1,165 @@
+//! Parses the annotations that make a Kubernetes Service one or more Weft services.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use weft_cluster::registry::names;
+use weft_proto::internal::v1::PutInstance;
+
+use super::settings::{AnnotatedSettings, is_setting, setting_names};
+use super::wanted::{ORIGIN, text};
+use crate::config::{ServiceConfig, nearest_key};
+
+/// The prefix of Weft's annotations.
+pub(super) const PREFIX: &str = "weft.dev/";
+/// The annotations that define services and their instances. `service` is required.
+const KEYS: [&str; 8] = ["service", "namespace", "port", "protocol", "check", "tls", "host", "path"];
+/// The protocols, with the prefixes of their services' names.
+const PROTOCOLS: [(&str, &str); 3] = [("thrift", names::THRIFT), ("http", names::HTTP), ("grpc", "")];
+
+/// The services that a Kubernetes Service offers.
+pub(super) struct Offer<'a> {
+    /// The names of the services that its pods serve.
+    pub(super) names: Vec<String>,
+    /// The name of the port in its slices; a Service's only port may have none.
+    pub(super) port: String,
+    /// The part of the registration that all its instances share.
+    pub(super) instance: ServiceConfig,
+    /// The annotations that are service settings, or misspellings of those, without the prefix.
+    settings: Vec<(&'a str, &'a str)>,
+}
+
+impl<'a> Offer<'a> {
+    /// # Errors
+    /// Names the invalid annotation and its valid values. Errors in settings are left to [`Offer::settings`].
+    pub(super) fn of(service: &'a Service) -> Result<Offer<'a>, String> {
+        let metadata = &service.metadata;
+        let annotations: BTreeMap<&str, &str> = metadata
+            .annotations
+            .iter()
+            .flatten()
+            .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())))
+            .collect();
+        let mut settings = Vec::new();
+        for (key, value) in annotations.iter().filter(|(key, _)| !KEYS.contains(key)) {
+            if !is_setting(key) && !nearest_annotation(key).is_some_and(|nearest| is_setting(&nearest)) {
+                return Err(unknown_annotation(key));
+            }
+            settings.push((*key, *value));
+        }
+        let value = |key: &str| annotations.get(key).copied().unwrap_or_default();
+        let names = value("service").split(',').map(str::trim).filter(|name| !name.is_empty());
+        let names: Vec<String> = names.map(str::to_owned).collect();
+        if names.is_empty() {
+            let message = "names no service: use its full gRPC name, such as shop.Cart, or http:NAME for HTTP";
+            return Err(format!("{PREFIX}service {message}"));
+        }
+        check_protocol(value("protocol"), &names)?;
+        let tls = match value("tls") {
+            "" | "false" => false,
+            "true" => true,
+            other => return Err(format!("{PREFIX}tls is `{other}`: use \"true\" or \"false\"")),
+        };
+        let (namespace, name) = (text(&metadata.namespace), text(&metadata.name));
+        let instance = ServiceConfig {
+            namespace: value("namespace").to_owned(),
+            grpc_services: routes(&names, value("host"), value("path"))?,
+            tls,
+            // No certificate names the address of a pod.
+            tls_name: if tls { format!("{name}.{namespace}.svc") } else { String::new() },
+            check: value("check").to_owned(),
+            metadata: [(ORIGIN.to_owned(), format!("{namespace}/{name}"))].into(),
+            ..ServiceConfig::default()
+        };
+        let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+        let port = port(ports, value("port"))?.to_owned();
+        Ok(Offer { names, port, instance, settings })
+    }
+
+    /// Returns the settings of one of the services.
+    ///
+    /// # Errors
+    /// Names the invalid annotation and its valid values.
+    pub(super) fn settings(&self, service: &str) -> Result<AnnotatedSettings, String> {
+        if let Some((key, _)) = self.settings.iter().find(|(key, _)| !is_setting(key)) {
+            return Err(unknown_annotation(key));
+        }
+        let others: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| *name != service).collect();
+        AnnotatedSettings::parse(&self.settings, &others)
+    }
+
+    /// Returns a checked registration for each service, with a placeholder address, so that errors show before there is an endpoint.
+    pub(super) fn templates(&self) -> Result<Vec<PutInstance>, String> {
+        let template = |name: &String| {
+            ServiceConfig { name: name.clone(), address: "10.0.0.1:80".into(), ..self.instance.clone() }.registration()
+        };
+        self.names.iter().map(template).collect()
+    }
+}
+
+/// Returns the annotation that an unknown one is probably meant to be.
+fn nearest_annotation(key: &str) -> Option<String> {
+    let settings = setting_names();
+    let known: Vec<&str> = KEYS.into_iter().chain(settings.iter().map(String::as_str)).collect();
+    nearest_key(key.split('.').next().unwrap_or_default(), &known).map(str::to_owned)
+}
+
+fn unknown_annotation(key: &str) -> String {
+    let remedy = match nearest_annotation(key) {
+        Some(nearest) => format!("did you mean {PREFIX}{nearest}?"),
+        None => format!("there are {PREFIX}{}, {}", KEYS.join(", "), setting_names().join(", ")),
+    };
+    format!("there is no annotation {PREFIX}{key}; {remedy}")
+}
+
+/// Checks that all services use the protocol, if one is named.
+fn check_protocol(protocol: &str, services: &[String]) -> Result<(), String> {
+    let of = |service: &String| PROTOCOLS.iter().find(|(_, prefix)| service.starts_with(prefix)).map(|(name, _)| *name);
+    if protocol.is_empty() {
+        return Ok(());
+    }
+    if !PROTOCOLS.iter().any(|(name, _)| *name == protocol) {
+        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift or http, or omit it"));
+    }
+    match services.iter().find(|service| of(service) != Some(protocol)) {
+        None => Ok(()),
+        Some(other) => Err(format!(
+            "{PREFIX}protocol is `{protocol}`, but the service `{other}` uses another protocol: use \
+             thrift:NAME for Thrift and http:NAME for HTTP"
+        )),
+    }
+}
+
+/// Which requests an HTTP service takes: those to its hosts, with commas between them, whose path begins with `path`. None are
+/// named if both are empty.
+fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, String> {
+    if hosts.is_empty() && path.is_empty() {
+        return Ok(Vec::new());
+    }
+    match services {
+        [service] if service.starts_with(names::HTTP) => {
+            Ok(hosts.split(',').map(|host| names::http_route(host.trim(), path)).collect())
+        }
+        _ => Err(format!(
+            "{PREFIX}host and {PREFIX}path require exactly one HTTP service: name it http:NAME in {PREFIX}service"
+        )),
+    }
+}
+
+/// The name of the port that is meant: by its name, its number, or as the only one.
+fn port<'a>(ports: &'a [ServicePort], meant: &str) -> Result<&'a str, String> {
+    let found = match (meant, ports) {
+        ("", [only]) => Some(only),
+        ("", _) => None,
+        (meant, _) => ports.iter().find(|port| text(&port.name) == meant || port.port.to_string() == meant),
+    };
+    let there =
+        || ports.iter().map(|port| format!("{} ({})", text(&port.name), port.port)).collect::<Vec<_>>().join(", ");
+    match (found, meant) {
+        (Some(port), _) => Ok(text(&port.name)),
+        (None, "") => {
+            Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", there()))
+        }
+        (None, _) => Err(format!("{PREFIX}port is `{meant}`, but the Service has these: {}", there())),
+    }
+}
