@@ -9,9 +9,10 @@ use weft_proto::v1::Retention;
 use crate::error::Error;
 use crate::object::{Object, sha256};
 
-/// The format that this version writes, and the newest that it reads. Fields with a serde default were added after release 2, which
-/// ignores them.
-const FORMAT: u32 = 1;
+/// The newest format that this version reads. It is only written for backups with settings that release 2 would drop unnoticed.
+const FORMAT: u32 = 2;
+/// The format of all other backups. Fields with a serde default were added after release 2, which ignores them.
+const RELEASE_2_FORMAT: u32 = 1;
 
 /// The first line is no longer than this.
 pub(crate) const HEAD_BYTES_MAX: u64 = 4 << 10;
@@ -165,7 +166,7 @@ impl Manifest {
         let body = serde_json::to_string(self).expect("it has a JSON form");
         let objects = || self.topics.iter().flat_map(Topic::objects).map(|(_, object)| object);
         let head = Head {
-            format: FORMAT,
+            format: self.format(),
             id: id.to_owned(),
             created_ms,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -177,6 +178,13 @@ impl Manifest {
         };
         let line = serde_json::to_string(&head).expect("it has a JSON form");
         (head, format!("{line}\n{body}\n").into_bytes())
+    }
+
+    /// Returns the oldest format that holds this manifest. A role that lost its methods would permit more calls than before.
+    fn format(&self) -> u32 {
+        let any_has = |messages: &[Value], field: &str| messages.iter().any(|message| message.get(field).is_some());
+        let is_newer = |cluster: &Cluster| any_has(&cluster.roles, "methods") || any_has(&cluster.services, "policies");
+        if self.cluster.as_ref().is_some_and(is_newer) { FORMAT } else { RELEASE_2_FORMAT }
     }
 
     /// Reads what `write` has written.
@@ -268,8 +276,25 @@ mod tests {
     }
 
     #[test]
+    fn only_settings_that_release_2_lacks_raise_the_format() {
+        use weft_proto::v1::{Policy, Role, Service};
+
+        use crate::message::write;
+
+        let format = |methods: Vec<String>, policies: Vec<Policy>| {
+            let roles = vec![write(&Role { methods, ..Role::default() })];
+            let services = vec![write(&Service { policies, ..Service::default() })];
+            let cluster = Some(Cluster { roles, services, ..Cluster::default() });
+            Manifest { cluster, ..manifest() }.write("b1", 5, "c0ffee").0.format
+        };
+        assert_eq!(format(Vec::new(), Vec::new()), 1);
+        assert_eq!(format(vec!["Get".into()], Vec::new()), 2);
+        assert_eq!(format(Vec::new(), vec![Policy::default()]), 2);
+    }
+
+    #[test]
     fn a_newer_form_is_told_from_damage() {
-        let newer = br#"{"format":2,"version":"9.1.0","what":"else"}"#;
+        let newer = br#"{"format":3,"version":"9.1.0","what":"else"}"#;
         let refused = Manifest::read("b1", newer).expect_err("it is newer");
         assert!(matches!(&refused, Error::Refused(why) if why.contains("Weft 9.1.0")), "{refused}");
     }

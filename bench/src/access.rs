@@ -139,6 +139,7 @@ impl Way {
                 namespaces: vec!["default".into()],
                 topics: vec!["cost*".into()],
                 services: vec!["bench.*".into()],
+                ..Role::default()
             };
             let access = client.access();
             access.set_role(role).await?;

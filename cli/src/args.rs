@@ -1,6 +1,7 @@
 //! The definitions of all commands and flags. Doc comments here are the `--help` text.
 
 mod access;
+mod apply;
 mod backup;
 mod ca;
 mod call;
@@ -18,6 +19,7 @@ mod service;
 mod shard;
 mod start;
 mod subscribe;
+mod tap;
 mod target;
 mod thrift;
 mod time;
@@ -32,6 +34,7 @@ use clap::{Parser, Subcommand};
 
 use super::health::Health;
 pub(crate) use access::{Grant, Permission, Role, Token, TokenFlags};
+pub(crate) use apply::{Apply, Export};
 pub(crate) use backup::Backup;
 pub(crate) use ca::{Ca, CaFolders, Rotate};
 pub(crate) use call::Call;
@@ -47,10 +50,14 @@ pub(crate) use namespace::{Namespace, Quota};
 pub(crate) use publish::{AckLevel, Compression, Publish, Request, RequestAck};
 pub(crate) use schedule::{CreateSchedule, Event, Schedule, TicketCommand};
 pub(crate) use schema::{CompatibilityRule, Schema, SchemaFile, SchemaType};
-pub(crate) use service::{BalanceBy, RegisterService, Service};
+pub(crate) use service::{
+    BalanceBy, ConfigureService, FaultService, MirrorService, PolicyFlags, PolicyScope, PolicySection, RegisterService,
+    RouteService, Service, SplitService, Switch,
+};
 pub(crate) use shard::Shard;
 pub(crate) use start::{Config, ConfigSource, Dev, Start, loopback};
 pub(crate) use subscribe::{Since, Subscribe};
+pub(crate) use tap::Tap;
 pub(crate) use target::TargetFlags;
 pub(crate) use thrift::{Thrift, ThriftCall};
 pub(crate) use tls::TlsFlags;
@@ -158,6 +165,12 @@ pub(crate) enum Command {
     /// Upload, list and download files stored in topics.
     #[command(subcommand)]
     File(File),
+    /// Create and update topics, services and more from a file.
+    ///
+    /// Validates the whole file before it changes anything, and deletes no objects.
+    Apply(Apply),
+    /// Print topics, services and more as a file for `weft apply`.
+    Export(Export),
     /// Back up to a directory or S3, and restore.
     #[command(subcommand)]
     Backup(Backup),
@@ -185,9 +198,12 @@ pub(crate) enum Command {
     Check(Check),
     /// Show live rates for nodes, topics, groups and services.
     ///
-    /// On a terminal the display is full-screen: Tab selects the next table, the arrow keys scroll, and q quits. Call
-    /// rates cover only the nodes listed in --admin-listen.
+    /// On a terminal the display is full-screen: Tab selects the next table, the arrow keys scroll, and q quits.
     Top(Top),
+    /// Print a summary of each call to a service, from all nodes.
+    ///
+    /// Shows no bodies, headers or query strings. Requires the `tap` permission.
+    Tap(Tap),
     /// Collect configuration, status, metrics and logs in an archive.
     ///
     /// Secrets are redacted, but the names of topics, services and nodes are not, so review the archive before you

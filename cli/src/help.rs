@@ -13,8 +13,8 @@ pub(crate) const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
         &["topic", "publish", "subscribe", "group", "handler", "request", "schedule", "event", "schema", "file"],
     ),
     ("Services", &["service", "call", "thrift"]),
-    ("Operations", &["cluster", "backup", "recover", "pre-stop"]),
-    ("Monitoring and troubleshooting", &["health", "check", "top", "flow", "why", "shard", "support-bundle"]),
+    ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),
+    ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "role", "grant", "namespace", "ca"]),
     ("Client setup", &["context", "login", "completion", "man", "version"]),
 ];

@@ -9,11 +9,13 @@ mod terminal;
 
 mod access;
 mod admin_port;
+mod apply;
 mod args;
 mod backup;
 mod bundle;
 mod ca;
 mod call;
+mod call_stats;
 mod check;
 mod cluster;
 mod completion;
@@ -49,9 +51,11 @@ mod server;
 mod service;
 mod shard;
 mod signals;
+mod slots;
 mod start;
 mod subscribe;
 mod supervisor;
+mod tap;
 mod template;
 mod thrift;
 mod top;
@@ -186,11 +190,14 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Request(request) => request::run(request, &target, &mut output).await?,
         Command::Subscribe(subscribe) => subscribe::run(subscribe, &target, &mut output).await?,
         Command::File(command) => file::run(command, &target, &mut output).await?,
+        Command::Apply(args) => apply::run(args, &target, &mut output).await?,
+        Command::Export(args) => apply::export(args, &target, &mut output).await?,
         Command::Backup(command) => backup::run(command, &target, &mut output).await?,
         Command::Service(command) => service::run(command, &target, &mut output).await?,
         Command::Call(call) => call::run(call, &target, &mut output).await?,
         Command::Thrift(command) => thrift::run(command, &target, &mut output).await?,
         Command::Cluster(command) => cluster::run(command, &target, &mut output).await?,
+        Command::Tap(tap) => tap::run(tap, &target, &mut output).await?,
         Command::Top(top) => top::run(top, &target, &mut output).await?,
         Command::SupportBundle(wanted) => bundle::run(*wanted, &target, &mut output).await?,
         Command::Check(check) => check::run(check, &target, &mut output).await?,

@@ -1,23 +1,27 @@
 //! `weft service`.
 
+mod configure;
 mod idempotent;
+mod policy;
 mod register;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde_json::{Value, json};
-use weft_cluster::registry::names::{self, HTTP, THRIFT};
+use weft_cluster::registry::names::{HTTP, THRIFT};
 use weft_sdk::health_check::Kind;
-use weft_sdk::{Balance, HealthCheck, Instance, Service, ServiceDescription, ServiceSettings};
+use weft_sdk::{Balance, Client, HealthCheck, Instance, Service, ServiceDescription};
 
-use super::args::{BalanceBy, Service as Command};
+use self::traffic::SectionChange;
+use super::args::Service as Command;
+use super::call_stats::{CallReport, SUMMARY_COLUMNS};
 use super::failure::Failure;
 use super::output::{Output, plural};
 use super::schedule::date;
-use super::schema;
 use super::server::Target;
+use super::slots::SlotReport;
 use weft_api::checks::thrift_text;
 
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -31,55 +35,13 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             client.services().deregister(&name, &address).await?;
             output.say(&json!({"deregistered": address}), format_args!("deregistered {address} from {name}"))
         }
-        Command::List => list(&client.services().list().await?, output),
-        Command::Describe { name } => describe(&client.services().describe(&name).await?, output),
-        Command::Configure {
-            name,
-            balance,
-            idempotent,
-            add_idempotent,
-            remove_idempotent,
-            oneway,
-            call_keys,
-            hosts,
-            paths,
-            descriptors,
-            timeout,
-            none_idempotent,
-            force,
-        } => {
-            let routes = (!hosts.is_empty() || !paths.is_empty()).then(|| routes(&hosts, &paths));
-            if routes.is_some() {
-                has_routes(&name)?;
-            }
-            let changes = !add_idempotent.is_empty() || !remove_idempotent.is_empty();
-            let warnings =
-                if force { Vec::new() } else { idempotent::verify(target, &idempotent, &add_idempotent).await? };
-            let methods = if changes {
-                let present = client.services().describe(&name).await?.service.unwrap_or_default().idempotent_methods;
-                Some(changed(present, &add_idempotent, &remove_idempotent)?)
-            } else {
-                (none_idempotent || !idempotent.is_empty()).then_some(idempotent)
-            };
-            let call_keys =
-                (!call_keys.is_empty()).then(|| call_keys.into_iter().filter(|key| !key.is_empty()).collect());
-            let balance = balance.map(BalanceBy::into);
-            let descriptors = descriptors.map(|file| match &*file {
-                "" => Ok(Bytes::new()),
-                file => schema::descriptors(file.as_ref()).map(Bytes::from),
-            });
-            let descriptors = descriptors.transpose()?;
-            let wanted =
-                ServiceSettings { balance, idempotent_methods: methods, call_keys, routes, descriptors, timeout };
-            let mut service = client.services().configure(&name, wanted).await?;
-            if !oneway.is_empty() {
-                service = client.services().set_oneway_methods(&name, qualified(&name, oneway)).await?;
-            }
-            for warning in warnings {
-                eprintln!("weft: warning: {warning}");
-            }
-            output.say(&service_json(&service), format_args!("configured {name}: {}", settings(&service)))
-        }
+        Command::List => list(&client.services().list().await?, &CallReport::fetch(&client, "").await, output),
+        Command::Describe { name } => describe(&client, &name, output).await,
+        Command::Configure(command) => configure::run(*command, target, &client, output).await,
+        Command::Split(command) => SectionChange::split(command).apply(&client, output).await,
+        Command::Route(command) => SectionChange::route(command, &client).await?.apply(&client, output).await,
+        Command::Mirror(command) => SectionChange::mirror(command).apply(&client, output).await,
+        Command::Fault(command) => SectionChange::fault(command).apply(&client, output).await,
         Command::Delete { name, force } => {
             let described = client.services().describe(&name).await?;
             let (instances, name) = (described.instances.len(), described.service.unwrap_or_default().name);
@@ -106,46 +68,6 @@ fn has_routes(name: &str) -> Result<(), Failure> {
     }
 }
 
-/// Prefixes bare method names with their service, and drops empty names.
-fn qualified(service: &str, methods: Vec<String>) -> Vec<String> {
-    let qualify = |method: String| if method.contains('/') { method } else { format!("{service}/{method}") };
-    methods.into_iter().filter(|method| !method.is_empty()).map(qualify).collect()
-}
-
-/// Each path at each host.
-fn routes(hosts: &[String], paths: &[String]) -> Vec<String> {
-    let or_any = |given: &[String]| if given.is_empty() { vec![String::new()] } else { given.to_vec() };
-    let paths = or_any(paths);
-    or_any(hosts).iter().flat_map(|host| paths.iter().map(|path| names::http_route(host, path))).collect()
-}
-
-/// The list of methods with some added and some taken out.
-fn changed(present: Vec<String>, add: &[String], remove: &[String]) -> Result<Vec<String>, Failure> {
-    if let Some(missing) = remove.iter().find(|method| !present.contains(method)) {
-        let have = if present.is_empty() { "none".to_owned() } else { present.join(", ") };
-        return Err(Failure::invalid(format!("{missing} is not marked idempotent; idempotent methods: {have}")));
-    }
-    let mut methods: Vec<String> = present.into_iter().filter(|method| !remove.contains(method)).collect();
-    for method in add {
-        if !methods.contains(method) {
-            methods.push(method.clone());
-        }
-    }
-    Ok(methods)
-}
-
-impl From<BalanceBy> for Balance {
-    fn from(by: BalanceBy) -> Balance {
-        match by {
-            BalanceBy::LeastRequest => Balance::LeastRequest,
-            BalanceBy::RoundRobin => Balance::RoundRobin,
-            BalanceBy::Random => Balance::Random,
-            BalanceBy::Weighted => Balance::Weighted,
-            BalanceBy::Keyed => Balance::Keyed,
-        }
-    }
-}
-
 fn balance_name(service: &Service) -> &'static str {
     match service.balance() {
         Balance::Unspecified | Balance::LeastRequest => "least-request",
@@ -153,30 +75,8 @@ fn balance_name(service: &Service) -> &'static str {
         Balance::Random => "random",
         Balance::Weighted => "weighted",
         Balance::Keyed => "keyed",
+        Balance::Owned => "owned",
     }
-}
-
-/// What is set, in words.
-fn settings(service: &Service) -> String {
-    let methods = &service.idempotent_methods;
-    let methods = if methods.is_empty() { "none".to_owned() } else { methods.join(", ") };
-    let mut text = format!("{}; idempotent methods: {methods}", balance_name(service));
-    if !service.oneway_methods.is_empty() {
-        text.push_str(&format!("; oneway methods: {}", service.oneway_methods.join(", ")));
-    }
-    if !service.call_keys.is_empty() {
-        text.push_str(&format!("; keys: {}", service.call_keys.join(", ")));
-    }
-    if service.timeout_ms > 0 {
-        text.push_str(&format!("; timeout: {:?}", Duration::from_millis(service.timeout_ms.into())));
-    }
-    if service.name.starts_with(HTTP) {
-        text.push_str(&format!("; routes: {}", service.grpc_services.join(", ")));
-    }
-    if service.descriptors_bytes > 0 {
-        text.push_str(&format!("; descriptors: {} bytes", service.descriptors_bytes));
-    }
-    text
 }
 
 fn service_json(service: &Service) -> Value {
@@ -186,18 +86,29 @@ fn service_json(service: &Service) -> Value {
         "call_keys": service.call_keys, "descriptors_bytes": service.descriptors_bytes,
         "timeout_ms": service.timeout_ms, "oneway_methods": service.oneway_methods,
         "instances": service.instances, "instances_healthy": service.instances_healthy,
+        "policies": policy::to_json(&service.policies),
     })
 }
 
-fn list(services: &[Service], output: &mut Output) -> Result<(), Failure> {
+fn list(services: &[Service], stats: &CallReport, output: &mut Output) -> Result<(), Failure> {
     if output.json {
-        return output.line(Value::from_iter(services.iter().map(service_json)));
+        let with_traffic = |service: &Service| {
+            let mut object = service_json(service);
+            object["traffic"] = stats.json(&service.name);
+            object
+        };
+        return output.line(Value::from_iter(services.iter().map(with_traffic)));
     }
     let row = |service: &Service| {
-        let healthy = format!("{} of {}", service.instances_healthy, service.instances);
-        vec![service.name.clone(), healthy, balance_name(service).to_owned(), service.grpc_services.join(",")]
+        let mut row = vec![service.name.clone(), stats.health_cell(service), balance_name(service).to_owned()];
+        row.extend(stats.summary_cells(&service.name));
+        row.push(service.grpc_services.join(","));
+        row
     };
-    output.table(&["name", "healthy", "balance", "grpc services or routes"], services.iter().map(row).collect())
+    let columns = [&["name", "healthy", "balance"][..], &SUMMARY_COLUMNS[..], &["grpc services or routes"]].concat();
+    output.table(&columns, services.iter().map(row).collect())?;
+    stats.print_notes();
+    Ok(())
 }
 
 fn instance_json(instance: &Instance) -> Value {
@@ -247,12 +158,25 @@ fn health_of(instance: &Instance) -> String {
     if instance.healthy { format!("healthy{since}") } else { format!("out: {}{since}", instance.reason) }
 }
 
-fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(), Failure> {
+async fn describe(client: &Client, name: &str, output: &mut Output) -> Result<(), Failure> {
+    let description = client.services().describe(name).await?;
     let service = description.service.clone().unwrap_or_default();
+    let stats = CallReport::fetch(client, &service.name).await;
+    let slots = SlotReport::fetch(client, &service).await?;
     if output.json {
         let instances = Value::from_iter(description.instances.iter().map(instance_json));
-        return output.line(json!({"service": service_json(&service), "instances": instances}));
+        let traffic = stats.json(&service.name);
+        return output.line(json!({
+            "service": service_json(&service), "instances": instances, "traffic": traffic, "ownership": slots.json(),
+        }));
     }
+    print_settings(&service, &description, output)?;
+    print_instances(&service, &description, &stats, output)?;
+    slots.print(output)?;
+    stats.print(&service.name, output)
+}
+
+fn print_settings(service: &Service, description: &ServiceDescription, output: &mut Output) -> Result<(), Failure> {
     let formats = description.instances.iter().filter_map(|it| it.thrift.as_ref()).map(thrift_text);
     let speaks: BTreeSet<String> = formats
         .map(|text| if text.is_empty() { "(format detected on the first call)".to_owned() } else { text })
@@ -262,7 +186,7 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
         false if service.name.starts_with(HTTP) => format!("HTTP, routes: {}", service.grpc_services.join(", ")),
         false => format!("gRPC {}", service.grpc_services.join(", ")),
     };
-    output.line(format_args!("{}: {}, {speaks}", service.name, balance_name(&service)))?;
+    output.line(format_args!("{}: {}, {speaks}", service.name, balance_name(service)))?;
     if !service.idempotent_methods.is_empty() {
         output.line(format_args!("idempotent methods: {}", service.idempotent_methods.join(", ")))?;
     }
@@ -280,18 +204,28 @@ fn describe(description: &ServiceDescription, output: &mut Output) -> Result<(),
         let bytes = service.descriptors_bytes;
         output.line(format_args!("descriptors: {bytes} bytes (instances do not need gRPC reflection)"))?;
     }
+    policy::lines(&service.policies).iter().try_for_each(|line| output.line(line))
+}
+
+fn print_instances(
+    service: &Service,
+    description: &ServiceDescription,
+    stats: &CallReport,
+    output: &mut Output,
+) -> Result<(), Failure> {
     if description.instances.is_empty() {
         return output.line("no instances; add one with `weft service register`");
     }
     output.line("")?;
     let row = |instance: &Instance| {
+        let problem = stats.instance_state(&service.name, instance.id).filter(|_| instance.healthy);
         let mut row = vec![
             instance.address.clone(),
             instance.home.clone(),
             instance.zone.clone(),
             instance.weight.to_string(),
             if instance.tls { "yes" } else { "no" }.to_owned(),
-            health_of(instance),
+            problem.unwrap_or_else(|| health_of(instance)),
         ];
         row.extend(how(instance));
         row
@@ -305,15 +239,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_methods_is_changed_one_by_one() {
-        let of = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let both = changed(of(&["a.B/C", "a.B/D"]), &of(&["a.B/E", "a.B/D"]), &of(&["a.B/C"]));
-        assert_eq!(both.expect("it holds what is removed"), of(&["a.B/D", "a.B/E"]));
-        let missing = changed(of(&["a.B/C"]), &[], &of(&["a.B/X"])).expect_err("it is not there").message;
-        assert_eq!(missing, "a.B/X is not marked idempotent; idempotent methods: a.B/C");
-    }
-
-    #[test]
     fn an_instance_shows_how_it_is_checked() {
         let check = HealthCheck { kind: Some(Kind::HttpPath("/z".into())), interval_ms: 2_000, ..Default::default() };
         let metadata = [("b", "2"), ("a", "1")].map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -323,13 +248,5 @@ mod tests {
         assert_eq!(health_of(&Instance { healthy: true, ..Instance::default() }), "healthy");
         let out = Instance { reason: "refused".into(), health_since_ms: 1_700_000_000_000, ..Instance::default() };
         assert_eq!(health_of(&out), "out: refused (since 2023-11-14T22:13:20.000Z)");
-    }
-
-    #[test]
-    fn routes_are_each_path_at_each_host() {
-        let of = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        assert_eq!(routes(&of(&["a", "b"]), &of(&["/x"])), ["http://a/x", "http://b/x"]);
-        assert_eq!(routes(&[], &of(&["/x"])), ["http://*/x"]);
-        assert_eq!(routes(&of(&["a"]), &[]), ["http://a"]);
     }
 }

@@ -1,5 +1,7 @@
 //! Errors as nodes answer them: a code, what its row in the one table allows, and what is known beside.
 
+use std::time::Duration;
+
 pub use weft_batch::codes::{TABLE, code_of, reason, retry_name, retry_of, row_of};
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -14,6 +16,12 @@ pub fn error(code: ErrorCode, message: impl Into<String>) -> Error {
 /// configuration, or its name in lower case; `max`: its value.
 pub fn over(code: ErrorCode, limit: impl Into<String>, max: u64, message: impl Into<String>) -> Error {
     Error { limit: limit.into(), limit_max: max, ..error(code, message) }
+}
+
+/// Sets the time after which a client should retry, rounded up to whole milliseconds.
+pub fn with_retry_after(error: Error, wait: Duration) -> Error {
+    let retry_after_ms = u32::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX);
+    Error { retry_after_ms, ..error }
 }
 
 /// NOT_OWNER, with the owner if it is known.

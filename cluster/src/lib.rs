@@ -4,6 +4,7 @@
 //! effects or outcomes. The node's crates perform the I/O.
 
 pub mod access;
+pub mod call_stats;
 pub mod caller;
 pub mod clock;
 pub mod connection_health;
@@ -26,6 +27,7 @@ pub mod link;
 pub mod membership;
 pub mod operate;
 pub mod outbox;
+pub mod ownership;
 pub mod placement;
 pub mod quiescence;
 pub mod quorum;
@@ -38,6 +40,7 @@ pub mod retention;
 pub mod route;
 pub mod schedule;
 pub mod shard;
+pub mod shared_limits;
 pub mod stalls;
 pub mod view;
 

@@ -258,6 +258,19 @@ mod tests {
     }
 
     #[test]
+    fn a_changed_quota_does_not_prolong_the_wait_for_a_debt() {
+        for (rate, wait_ms) in [(250, 2_000), (2_000, 500), (4_000, 0)] {
+            let limits = SharedLimits::default();
+            let now = origin();
+            let publish_under = |publish_bytes_per_second| {
+                let view = view(Quota { publish_bytes_per_second, ..Quota::default() }, 0);
+                publish(&limits, &view, "shop", 3_000, Duration::MAX, now).map(|wait| wait.as_millis())
+            };
+            assert_eq!([publish_under(1_000), publish_under(rate)], [Ok(0), Ok(wait_ms)], "{rate}");
+        }
+    }
+
+    #[test]
     fn a_namespace_can_make_one_second_of_calls_at_once() {
         let limits = SharedLimits::default();
         let view = view(Quota { calls_per_second: 5, ..Quota::default() }, 0);

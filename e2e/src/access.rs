@@ -299,7 +299,7 @@ async fn audited(ask: &impl Fn(&[&str]) -> Result<String>, token: &str) -> Resul
 
 /// A namespace gets no more topics than its quota allows, and publishes into it wait; who would wait for too long is told why.
 fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
-    ask(&["namespace", "quota", "set", "shop", "--topics", "1", "--publish-bytes", "30kB/s"])?;
+    ask(&["namespace", "quota", "set", "shop", "--topics", "1", "--publish-bytes", "8kB/s"])?;
     ask(&["--namespace", "shop", "topic", "create", "carts"])?;
     let second = ask(&["--namespace", "shop", "topic", "create", "stock"]);
     let second = second.err().context("a second topic is made")?.to_string();
@@ -308,20 +308,20 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     for _ in 0..3 {
         ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     }
-    // A quarter of the rate is this node's: the third event waits until the first two are paid for, but for a second.
+    // The third event waits until the first two are paid for, less the burst of one second.
     ensure!(since.elapsed() >= Duration::from_secs(1), "60 kB went through in {:?}", since.elapsed());
-    ask(&["namespace", "quota", "set", "shop", "--publish-bytes", "1kB/s"])?;
+    ask(&["namespace", "quota", "set", "shop", "--publish-bytes", "250B/s"])?;
     ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     let refused = ask(&["--namespace", "shop", "publish", "carts", "--data", "x", "--timeout", "5s"]);
     let refused = refused.err().context("an event goes through a quota that is used up for a minute")?.to_string();
     ensure!(
-        refused.contains("namespace shop has used up its quota of 1000 published bytes"),
+        refused.contains("namespace shop has used up its quota of 250 published bytes"),
         "it is refused with {refused}"
     );
     Ok(())
 }
 
-/// A namespace has no more connections to a node than are the node's part of its quota, and another one once one of them ends.
+/// A namespace gets no more connections than its quota allows, and another one once one of them ends.
 async fn crowded(node: &str, admin: &str, ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     ask(&["namespace", "quota", "set", "shop", "--connections", "1"])?;
     let client = Client::builder().servers([node]).namespace("shop").token(Token::read(admin)?).connect().await?;

@@ -35,6 +35,17 @@ pub struct Cluster {
     wrapper: Vec<String>,
     /// The `weft` of another version that nodes are started with, in place of the one beside this executable.
     other: Option<PathBuf>,
+    /// One per node if the nodes reach each other through relays, otherwise empty.
+    relays: Vec<RelayedPeer>,
+}
+
+/// The peer addresses of a node behind a relay.
+#[derive(Clone)]
+pub struct RelayedPeer {
+    /// The address that the node listens on.
+    pub listen: String,
+    /// The relay's address, which the node advertises.
+    pub relay: String,
 }
 
 /// One node: what it takes to start it, again and again.
@@ -80,6 +91,15 @@ impl Cluster {
         Cluster::start_as(count, variables, &[], &[], Some(other)).await
     }
 
+    /// Starts one node per relay. The nodes reach each other only through the relays, which can therefore partition them.
+    pub async fn start_relayed(relays: Vec<RelayedPeer>, variables: &[(&str, &str)]) -> Result<Cluster> {
+        let mut cluster = Cluster::start_with(0, variables).await?;
+        cluster.founders = relays.len();
+        cluster.relays = relays;
+        cluster.grow(cluster.founders).await?;
+        Ok(cluster)
+    }
+
     async fn start_as(
         count: usize,
         variables: &[(&str, &str)],
@@ -91,7 +111,8 @@ impl Cluster {
         let dir = TempDir::with_prefix("weft-e2e-").context("make a folder for the nodes")?;
         let (folders, other) = (folders.to_vec(), other.map(Path::to_owned));
         let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
-        let mut cluster = Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, wrapper, other };
+        let mut cluster =
+            Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, wrapper, other, relays: Vec::new() };
         weft(&["ca", "init", "--dir", &cluster.ca()?])?;
         cluster.grow(count).await?;
         Ok(cluster)
@@ -127,6 +148,7 @@ impl Cluster {
             let name = format!("n{number}");
             weft(&["ca", "issue", &name, "--dir", &ca, "--ip", "127.0.0.1"])?;
             let (listen, peer, admin, thrift) = (address()?, address()?, address()?, address()?);
+            let peer = self.relays.get(number - 1).map_or(peer, |relayed| relayed.relay.clone());
             self.nodes.push(Node { name, listen, peer, admin, thrift, is_edge, process: None });
         }
         (before..before + count).try_for_each(|index| self.start_node(index))
@@ -162,7 +184,10 @@ impl Cluster {
         };
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.args(["start", "--name", &node.name]).arg("--dir").arg(folder);
-        command.args(["--listen", &node.listen, "--peer-listen", &node.peer, "--admin-listen", &node.admin]);
+        let relayed = self.relays.get(index);
+        let peer_listen = relayed.map_or(&node.peer, |relayed| &relayed.listen);
+        command.args(["--listen", &node.listen, "--peer-listen", peer_listen, "--admin-listen", &node.admin]);
+        command.envs(relayed.map(|relayed| ("WEFT_NODE__PEER_ADVERTISE", &relayed.relay)));
         // Other versions may not know it.
         if self.other.is_none() {
             command.args(["--set", &format!("thrift.listen={}", node.thrift), "--set", "thrift.tls.plain=true"]);

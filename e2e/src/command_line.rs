@@ -1,5 +1,6 @@
 //! The command line against real nodes, and what signals do to the processes that it starts.
 
+mod apply;
 mod connection_limit;
 mod files;
 mod manual;
@@ -51,6 +52,7 @@ pub(crate) async fn run() -> Report {
         }
         Err(error) => report.fail(format!("{error:#}")),
     }
+    note(&mut report, "apply and export", apply::round_trip().await);
     note(&mut report, "the home directory", text::home_directory());
     note(&mut report, "the connection limit", connection_limit::is_named().await);
     note(&mut report, "servers that are not there", without_server());

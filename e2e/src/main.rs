@@ -22,6 +22,7 @@ mod http;
 mod interop;
 mod json;
 mod kubernetes;
+mod mesh;
 mod observe;
 mod python;
 mod quiet;
@@ -65,6 +66,8 @@ enum Check {
     Behaviour(behaviour::Args),
     /// HTTP servers as instances of services, reached over HTTP/1.1 and HTTP/2 through another node, while one is killed.
     Web(web::Args),
+    /// Failing instances, a canary, rate limits, routing and key ownership, with gRPC, HTTP and Thrift servers.
+    Mesh(mesh::Args),
     /// TLS on the ports for clients and operators, with certificates that are replaced under load.
     Tls(tls::Args),
     /// Access that is enforced at every door, and a token that is revoked.
@@ -122,6 +125,7 @@ async fn main() -> ExitCode {
         Check::Http(args) => http::run(args).await.print(),
         Check::Behaviour(args) => behaviour::run(args).await.print(),
         Check::Web(args) => web::run(args).await.print(),
+        Check::Mesh(args) => mesh::run(args).await.print(),
         Check::Tls(args) => tls::run(args).await.print(),
         Check::Access(args) => access::run(args).await.print(),
         Check::Backup(args) => backup::run(args).await.print(),

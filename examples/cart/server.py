@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from cart import changed
 
 PORT, DATABASE = int(sys.argv[1]), sys.argv[2]
-TABLE = "CREATE TABLE IF NOT EXISTS changes (id PRIMARY KEY, cart, change, port)"
+TABLE = "CREATE TABLE IF NOT EXISTS changes (id PRIMARY KEY, cart, change, port, epoch)"
 
 
 @contextlib.contextmanager
@@ -29,9 +29,17 @@ class Handler(BaseHTTPRequestHandler):
         """Notes a change. One that comes again, since its answer was lost, has the same id and counts once."""
         change = self.rfile.read(int(self.headers["content-length"])).decode()
         with database() as opened:
-            row = (self.headers["ce-id"], self.headers["ce-partitionkey"], change, PORT)
-            opened.execute("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?)", row)
-        self.answer({})
+            cart, epoch = self.headers["ce-partitionkey"], int(self.headers["weft-epoch"])
+            opened.execute("BEGIN IMMEDIATE")
+            # If this process was paused and the cart has a new owner, the epoch keeps the late write out.
+            stale = opened.execute("SELECT 1 FROM changes WHERE cart = ? AND epoch > ?", (cart, epoch)).fetchone()
+            if not stale:
+                row = (self.headers["ce-id"], cart, change, PORT, epoch)
+                opened.execute("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?, ?)", row)
+        if stale:
+            self.send_error(503, "the cart has a new owner")
+        else:
+            self.answer({})
 
     def do_GET(self):
         """Answers /cart/ada with what is in this cart, its changes in order, and which instances have noted them."""

@@ -55,6 +55,6 @@ def fill(cart):
 with ThreadPoolExecutor(len(carts)) as threads:
     meant = dict(zip(carts, threads.map(fill, carts)))
 for cart, (items, ids) in meant.items():
-    found = ask(f"{CALL}/{cart}")
+    found = ask(f"{CALL}/{cart}", headers={"ce-partitionkey": cart})
     verdict = "as meant" if (found["items"], found["changes"]) == (items, ids) else f"not {items} by {ids}"
     print(f"{cart} has {found['items']}, {verdict}, by {found['instances']}")

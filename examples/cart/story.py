@@ -4,11 +4,11 @@ NODES_APART = True
 
 
 def tell(story):
-    story.say("Three instances of the service http:cart have one database. Calls of one cart go to one instance.")
+    story.say("Three instances of the service http:cart have one database. Each cart has one owning instance.")
     for port in [story.port + 90, story.port + 91, story.port + 92]:
         story.serve(f"python3 server.py {port} {story.room}/carts.db")
         story.run(f"weft service register http:cart --address 127.0.0.1:{port}", "it is healthy")
-    story.run("weft service configure http:cart --balance keyed --key http:cart=header:ce-partitionkey")
+    story.run("weft service configure http:cart --balance owned --serial --key http:cart=header:ce-partitionkey")
 
     story.say("Events come to the same service: through a node that they are not at.")
     story.run("weft topic create carts --partitions 1 --dedup-window 10m")

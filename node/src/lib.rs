@@ -7,10 +7,12 @@ mod addresses;
 mod admin;
 pub mod config;
 mod console;
+pub mod declarative;
 mod kubernetes;
 #[cfg(test)]
 mod metrics_tests;
 mod peer;
+mod shared_limits;
 mod wiring;
 
 use std::sync::Arc;

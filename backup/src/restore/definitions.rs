@@ -1,15 +1,13 @@
 //! Brings back what the registry held: settings, schemas, groups and where they were, and what works with events.
 
-use std::time::Duration;
-
-use bytes::Bytes;
 use serde_json::Value;
 use weft_proto::v1;
 use weft_sdk::handlers::Binding;
-use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, ServiceSettings, StartAt};
+use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
 
 use super::known;
 use super::plan::{Method, Target};
+use super::services::set_service;
 use crate::cursors::{acked, handled};
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
@@ -19,10 +17,6 @@ use crate::message::{Named, read};
 const RANGES: usize = 256;
 /// The role that is always there.
 const ADMIN: &str = "admin";
-/// Nobody listens there. A service is made by its first instance, and keeps its settings when that has gone.
-const NOWHERE: &str = "127.0.0.1:1";
-/// The instance goes by itself if nobody takes it out.
-const NOWHERE_TTL: Duration = Duration::from_secs(5);
 
 /// What was refused, if anything was.
 pub(super) fn refusal<T>(what: String, outcome: Result<T, Refusal>) -> Option<String> {
@@ -190,71 +184,4 @@ pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<St
         refused.extend(refusal(format!("quota of namespace {}", quota.namespace), access.set_quota(quota).await));
     }
     Ok(refused)
-}
-
-async fn set_service(client: &Client, service: &v1::Service, descriptors: Option<Bytes>) -> Result<(), Refusal> {
-    let is_http = service.name.starts_with("http:");
-    let is_set = !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
-        || !service.idempotent_methods.is_empty()
-        || !service.oneway_methods.is_empty()
-        || service.timeout_ms > 0
-        || !service.call_keys.is_empty()
-        || descriptors.is_some();
-    if !is_set {
-        // Its instances bring all that there is.
-        return Ok(());
-    }
-    let settings = ServiceSettings {
-        balance: Some(service.balance()),
-        idempotent_methods: Some(service.idempotent_methods.clone()),
-        call_keys: Some(service.call_keys.clone()),
-        timeout: Some(std::time::Duration::from_millis(service.timeout_ms.into())),
-        routes: is_http.then(|| service.grpc_services.clone()),
-        descriptors,
-    };
-    let services = client.services();
-    let configure = || async {
-        // First, because this may be the only setting that keeps a service without instances.
-        if !service.oneway_methods.is_empty() {
-            services.set_oneway_methods(&service.name, service.oneway_methods.clone()).await?;
-        }
-        services.configure(&service.name, settings.clone()).await
-    };
-    match configure().await {
-        Err(error) if error.code() == ErrorCode::UnknownService => {}
-        configured => return configured.map(drop),
-    }
-    let mut instance = services.instance(&service.name, NOWHERE).ttl(NOWHERE_TTL);
-    if !service.grpc_services.is_empty() {
-        instance = instance.grpc_services(service.grpc_services.clone());
-    }
-    if let Some(speaks) = speaks(&service.name) {
-        instance = instance.thrift(speaks);
-    }
-    instance.register_once().await?;
-    let configured = configure().await;
-    services.deregister(&service.name, NOWHERE).await?;
-    configured.map(drop)
-}
-
-/// What the first instance of a Thrift service is said to speak: a node would ask one that does not say it, and nobody answers.
-fn speaks(service: &str) -> Option<v1::ThriftInstance> {
-    service.starts_with("thrift:").then(|| v1::ThriftInstance {
-        protocol: v1::ThriftProtocol::Binary.into(),
-        transport: v1::ThriftTransport::Framed.into(),
-        ..v1::ThriftInstance::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_instance_of_a_thrift_service_leaves_nothing_to_find_out() {
-        let said = speaks("thrift:Cart").expect("it is of Thrift");
-        assert_ne!(said.protocol(), v1::ThriftProtocol::Unspecified);
-        assert_ne!(said.transport(), v1::ThriftTransport::Unspecified);
-        assert_eq!((speaks("shop.Cart"), speaks("http:shop")), (None, None));
-    }
 }

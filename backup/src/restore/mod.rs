@@ -7,6 +7,7 @@ mod exact;
 mod illegal;
 mod plan;
 mod schedules;
+mod services;
 
 use std::sync::Arc;
 use std::time::SystemTime;

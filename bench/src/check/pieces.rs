@@ -113,8 +113,8 @@ fn group_dispatch() -> Result<Turn> {
 }
 
 fn route_choose() -> Result<Turn> {
-    let candidate =
-        |place: u32| Candidate { open: place != 3, weight: 100, in_flight: place % 5, latency_us: 900, hash: 0 };
+    let idle = Candidate { open: true, failing: false, weight: 100, in_flight: 0, latency_us: 900, hash: 0 };
+    let candidate = |place: u32| Candidate { open: place != 3, in_flight: place % 5, ..idle };
     let all: Vec<Candidate> = (0..16).map(candidate).collect();
     Ok(Box::new(move |turn| {
         let random = weft_cluster::rng::mix(turn);

@@ -1,11 +1,17 @@
 //! `weft service`.
 
+mod policy;
+mod traffic;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, Args, Subcommand, ValueEnum};
 use weft_sdk::ThriftInstance;
 use weft_sdk::health_check::Kind;
+
+pub(crate) use policy::{PolicyFlags, PolicySection, Switch};
+pub(crate) use traffic::{FaultService, MirrorService, PolicyScope, RouteService, SplitService};
 
 use super::parse_time;
 use weft_api::checks::{check_kind, thrift};
@@ -34,64 +40,20 @@ pub(crate) enum Service {
         /// Service name, or one of the service's gRPC service names.
         name: String,
     },
-    /// Configure load balancing, retries, timeouts and HTTP routes.
+    /// Configure load balancing, retries, timeouts, limits and HTTP routes.
     ///
     /// Settings that you omit are not changed.
-    #[command(after_help = "Examples:
-  weft service configure shop.Cart --balance round-robin --idempotent shop.Cart/Get
-  weft service configure shop.Cart --descriptors shop.proto
-  weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1
-  weft service configure thrift:Cart --oneway note
-  weft service configure http:shop --balance keyed --key http:shop=header:x-user
-  weft service configure http:shop --host shop.example --host www.shop.example")]
-    Configure {
-        /// Service name.
-        name: String,
-        /// Load-balancing policy. Default for a new service: least-request.
-        #[arg(long, value_enum)]
-        balance: Option<BalanceBy>,
-        /// Method that is safe to retry after it has reached an instance, as SERVICE/METHOD or SERVICE/*. Repeatable;
-        /// replaces the list of idempotent methods. Prints a warning if gRPC reflection cannot confirm the method.
-        #[arg(long, value_name = "METHOD", conflicts_with_all = ["add_idempotent", "remove_idempotent"])]
-        idempotent: Vec<String>,
-        /// Add a method to the list of idempotent methods. Fails if gRPC reflection shows that the method does not
-        /// exist. Repeatable.
-        #[arg(long, value_name = "METHOD")]
-        add_idempotent: Vec<String>,
-        /// Remove a method from the list of idempotent methods. Repeatable.
-        #[arg(long, value_name = "METHOD")]
-        remove_idempotent: Vec<String>,
-        /// Thrift services: a method that the IDL declares as oneway. Required for Go clients, which do not mark
-        /// oneway calls on the wire. Repeatable; replaces the list. '' clears it.
-        #[arg(long, value_name = "METHOD", value_delimiter = ',')]
-        oneway: Vec<String>,
-        /// Location of the routing key for `--balance keyed`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
-        /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
-        /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it.
-        #[arg(long = "key", value_name = "METHOD=LOCATION")]
-        call_keys: Vec<String>,
-        /// HTTP services: host name to route to the service. Repeatable. --host and --path replace all existing routes;
-        /// with only --path, any host matches.
-        #[arg(long = "host", value_name = "NAME")]
-        hosts: Vec<String>,
-        /// HTTP services: path prefix to route to the service, on each --host. Repeatable.
-        #[arg(long = "path", value_name = "/PATH")]
-        paths: Vec<String>,
-        /// gRPC services: descriptors for JSON calls, so that instances do not need reflection. Pass a .proto file or
-        /// the output of `protoc --include_imports --descriptor_set_out` (- reads that from stdin). '' switches back to
-        /// reflection.
-        #[arg(long, value_name = "FILE")]
-        descriptors: Option<String>,
-        /// Timeout for calls that have no client deadline, 1ms to 49d. 0s removes the service's timeout.
-        #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
-        timeout: Option<Duration>,
-        /// Clear the list of idempotent methods.
-        #[arg(long, conflicts_with_all = ["idempotent", "add_idempotent", "remove_idempotent"])]
-        none_idempotent: bool,
-        /// Do not verify idempotent methods with gRPC reflection.
-        #[arg(long)]
-        force: bool,
-    },
+    Configure(Box<ConfigureService>),
+    /// Split calls by percentage between subsets of instances, for example for a canary release.
+    ///
+    /// A subset is the instances that have certain metadata. Calls with the same key go to the same subset.
+    Split(SplitService),
+    /// Send calls that have a header to a subset of instances. Header routes take precedence over a split.
+    Route(RouteService),
+    /// Send copies of idempotent calls to a subset of instances, and discard their responses.
+    Mirror(MirrorService),
+    /// Delay or abort calls for a limited time, to test their clients.
+    Fault(FaultService),
     /// Delete a service and its settings.
     Delete {
         /// Service name.
@@ -126,7 +88,7 @@ pub(crate) struct RegisterService {
     /// Availability zone of the instance. Default: the zone of its home node.
     #[arg(long)]
     pub(crate) zone: Option<String>,
-    /// Metadata entry of the instance. Repeatable.
+    /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub(crate) metadata: Vec<(String, String)>,
     /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header,
@@ -162,6 +124,71 @@ pub(crate) struct RegisterService {
     pub(crate) tls_name: Option<String>,
 }
 
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  weft service configure shop.Cart --balance round-robin --idempotent shop.Cart/Get
+  weft service configure shop.Cart --method Get --timeout 2s --hedge-after 50ms
+  weft service configure shop.Cart --rate-limit 1000 --max-concurrent 200
+  weft service configure shop.Cart --balance owned --serial
+  weft service configure shop.Cart --descriptors shop.proto
+  weft service configure thrift:Cart --balance keyed --key thrift:Cart/get=1
+  weft service configure thrift:Cart --oneway note
+  weft service configure http:shop --balance keyed --key http:shop=header:x-user
+  weft service configure http:shop --host shop.example --host www.shop.example")]
+pub(crate) struct ConfigureService {
+    /// Service name.
+    pub(crate) name: String,
+    /// Load-balancing policy. Default for a new service: least-request.
+    #[arg(long, value_enum)]
+    pub(crate) balance: Option<BalanceBy>,
+    /// Method that is safe to retry after it has reached an instance, as SERVICE/METHOD or SERVICE/*. Repeatable;
+    /// replaces the list of idempotent methods. Prints a warning if gRPC reflection cannot confirm the method.
+    #[arg(long, value_name = "METHOD", conflicts_with_all = ["add_idempotent", "remove_idempotent"])]
+    pub(crate) idempotent: Vec<String>,
+    /// Add a method to the list of idempotent methods. Fails if gRPC reflection shows that the method does not
+    /// exist. Repeatable.
+    #[arg(long, value_name = "METHOD")]
+    pub(crate) add_idempotent: Vec<String>,
+    /// Remove a method from the list of idempotent methods. Repeatable.
+    #[arg(long, value_name = "METHOD")]
+    pub(crate) remove_idempotent: Vec<String>,
+    /// Thrift services: a method that the IDL declares as oneway. Required for Go clients, which do not mark
+    /// oneway calls on the wire. Repeatable; replaces the list. '' clears it.
+    #[arg(long, value_name = "METHOD", value_delimiter = ',')]
+    pub(crate) oneway: Vec<String>,
+    /// Location of the routing key for `--balance keyed` or `owned`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
+    /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
+    /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it.
+    #[arg(long = "key", value_name = "METHOD=LOCATION")]
+    pub(crate) call_keys: Vec<String>,
+    /// HTTP services: host name to route to the service. Repeatable. --host and --path replace all existing routes;
+    /// with only --path, any host matches.
+    #[arg(long = "host", value_name = "NAME")]
+    pub(crate) hosts: Vec<String>,
+    /// HTTP services: path prefix to route to the service, on each --host. Repeatable.
+    #[arg(long = "path", value_name = "/PATH")]
+    pub(crate) paths: Vec<String>,
+    /// gRPC services: descriptors for JSON calls, so that instances do not need reflection. Pass a .proto file or
+    /// the output of `protoc --include_imports --descriptor_set_out` (- reads that from stdin). '' switches back to
+    /// reflection.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) descriptors: Option<String>,
+    /// Timeout for calls that have no client deadline, 1ms to 49d. 0s removes the service's timeout.
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    pub(crate) timeout: Option<u32>,
+    /// Clear the list of idempotent methods.
+    #[arg(long, conflicts_with_all = ["idempotent", "add_idempotent", "remove_idempotent"])]
+    pub(crate) none_idempotent: bool,
+    /// Do not verify method names with gRPC reflection.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Create the service if it does not exist, to configure it before its first instance.
+    #[arg(long)]
+    pub(crate) create: bool,
+    #[command(flatten)]
+    pub(crate) policy: PolicyFlags,
+}
+
 /// The global `--tls-ca` under another name, because here `--tls-ca` is the instance's CA.
 fn node_ca() -> Arg {
     let arg = Arg::new("node_ca").long("node-tls-ca").value_name("FILE").env("WEFT_TLS_CA");
@@ -182,6 +209,8 @@ pub(crate) enum BalanceBy {
     Weighted,
     /// Send calls with the same key (`weft-key` metadata, or --key) to the same instance.
     Keyed,
+    /// Give each key exactly one owning instance at a time. Every call needs a key.
+    Owned,
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
@@ -190,8 +219,7 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses a service timeout, which is stored as 32-bit milliseconds.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let time = parse_time(text)?;
-    let is_kept = time.is_zero() || (1..=u128::from(u32::MAX)).contains(&time.as_millis());
-    if is_kept { Ok(time) } else { Err("expected 1ms to 49d, or 0s for no limit".to_owned()) }
+fn parse_timeout(text: &str) -> Result<u32, String> {
+    parse_time(text)?;
+    policy::parse_millis(text).map_err(|_| "expected 1ms to 49d, or 0s for no limit".to_owned())
 }

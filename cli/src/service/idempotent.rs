@@ -42,9 +42,18 @@ pub(super) async fn verify(target: &Target, replaced: &[String], added: &[String
     Ok(warnings)
 }
 
+/// Returns a warning if reflection shows that the method `SERVICE/METHOD` does not exist.
+pub(super) async fn unknown_method(target: &Target, entry: &str) -> Option<String> {
+    match confirm(target, entry).await {
+        Err(Unconfirmed::NoSuchMethod(failure)) => Some(failure.message),
+        Ok(()) | Err(Unconfirmed::NoReflection(_)) => None,
+    }
+}
+
 async fn confirm(target: &Target, entry: &str) -> Result<(), Unconfirmed> {
     // The node rejects malformed entries. SERVICE/* names no method, and only gRPC has reflection.
     let checkable = entry.split_once('/').filter(|(service, method)| *method != "*" && names::is_grpc(service));
+    let checkable = checkable.filter(|(service, _)| !service.is_empty() && !service.contains(' '));
     let Some((service, method)) = checkable else { return Ok(()) };
 
     let reflection = async {

@@ -1,7 +1,9 @@
 //! Services and their instances.
 
 mod check;
+mod configure;
 mod declaration;
+mod policies;
 
 use std::sync::Arc;
 
@@ -9,19 +11,18 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    ConfigureService, InstanceHealth, InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, ServiceRecord,
+    InstanceHealth, InstanceRecord, PutInstance, RehomeInstances, RemoveInstance, ServiceRecord,
 };
 use weft_proto::v1::{Balance, Error, ErrorCode};
 
 pub use check::{HttpKey, check_put};
+pub use configure::{check_service_settings, configure_command};
+pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
-use super::apply::{Answer, DONE, full, invalid, not_now};
-use super::limits::{
-    DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX,
-    SERVICES_MAX,
-};
+use super::apply::{Answer, DONE, full, not_now};
+use super::limits::{GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX, SERVICES_MAX};
 use super::{State, names};
-use crate::errors::{error, over};
+use crate::errors::error;
 use crate::ids::{InstanceId, NodeId};
 
 /// A service with the ids of its instances.
@@ -66,11 +67,7 @@ impl Service {
 
     /// Whether a call of a method ("Get") of a gRPC service may run more than once.
     pub fn is_idempotent(&self, grpc_service: &str, method: &str) -> bool {
-        let listed = |entry: &String| {
-            let entry = entry.strip_prefix(grpc_service).and_then(|rest| rest.strip_prefix('/'));
-            entry.is_some_and(|named| named == "*" || named == method)
-        };
-        self.record.idempotent_methods.iter().any(listed)
+        is_idempotent(&self.record, grpc_service, method)
     }
 
     /// Returns whether a method of this Thrift service is configured as oneway.
@@ -102,7 +99,18 @@ impl Service {
             || !record.call_keys.is_empty()
             || !record.descriptors.is_empty()
             || record.timeout_ms > 0
+            || !record.policies.is_empty()
+            || record.retained
     }
+}
+
+/// Returns whether a service's settings mark a method as idempotent.
+fn is_idempotent(record: &ServiceRecord, grpc_service: &str, method: &str) -> bool {
+    let listed = |entry: &String| {
+        let entry = entry.strip_prefix(grpc_service).and_then(|rest| rest.strip_prefix('/'));
+        entry.is_some_and(|named| named == "*" || named == method)
+    };
+    record.idempotent_methods.iter().any(listed)
 }
 
 impl State {
@@ -260,74 +268,9 @@ impl State {
         DONE
     }
 
-    pub(super) fn configure_service(&mut self, command: &ConfigureService) -> Answer {
-        let namespace = names::namespace_or_default(&command.namespace).to_owned();
-        let Some(service) = self.service(&namespace, &command.service) else {
-            let message = format!("there is no service {namespace}/{}", command.service);
-            return Err(error(ErrorCode::UnknownService, message));
-        };
-        let mut record = service.record().clone();
-        if Balance::try_from(command.balance).is_err() {
-            return Err(invalid(format!("balance {} is unknown to this version", command.balance)));
-        }
-        if command.balance() != Balance::Unspecified {
-            record.balance = command.balance;
-        }
-        if command.set_idempotent_methods {
-            check::methods(&record, &command.idempotent_methods)?;
-            record.idempotent_methods = command.idempotent_methods.clone();
-        }
-        if command.set_oneway_methods {
-            check::oneway_methods(&record, &command.oneway_methods)?;
-            record.oneway_methods = command.oneway_methods.clone();
-        }
-        if command.set_call_keys {
-            check::call_keys(&record, &command.call_keys)?;
-            record.call_keys = command.call_keys.clone();
-        }
-        if command.set_descriptors {
-            self.check_descriptors(&record, &command.descriptors)?;
-            record.descriptors = command.descriptors.clone();
-        }
-        record.timeout_ms = command.timeout_ms.unwrap_or(record.timeout_ms);
-        if command.set_routes {
-            record.grpc_services = self.routes(&record, &command.routes)?;
-            self.forget_names(&namespace, &command.service);
-        }
-        self.put_service(record.clone());
-        self.end_service(&record.namespace, &record.name);
-        Ok(Outcome::Service(record))
-    }
-
-    /// What the descriptors mean is checked before they are proposed, as with schemas.
-    fn check_descriptors(&self, service: &ServiceRecord, descriptors: &[u8]) -> Result<(), Error> {
-        if !names::is_grpc(&service.name) && !descriptors.is_empty() {
-            return Err(invalid(format!("service {:?} cannot have descriptors: only gRPC services can", service.name)));
-        }
-        if descriptors.len() > DESCRIPTORS_BYTES_MAX {
-            let message =
-                format!("the descriptors have {} bytes: use at most {DESCRIPTORS_BYTES_MAX}", descriptors.len());
-            return Err(over(ErrorCode::TooLarge, "descriptors_bytes_max", DESCRIPTORS_BYTES_MAX as u64, message));
-        }
-        let all: usize = self.services_all().map(|service| service.record.descriptors.len()).sum();
-        if all - service.descriptors.len() + descriptors.len() > DESCRIPTORS_TOTAL_BYTES_MAX {
-            return Err(full("bytes of descriptors", DESCRIPTORS_TOTAL_BYTES_MAX));
-        }
-        Ok(())
-    }
-
     /// The names of an HTTP service that is to have these routes, and no others.
     fn routes(&self, service: &ServiceRecord, routes: &[String]) -> Result<Vec<String>, Error> {
-        if !service.name.starts_with(names::HTTP) {
-            return Err(invalid(format!(
-                "service {:?} cannot have routes: only HTTP services can, such as \"http:shop\"",
-                service.name
-            )));
-        }
-        let names = check::all_names(&service.name, routes)?;
-        if names.len() > GRPC_SERVICES_MAX {
-            return Err(full("routes of this service", GRPC_SERVICES_MAX));
-        }
+        let names = check::routes(&service.name, routes)?;
         self.check_holders(&service.namespace, &service.name, &names)?;
         Ok(names)
     }

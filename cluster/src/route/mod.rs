@@ -3,10 +3,21 @@
 //! Pure functions of the view, of what was counted, of the time and of a random number.
 
 mod balance;
+mod breaker;
 mod budget;
 mod http;
 mod latency;
+mod outlier;
+mod owner;
+mod pattern;
+mod policy;
+mod policy_text;
+mod rate_limits;
 mod retry;
+mod share;
+mod status;
+mod subset;
+mod traffic;
 
 use std::sync::Arc;
 
@@ -14,10 +25,22 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
 pub use balance::{Candidate, choose, key_hash};
+pub use breaker::{Circuit, CircuitChange, CircuitPass};
 pub use budget::Budget;
 pub use http::http_service;
-pub use latency::Latency;
-pub use retry::{Failed, may_retry};
+pub use latency::{FailureRate, Latency, is_overdue};
+pub use outlier::{EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits};
+pub use owner::{KeyOwner, NoKeyOwner, key_owner, missing_key};
+pub use pattern::{CallTarget, MethodPattern, PatternError};
+pub use policy::{CallPolicy, POLICIES_MAX};
+pub use policy_text::describe_policy;
+pub use rate_limits::{policy_subject, take_rate_limits};
+pub use share::Fault;
+pub(crate) use subset::selects;
+pub use subset::{in_subset, parse_subset, subset_name, subsets};
+pub use traffic::{Availability, RoutedCall, Subsets};
+pub use retry::{Failed, RetryPlan, may_retry};
+pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 
 use crate::errors::error;
 use crate::ids::{InstanceId, NodeId};

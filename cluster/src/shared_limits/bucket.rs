@@ -86,6 +86,15 @@ impl TokenBucket {
         self.tokens = self.tokens.min((rate * burst_seconds).max(1.0));
     }
 
+    /// Multiplies the rate because the limit has changed. A higher limit is available at once, and a lower one does not make the
+    /// wait for an existing debt longer.
+    pub(super) fn scale(&mut self, factor: f64) {
+        let deficit = self.deficit() * factor.min(1.0);
+        let debt = self.tokens.min(0.0) * factor.min(1.0);
+        self.rate *= factor;
+        self.tokens = (self.capacity() - deficit).max(debt);
+    }
+
     /// Replaces a rate that was only assumed. The tokens taken so far are charged to the new capacity, but cause no new debt.
     pub(super) fn correct_rate(&mut self, rate: f64) {
         let deficit = self.deficit();

@@ -79,7 +79,7 @@ impl LimitShare {
         self.used = now;
         self.bucket.advance(now);
         if limit != self.limit {
-            self.bucket.correct_rate(self.bucket.rate() / self.limit as f64 * limit as f64);
+            self.bucket.scale(limit as f64 / self.limit as f64);
             self.limit = limit;
         }
     }

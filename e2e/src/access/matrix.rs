@@ -85,7 +85,6 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
         let visits = doors.map(|door| enter(door, Visit::new(&ports, shown.clone(), &instances.served)));
         join_all(visits).await.into_iter().map(|entered| entered.err().unwrap_or(Outcome::In)).collect()
     };
-    // This node's part is one in a second, however many nodes it takes to be alive.
     let quota = Quota { namespace: "default".into(), ..Quota::default() };
     here.set_quota(Quota { calls_per_second: 1, ..quota.clone() }).await?;
     let unknown = calls(&Shown::Nothing, 3).await;

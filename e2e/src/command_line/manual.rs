@@ -4,8 +4,13 @@
 //! `WEFT_MANUAL_PAGES=events/files,start/ cargo xtask e2e command-line` runs only the pages whose names start with one of
 //! these prefixes, and no other check.
 
+mod apply_page;
 mod operations_pages;
+mod ownership_page;
 mod pages;
+mod rate_limits_page;
+mod retries_page;
+mod traffic_pages;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -81,7 +86,7 @@ pub(super) fn selection() -> Option<String> {
 }
 
 fn all_pages() -> impl Iterator<Item = &'static Page> {
-    pages::PAGES.iter().chain(operations_pages::PAGES)
+    pages::PAGES.iter().chain(operations_pages::PAGES).chain(apply_page::PAGES).chain(ownership_page::PAGES).chain(rate_limits_page::PAGES).chain(retries_page::PAGES).chain(traffic_pages::PAGES)
 }
 
 fn selected_pages(prefixes: &str) -> Result<Vec<&'static Page>> {

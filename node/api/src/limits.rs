@@ -5,6 +5,7 @@ use weft_batch::{
     KEY_BYTES_MAX,
 };
 use weft_cluster::delivery::ASIDE_EVENTS_MAX;
+use weft_cluster::ownership::{KEY_QUEUE_MAX, SLOTS_MAX};
 use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
 use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
 
@@ -55,6 +56,9 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("schema_bytes_max", SCHEMA_BYTES_MAX as u64, "A topic's schema"),
     ("descriptors_bytes_max", DESCRIPTORS_BYTES_MAX as u64, "The descriptors registered for a gRPC service"),
+    ("policies_max", weft_cluster::route::POLICIES_MAX as u64, "Policies of a service: one per method or path"),
+    ("policies_bytes_max", weft_cluster::registry::POLICIES_BYTES_MAX as u64, "All policies of a service"),
+    ("subsets_max", weft_cluster::registry::SUBSETS_MAX as u64, "Distinct subsets in the policies of a service"),
     (
         "schema_steps_max",
         weft_schemas::STEPS_MIN,
@@ -90,6 +94,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("restore_batches_max", weft_batch::RESTORE_BATCHES_MAX as u64, "Batches in one request of a restore"),
     ("redrive_bytes_max", REDRIVE_BYTES_MAX as u64, "Retried dead-letter copies that await delivery in one shard"),
+    ("key_queue_max", KEY_QUEUE_MAX as u64, "Calls waiting for one key of a serial service"),
     ("headers_max", HEADERS_MAX as u64, "Headers of an event"),
     ("header_name_bytes_max", HEADER_NAME_BYTES_MAX as u64, "The name of an event header"),
     ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All headers of an event"),
@@ -108,6 +113,8 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Handlers", registry::HANDLERS_MAX as u64),
     ("Schedules", registry::SCHEDULES_MAX as u64),
     ("Services", registry::SERVICES_MAX as u64),
+    ("Slots of an owned service", SLOTS_MAX as u64),
+    ("Slots of all owned services", registry::SLOTS_TOTAL_MAX as u64),
     ("Instances", registry::INSTANCES_MAX as u64),
     ("Instances of a service", registry::INSTANCES_PER_SERVICE_MAX as u64),
     ("gRPC service names of a service", registry::GRPC_SERVICES_MAX as u64),

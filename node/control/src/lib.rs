@@ -7,3 +7,4 @@ pub mod audit;
 pub mod handlers;
 pub mod instances;
 pub mod metadata;
+pub mod ownership;

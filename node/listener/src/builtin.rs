@@ -25,7 +25,7 @@ use super::message_limits::Messages;
 use super::split::{SUBSCRIBE_PATH, SplitMessages};
 
 /// The services that this port serves itself.
-const SERVICES: [&str; 12] = [
+const SERVICES: &[&str] = &[
     "weft.v1.Events",
     "weft.v1.Topics",
     "weft.v1.Cluster",
@@ -35,6 +35,7 @@ const SERVICES: [&str; 12] = [
     "weft.v1.Handlers",
     "weft.v1.Access",
     "weft.v1.Backups",
+    "weft.v1.Traffic",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",

@@ -101,10 +101,10 @@ impl<P: Protocol> CallProxy<P> {
         let mut result = match (request.left(start.at), member) {
             (Err(late), _) => Err(late),
             (Ok(_), Some(member)) if member.home == self.router.me => {
-                self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate, || {}).await
+                self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
             }
-            (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate, || {})).await,
-            (Ok(_), None) => Box::pin(self.call_owner(context.call, request, &mut gate, &mut || {}, instance)).await,
+            (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,
+            (Ok(_), None) => Box::pin(self.call_owner(context.call, request, &mut gate, instance)).await,
         };
         let held = gate.take_held();
         drop(gate);

@@ -246,6 +246,12 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
         Ok(())
     }
 
+    /// Releases the flow-control credit of the buffered data. Only for use before an attempt has sent any of it.
+    pub(super) fn release_buffered(&mut self) {
+        self.release(self.kept_bytes);
+        self.passed_bytes = 0;
+    }
+
     fn keep(&mut self, part: BodyPart<P>) {
         match part {
             BodyPart::Data(data, end) => {

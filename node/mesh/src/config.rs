@@ -69,6 +69,10 @@ pub struct CallsConfig {
     /// PEM file of the CAs trusted for TLS instances that are registered without a CA of their own. If empty, no CA is trusted
     /// for them.
     pub tls_ca: PathBuf,
+    /// PEM file of the client certificate that the node presents to TLS instances. If empty, none is presented.
+    pub tls_cert: PathBuf,
+    /// PEM file of the private key of `tls_cert`.
+    pub tls_key: PathBuf,
     /// Maximum number of attempts per call, including the first. A retry moves on to the next instance.
     pub attempts_max: u32,
     /// Retry budget: the percentage of a service's calls that can be retries of calls that may already have run. Only methods
@@ -109,6 +113,8 @@ impl Default for CallsConfig {
             unread_bytes_max: ByteSize::mib(512),
             header_bytes_max: ByteSize::kib(64),
             tls_ca: PathBuf::new(),
+            tls_cert: PathBuf::new(),
+            tls_key: PathBuf::new(),
             attempts_max: 3,
             retry_percent: 20,
             retry_per_second_min: 10,
@@ -158,6 +164,9 @@ impl CallsConfig {
             if value > 10_000 {
                 return Err(format!("calls.{key} is {value}, but must be 0 to 10,000"));
             }
+        }
+        if self.tls_cert.as_os_str().is_empty() != self.tls_key.as_os_str().is_empty() {
+            return Err("only one of calls.tls_cert and calls.tls_key is set: set both, or neither".into());
         }
         if !(1..=HOPS_MOST).contains(&self.hops_max) {
             return Err(format!("calls.hops_max is {}, but must be 1 to {}", self.hops_max, HOPS_MOST));

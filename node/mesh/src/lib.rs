@@ -7,35 +7,52 @@
 //! [`CallRouter`] holds the state that all protocols share. Frontends call a [`CallProxy`] for their [`Protocol`], which is
 //! implemented by [`Http2Pool`], [`Http1Pool`] and [`ThriftPool`].
 
+mod attempt;
+mod authorization;
 mod balancer;
 mod body;
 mod buffered;
 mod call;
+mod call_checks;
 mod callers;
 mod commit_index;
 mod concurrency;
 mod config;
+mod ejection;
 mod failure;
 mod frames;
+mod hedge;
 mod home_node;
 mod http1;
 mod http2;
 mod idle;
+mod instance_stats;
 mod instance_wait;
 mod link_stream;
 mod local;
 mod metrics;
+mod mirror;
 mod outcome;
+mod overload;
+mod ownership;
 mod protocol;
 mod proxy;
 mod relay;
 mod remote;
+mod response_gate;
+mod retry;
 mod sampling;
+mod selection;
+mod stats;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod traffic;
+mod trusted;
+mod upload;
+mod verdict;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -45,8 +62,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use weft_auth::AuditLog;
 use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::quota::Rates;
 use weft_cluster::registry::names;
+use weft_cluster::shared_limits::SharedLimits;
 use weft_cluster::view::ClusterView;
 use weft_cluster::{rng, route};
 use weft_host::instants::interval;
@@ -77,8 +94,11 @@ pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
 #[cfg(any(test, feature = "testing"))]
 pub use metrics::ServiceLabel;
+pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::Protocol;
+pub use stats::{CallStats, TapSession};
 pub use thrift::{ThriftAnswer, ThriftClientInfo, ThriftPool, ThriftRequest};
+pub use trusted::{Fence, TrustedHeaders, is_trusted_header, remove_trusted_headers};
 
 use balancer::Rotations;
 use commit_index::News;
@@ -115,6 +135,8 @@ pub struct MeshParts {
     pub decisions: DecisionLog,
     /// Records denied calls.
     pub audit: AuditLog,
+    /// This node's shares of the rate limits and namespace quotas.
+    pub limits: Arc<SharedLimits>,
 }
 
 /// A callback that reports an unreachable instance and the reason.
@@ -133,21 +155,25 @@ pub struct CallRouter {
     /// `access.mode`.
     enforces_access: bool,
     audit: AuditLog,
-    /// What clients have taken of the quotas of their namespaces.
-    quotas: Rates,
+    limits: Arc<SharedLimits>,
     shared: Arc<PoolContext>,
     tracer: Tracer,
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
     news: News,
     rotations: Rotations,
+    stats: CallStats,
     continuations: Continuations,
+    slots: Arc<HeldSlots>,
     decisions: DecisionLog,
     /// Of failed calls that are noted.
     failures: Turns,
     rng: AtomicU64,
     /// Calls that wait for the registry, or for an instance.
     waiting: AtomicUsize,
+    /// One for each copy of a call that may be in flight.
+    mirror_permits: Arc<Semaphore>,
+    host: Arc<dyn Host>,
     started: Instant,
 }
 
@@ -169,6 +195,7 @@ pub struct PoolContext {
 impl CallRouter {
     /// Creates a router without statistics.
     pub fn new(parts: MeshParts) -> Arc<CallRouter> {
+        let stats = CallStats::start(&parts);
         let MeshParts {
             host,
             tasks,
@@ -182,10 +209,11 @@ impl CallRouter {
             failed,
             decisions,
             audit,
+            limits,
         } = parts;
         let metrics = MeshMetrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
-        let rotations = Rotations::new(config.clone(), metrics.clone());
+        let rotations = Rotations::new(config.clone(), metrics.clone(), stats.clone());
         let unread = MemoryBudget::new(config.unread_bytes_max.as_u64(), metrics.unread_bytes.clone());
         let places = Arc::new(Semaphore::new(config.connections_total_max as usize));
         let shared = Arc::new(PoolContext {
@@ -201,20 +229,24 @@ impl CallRouter {
         let enforces_access = view.borrow().enforces_access;
         Arc::new(CallRouter {
             me: links.me().id,
+            slots: HeldSlots::new(links.me().id, links.me().start),
             enforces_access,
             audit,
-            quotas: Rates::default(),
+            limits,
             shared,
             tracer: telemetry.tracer,
             links,
             view,
             news: News::new(newest),
             rotations,
+            stats,
             continuations: Continuations::default(),
             decisions,
             failures: Turns::default(),
             rng,
             waiting: AtomicUsize::new(0),
+            mirror_permits: Arc::new(Semaphore::new(mirror::MIRRORS_MAX)),
+            host: host.clone(),
             started: Instant::now(),
         })
     }
@@ -250,6 +282,16 @@ impl<P: Protocol> CallProxy<P> {
         calls
     }
 
+    /// Returns the call statistics, which all protocols share.
+    pub fn stats(&self) -> &CallStats {
+        &self.router.stats
+    }
+
+    /// Returns the slots of owned services that this node holds, in all protocols.
+    pub fn held_slots(&self) -> &Arc<HeldSlots> {
+        &self.router.slots
+    }
+
     /// Returns the metrics.
     pub fn metrics(&self) -> &MeshMetrics {
         &self.router.shared.metrics
@@ -273,9 +315,11 @@ impl<P: Protocol> CallProxy<P> {
         service.key_fields(call.service, call.method)
     }
 
-    /// Returns the deadline of a call that starts now without one of its own, if the service has a timeout.
-    pub fn default_deadline(&self, namespace: &str, service: &str) -> Option<Instant> {
-        let timeout_ms = route::service(&self.router.view.borrow(), namespace, service).ok()?.record().timeout_ms;
+    /// Returns the deadline of a call that starts now without one of its own, if its method or service has a timeout.
+    pub fn default_deadline(&self, namespace: &str, target: &route::CallTarget<'_>) -> Option<Instant> {
+        let view = self.router.view.borrow();
+        let service = route::service(&view, namespace, target.service).ok()?;
+        let timeout_ms = service.call_policy(target).timeout_ms().unwrap_or(service.record().timeout_ms);
         (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms.into()))
     }
 
@@ -285,7 +329,7 @@ impl<P: Protocol> CallProxy<P> {
         loop {
             sweeps.tick().await;
             let view = self.router.view.borrow().clone();
-            self.router.rotations.sweep(&view);
+            self.router.rotations.sweep(&view, self.router.now_us());
             let mut pools = self.pools.lock();
             pools.retain(|id, _| view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me));
             for (id, pool) in pools.iter() {

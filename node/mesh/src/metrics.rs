@@ -15,6 +15,7 @@ use weft_proto::v1::ErrorCode;
 use weft_telemetry::{LabelLimiter, OTHER};
 
 use super::failure::CallError;
+use super::overload::OverloadMetrics;
 use super::outcome::OK;
 
 /// Seconds until an answer begins.
@@ -94,6 +95,9 @@ pub struct MeshMetrics {
     services: LabelLimiter<ServiceLabel>,
     /// Retries, by service.
     pub retries: Family<ServiceLabel, Counter>,
+    /// Hedged attempts.
+    pub hedges: Counter,
+    pub(super) traffic: super::traffic::TrafficMetrics,
     /// Calls omitted from caller statistics.
     pub callers_left_out: Counter,
     /// Calls that failed with an error from Weft itself, by code.
@@ -130,6 +134,7 @@ pub struct MeshMetrics {
     pub overloaded: Counter,
     /// Calls rejected by their namespace's quota.
     pub over_quota: Counter,
+    pub(super) overload: OverloadMetrics,
     /// Calls waiting for capacity on the connections to their instance.
     pub queued: Gauge,
     /// Bytes counted against `calls.unread_bytes_max`.
@@ -144,6 +149,8 @@ impl MeshMetrics {
             services: LabelLimiter::new(label_sets_max),
             calls: Family::default(),
             retries: Family::default(),
+            hedges: Counter::default(),
+            traffic: Default::default(),
             callers_left_out: Counter::default(),
             failures: Family::default(),
             cancelled: Counter::default(),
@@ -162,6 +169,7 @@ impl MeshMetrics {
             connections_shed: Counter::default(),
             overloaded: Counter::default(),
             over_quota: Counter::default(),
+            overload: OverloadMetrics::default(),
             queued: Gauge::default(),
             unread_bytes: Gauge::default(),
         }
@@ -188,6 +196,7 @@ impl MeshMetrics {
 
     /// Registers the metrics as `weft_calls_*`.
     pub fn register(&self, registry: &mut Registry) {
+        self.overload.register(registry);
         registry.register(
             "weft_calls_made",
             "Number of calls made by clients of this node, by service",
@@ -204,6 +213,8 @@ impl MeshMetrics {
             self.services.left_out(),
         );
         registry.register("weft_calls_retries", "Number of call retries, by service", self.retries.clone());
+        self.traffic.register(registry);
+        registry.register("weft_calls_hedges", "Number of second attempts started by hedging", self.hedges.clone());
         registry.register(
             "weft_calls_callers_left_out",
             "Number of calls omitted from caller statistics because the service has too many callers or the caller's \

@@ -115,6 +115,8 @@ impl<'a> CallRecord<'a> {
                 // A fault was injected, or there was no instance.
                 _ if self.history.attempts == 0 => Outcome::Neutral,
                 Verdict::Success => Outcome::Success,
+                // Clients end many streams by cancelling them, and such a probe must be able to close a circuit.
+                Verdict::Cancelled if response.began.is_some() => Outcome::Success,
                 Verdict::Failure | Verdict::MissedDeadline => Outcome::Failure,
                 Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
             });

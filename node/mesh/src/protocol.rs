@@ -26,7 +26,7 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     /// Returns whether the pool's endpoint still matches the instance's record.
     fn fits(&self, instance: &InstanceRecord) -> bool;
 
-    /// Sends a request to the instance and the response to `client`, and calls `on_head` when the response begins.
+    /// Sends a request to the instance and the response to `client`.
     /// Both ends must be polled until the call ends, which `relay` does.
     ///
     /// # Errors
@@ -36,7 +36,6 @@ pub trait Protocol: Sized + Send + Sync + 'static {
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Self>,
-        on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Called periodically. Closes idle connections, or all of them if the instance is not `healthy`,

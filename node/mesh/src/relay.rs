@@ -10,7 +10,7 @@ use super::failure::CallError;
 use super::protocol::Protocol;
 
 /// Drives a call until its answer is whole. `up` carries the request and ends only if that will not come to its end; `begin` waits
-/// for the head of the answer, its body, and whether that is empty; `on_head` is told when it has come.
+/// for the head of the answer, its body, and whether that is empty.
 ///
 /// # Errors
 /// Why there is no answer, or no whole one.
@@ -18,10 +18,8 @@ pub(super) async fn relay<P: Protocol, A: BodySource<P>>(
     mut up: Pin<&mut impl Future<Output = CallError>>,
     begin: Pin<&mut impl Future<Output = Result<(P::Response, A, bool), CallError>>>,
     client: &mut impl CallClient<P>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let (head, mut answer, end) = while_sending(up.as_mut(), begin, client).await?;
-    on_head();
     client.head(head, end).await?;
     if end {
         return Ok(());

@@ -8,7 +8,7 @@ use super::sections::list_or_commas;
 const NAMESPACES_MAX: usize = 100;
 
 /// Settings of Kubernetes service discovery.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KubernetesConfig {
     /// Whether to register Services annotated with `weft.dev/service`, with their endpoints as instances. The registry leader does
@@ -17,6 +17,14 @@ pub struct KubernetesConfig {
     /// Kubernetes namespaces to watch, as a list or a comma-separated string. If empty, all are watched.
     #[serde(deserialize_with = "list_or_commas")]
     pub namespaces: Vec<String>,
+    /// Whether the labels of pods become instance metadata.
+    pub pod_labels: bool,
+}
+
+impl Default for KubernetesConfig {
+    fn default() -> KubernetesConfig {
+        KubernetesConfig { services: false, namespaces: Vec::new(), pod_labels: true }
+    }
 }
 
 impl KubernetesConfig {

@@ -24,6 +24,7 @@ pub use layer::OTHER_VARIABLES;
 pub use load::{Sources, load, load_or_faults};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
+pub use suggest::nearest_key;
 pub(crate) use tls::PortsTls;
 pub use weft_auth::AccessMode;
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_host::Host;
-use weft_tls::{HTTP1, HTTP2, PkiError, ServerTls, ServerTlsConfig};
+use weft_tls::{ClientCertificate, HTTP1, HTTP2, PkiError, ServerTls, ServerTlsConfig};
 
 use super::{AccessMode, Config};
 
@@ -36,7 +36,7 @@ impl Config {
         tables.into_iter().filter(|(_, files)| files.is_on())
     }
 
-    /// Returns the errors in the ports' certificate files and in the CA files of configured instances.
+    /// Returns the errors in the certificate files of the ports and of `[calls]`, and in the CA files of configured instances.
     pub fn tls_faults(&self, host: &dyn Host) -> Vec<String> {
         let disk = host.disk();
         let faults = |(table, files)| {
@@ -48,7 +48,9 @@ impl Config {
             let fault = weft_tls::roots(&*disk, &service.tls_ca).err()?;
             Some(format!("services[{number}].tls_ca: {fault}"))
         });
-        self.tls_tables().flat_map(faults).chain(of_services).collect()
+        let of_calls = ClientCertificate::load(&*disk, &self.calls.tls_cert, &self.calls.tls_key).err();
+        let of_calls = of_calls.map(|fault| format!("calls.tls_cert and calls.tls_key: {fault}"));
+        self.tls_tables().flat_map(faults).chain(of_calls).chain(of_services).collect()
     }
 
     /// Reports expired port certificates. They do not prevent startup, because a node has other work than serving clients.

@@ -137,7 +137,7 @@ fn kind_of(declared: &str) -> Option<&'static str> {
     match declared.split(['<', '>']).next()? {
         "Counter" => Some("counter"),
         "Gauge" => Some("gauge"),
-        "Histogram" => Some("histogram"),
+        "Histogram" | "SampledHistogram" => Some("histogram"),
         _ => None,
     }
 }

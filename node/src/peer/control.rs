@@ -64,6 +64,7 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
             let partitions: Vec<_> = asked.partitions.iter().map(id).collect();
             let caller = Caller::from_wire(asked.caller);
             let stats = match asked.sizes {
+                true if asked.progress => shards.progress(&partitions),
                 true => shards.sizes(&partitions),
                 false => shards.stats(&caller, &partitions, asked.since_ms.map(Millis)).await,
             };
@@ -92,6 +93,8 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
             shards.stalls().announced(from, &notice);
             done
         }
+        Request::Traffic(request) => Response::Traffic(dispatcher.calls.grpc.stats().serve(request).await?),
+        Request::RateShares(report) => Response::RateShares(dispatcher.shares.allocate(from, &report)),
         Request::HandlerStats(_) => Response::HandlerStats(HandlerStatsAnswer { stats: handlers.stats_here() }),
     })
 }

@@ -24,6 +24,8 @@ use weft_replicas::ReplicaManager;
 use weft_replicas::gossip::Gossip;
 use weft_shard::ShardManager;
 
+use crate::shared_limits::ShareExchange;
+
 pub(crate) use calls::CallProxies;
 
 /// The components that serve peers.
@@ -47,6 +49,8 @@ pub(crate) struct PeerDispatcher {
     pub forward: Forwarder,
     /// Push subscriptions that this node runs.
     pub handlers: HandlerDispatcher,
+    /// Divides the cluster-wide limits if this node is their coordinator.
+    pub shares: ShareExchange,
 }
 
 impl PeerDispatcher {

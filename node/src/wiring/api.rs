@@ -12,10 +12,12 @@ use weft_control::audit::AuditPublisher;
 use weft_control::metadata::backups::BackupAdmin;
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
+use weft_control::metadata::ownership::OwnershipAdmin;
 use weft_control::metadata::schedules::ScheduleAdmin;
 use weft_control::metadata::schemas::SchemaAdmin;
 use weft_control::metadata::services::ServiceAdmin;
 use weft_control::metadata::topics::TopicAdmin;
+use weft_control::metadata::traffic::TrafficAdmin;
 use weft_control::metadata::{self, MetadataStore};
 use weft_proto::internal::v1::TokenRecord;
 
@@ -38,7 +40,9 @@ pub(super) struct Api {
     pub(super) schedules: ScheduleAdmin,
     pub(super) bindings: HandlerAdmin,
     pub(super) services: ServiceAdmin,
+    pub(super) ownership: OwnershipAdmin,
     pub(super) cluster: ClusterAdmin,
+    pub(super) traffic: TrafficAdmin,
 }
 
 impl Api {
@@ -71,6 +75,7 @@ impl Api {
             host.clone(),
             config.events.schedule_interval_min,
         );
+        let traffic = TrafficAdmin::new(store.clone(), planes.calls.grpc.stats().clone());
         Api {
             access,
             rights,
@@ -79,8 +84,11 @@ impl Api {
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
             bindings: HandlerAdmin::new(store.clone(), handlers.clone()),
+            ownership: OwnershipAdmin::new(store.clone()),
             services: ServiceAdmin::new(store.clone(), Arc::new(instances.clone())),
-            cluster: ClusterAdmin::new(store, Arc::new(peers.replicas.clone()), topics.clone()),
+            cluster: ClusterAdmin::new(store, Arc::new(peers.replicas.clone()), topics.clone())
+                .with_traffic(traffic.clone()),
+            traffic,
             topics,
         }
     }

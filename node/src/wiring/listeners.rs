@@ -13,11 +13,13 @@ use weft_frontend_grpc::backups::BackupsService;
 use weft_frontend_grpc::cluster::ClusterService;
 use weft_frontend_grpc::events::EventsService;
 use weft_frontend_grpc::handlers::HandlersService;
+use weft_frontend_grpc::ownership::OwnershipService;
 use weft_frontend_grpc::proxy::{self, GrpcProxy};
 use weft_frontend_grpc::schedules::SchedulesService;
 use weft_frontend_grpc::schemas::SchemasService;
 use weft_frontend_grpc::services::DiscoveryService;
 use weft_frontend_grpc::topics::TopicsService;
+use weft_frontend_grpc::traffic::TrafficService;
 use weft_frontend_grpc::{HealthService, ReflectionService};
 use weft_mesh::{CallProxy, Http2Pool};
 use weft_net::budget::MemoryBudget;
@@ -86,7 +88,9 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
         .add_service(weft_frontend_grpc::access::AccessService::new(api.rights.clone()).service())
         .add_service(ClusterService::new(api.cluster.clone(), stop.clone()).service())
         .add_service(DiscoveryService::new(api.services.clone()).service())
+        .add_service(OwnershipService::new(api.ownership.clone(), stop.clone()).service())
         .add_service(HandlersService::new(api.bindings.clone()).service())
+        .add_service(TrafficService::new(api.traffic.clone(), stop.clone()).service())
         .add_service(health.service())
         .add_service(reflection)
         .add_service(reflection_alpha))
@@ -148,7 +152,9 @@ fn open_console(
         metrics: metrics.clone(),
         replicas: peers.replicas.clone(),
         sessions: planes.sessions.clone(),
+        forward: planes.forward.clone(),
         cluster: api.cluster.clone(),
+        traffic: api.traffic.clone(),
         topics: api.topics.clone(),
         services: api.services.clone(),
         schedules: api.schedules.clone(),
@@ -160,6 +166,11 @@ fn open_console(
     };
     let console = Console::new(Arc::new(backends), config.admin.console_hosts.clone());
     metrics.register(|registry| console.register(registry));
+    // Sampling would keep an edge node's links to all other nodes open.
+    if config.node.role != crate::config::Role::Edge {
+        let console = console.clone();
+        tasks.for_clients().spawn("console history", async move { console.record_history().await });
+    }
     console
 }
 

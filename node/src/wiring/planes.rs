@@ -11,6 +11,7 @@ use weft_broker::forward::Forwarder;
 use weft_broker::outbox;
 use weft_broker::sessions::{ReplyInboxes, SessionManager};
 use weft_cluster::caller::Caller;
+use weft_cluster::shared_limits::SharedLimits;
 use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
 use weft_control::instances::InstanceManager;
 use weft_mesh::{CallProxy, CallRouter};
@@ -19,10 +20,12 @@ use weft_registry::RegistryHandle;
 use weft_shard::ShardManager;
 use weft_storage::Storage;
 use weft_telemetry::{Telemetry, start_tracer};
+use weft_tls::ClientCertificate;
 
 use super::NodeContext;
 use super::peers::Peers;
 use crate::peer::{CallProxies, PeerDispatcher};
+use crate::shared_limits::ShareExchange;
 
 /// What does the work.
 pub(super) struct Planes {
@@ -61,15 +64,30 @@ impl Planes {
             tasks.clone(),
         );
         replicas.serve(shards.clone()).await.context("start the shards")?;
-        let (dials, tls_ca) = (host.clone(), config.calls.tls_ca.clone());
-        let dialer = host.run_blocking(move || Dialer::new(dials, &tls_ca)).await.map_err(anyhow::Error::msg)?;
+        let dialer = open_dialer(context).await?;
         let instances = start_instances(context, peers, dialer.clone(), listening)?;
-        let calls = start_calls(context, peers, &instances, dialer, telemetry, audit.clone());
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
         let (of_forward, for_clients) = (config.forward.clone(), tasks.for_clients());
         let forward =
             Forwarder::new(shards.clone(), links.clone(), view.clone(), of_forward, host.clone(), for_clients.clone());
         let inboxes = ReplyInboxes::default();
+        let (of_events, stop) = (config.events.clone(), context.stopping.listeners.clone());
+        let sessions = SessionManager::new(
+            forward.clone(),
+            registry.clone(),
+            of_events,
+            host.clone(),
+            inboxes.clone(),
+            stop,
+            audit.clone(),
+        );
+        let limits = sessions.limits().clone();
+        let shares = ShareExchange::new(limits.clone(), links.clone());
+        context.metrics.register(|registry| shares.register(registry));
+        tasks.spawn("limit shares", shares.clone().run(view.clone(), shards.clone()));
+        let calls = start_calls(context, peers, &instances, dialer, telemetry, audit.clone(), limits);
+        let slots = calls.grpc.held_slots().clone();
+        weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), &tasks.for_clients());
         links.serve(Arc::new(PeerDispatcher {
             replicas: replicas.clone(),
             shards: shards.clone(),
@@ -77,20 +95,11 @@ impl Planes {
             instances: instances.clone(),
             calls: calls.clone(),
             links: links.clone(),
-            inboxes: inboxes.clone(),
+            inboxes,
+            shares,
             forward: forward.clone(),
             handlers: handlers.clone(),
         }));
-        let (of_events, stop) = (config.events.clone(), context.stopping.listeners.clone());
-        let sessions = SessionManager::new(
-            forward.clone(),
-            registry.clone(),
-            of_events,
-            host.clone(),
-            inboxes,
-            stop,
-            audit.clone(),
-        );
         for_clients.spawn("named observers", sessions.clone().keep_names());
         for_clients.spawn("stored bytes", sessions.clone().keep_stored());
         let planes = Planes { shards, instances, calls, handlers, forward, sessions };
@@ -139,15 +148,40 @@ impl Planes {
             self.shards.tracer().register(registry);
             self.instances.metrics().register(registry);
             self.calls.grpc.metrics().register(registry);
+            self.calls.grpc.held_slots().metrics().register(registry);
+            self.calls.grpc.stats().register(registry);
             self.forward.metrics().register(registry);
             self.sessions.metrics().register(registry);
         });
+        let call_stats = self.calls.grpc.stats().clone();
+        context.metrics.sample_with(Arc::new(move || {
+            call_stats.refresh();
+            Box::pin(std::future::ready(()))
+        }));
         let looked_at = self.shards.clone();
         context.metrics.sample_with(Arc::new(move || {
             let shards = looked_at.clone();
             Box::pin(async move { shards.look_at_groups().await })
         }));
     }
+}
+
+/// Creates the dialer for instances, and keeps its client certificate up to date.
+async fn open_dialer(context: NodeContext<'_>) -> Result<Dialer> {
+    let NodeContext { config, host, tasks, reload, metrics, .. } = context;
+    let calls = config.calls.clone();
+    let blocking_host = host.clone();
+    let loading = host.run_blocking(move || {
+        let certificate = ClientCertificate::load(&*blocking_host.disk(), &calls.tls_cert, &calls.tls_key);
+        (Dialer::new(blocking_host, &calls.tls_ca), certificate)
+    });
+    let (dialer, certificate) = loading.await;
+    let certificate = certificate.context("calls.tls_cert and calls.tls_key")?;
+    if let Some(certificate) = &certificate {
+        metrics.register(|registry| certificate.register(registry));
+        tasks.spawn("calls certificate", certificate.clone().watch(host.clone(), reload.clone()));
+    }
+    Ok(dialer.map_err(anyhow::Error::msg)?.with_certificate(certificate))
 }
 
 /// Instances of users' services: those that register, those of the configuration, and those of Kubernetes.
@@ -186,6 +220,7 @@ fn start_calls(
     dialer: Dialer,
     telemetry: Telemetry,
     audit: AuditLog,
+    limits: Arc<SharedLimits>,
 ) -> CallProxies {
     let NodeContext { config, host, tasks, .. } = context;
     let told = instances.clone();
@@ -202,6 +237,7 @@ fn start_calls(
         failed: Arc::new(move |id, reason: &str| told.failed(id, reason)),
         decisions: peers.decisions.clone(),
         audit,
+        limits,
     });
     CallProxies {
         grpc: CallProxy::start(router.clone()),

@@ -59,6 +59,10 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/instances/{instance}:renew", "Services/RenewInstance"),
     Route::delete("/v1/instances/{instance}", "Services/DeregisterInstance")
         .named("DeregisterInstanceById", "Deregisters an instance by its ID."),
+    Route::get("/v1/traffic", "Traffic/GetTraffic"),
+    Route::get("/v1/services/{service}/traffic", "Traffic/GetTraffic")
+        .named("GetServiceTraffic", "Returns the call statistics of a service, its subsets and its instances."),
+    Route::get("/v1/services/{service}/calls:tap", "Traffic/TapService"),
     Route::get("/v1/roles", "Access/ListRoles"),
     Route::put("/v1/roles/{name}", "Access/SetRole"),
     Route::delete("/v1/roles/{name}", "Access/DeleteRole"),

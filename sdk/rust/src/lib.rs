@@ -33,8 +33,10 @@
 //! - [`Client::request`] and [`Client::reply`] implement request-reply over a topic.
 //! - [`Handlers`] pushes a group's events to a service or webhook.
 //! - [`Services`] registers service instances, and [`channel`] connects a generated gRPC client to a node.
+//! - [`SlotWatch`] and [`EpochFence`] support servers that use [key ownership](ownership).
 //! - [`Topics`], [`Groups`], [`Schedules`] and [`Schemas`] manage those resources. [`Parked`] lists a group's
 //!   dead-lettered events.
+//! - [`Traffic`] reports call rates, success rates and latencies, and taps calls.
 //! - [`Cluster`] manages nodes and shards, and [`Access`] manages roles, tokens and quotas.
 //!
 //! # Common errors
@@ -67,6 +69,7 @@ pub mod backups;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;
+pub mod ownership;
 pub mod parked;
 pub mod producer;
 pub mod schedules;
@@ -74,6 +77,7 @@ pub mod schemas;
 pub mod services;
 pub mod subscriber;
 pub mod topics;
+pub mod traffic;
 
 pub use access::Access;
 pub use client::{Builder, Client};
@@ -82,6 +86,7 @@ pub use connect::{Connector, Io, channel, explain, server_address};
 pub use error::{Error, ErrorCode, Retry};
 pub use groups::Groups;
 pub use handlers::Handlers;
+pub use ownership::{EpochFence, SlotChange, SlotWatch};
 pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
 pub use schedules::Schedules;
@@ -91,6 +96,7 @@ pub use subscriber::{Consumer, Delivery, Handle, Observed, ObservedBatch, Observ
 pub use tls::Tls;
 pub use token::{Channel, Token};
 pub use topics::Topics;
+pub use traffic::Traffic;
 pub use weft_proto::v1::{
     Ack, Balance, CatchUp, ClusterStatus, Compatibility, Compression, Cron, Decision, Event, EventsWay, FlowPrediction,
     Grant, Group, GroupCursor, GroupDescription, GroupFlow, GroupPosition, GroupSettings, Handled, HandledAs,
@@ -98,6 +104,10 @@ pub use weft_proto::v1::{
     RegisterInstanceResponse, Retention, Role, Schedule, ScheduleDescription, Schema, SchemaDefinition, Service,
     ServiceDescription, Shard, ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket, TicketState,
     Topic, TopicDescription, Version,
+};
+pub use weft_proto::v1::{
+    CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, FaultInjection, HeaderRoute, KeyOwnership, Mirror,
+    OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 

@@ -3,6 +3,8 @@
 //! Calling a service does not require the SDK: any gRPC client can call it through any node, under the service's own
 //! name. [`channel`](crate::channel) opens a suitable connection with TLS and a token.
 
+mod policies;
+
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -25,7 +27,7 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// Manages the services in the client's namespace. Created by [`Client::services`].
 #[derive(Clone)]
 pub struct Services {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 impl Services {
@@ -116,22 +118,23 @@ impl Services {
     pub async fn delete(&self, service: &str) -> Result<(), Error> {
         let ServiceDescription { service: known, instances, .. } = self.describe(service).await?;
         let has_oneway_methods = known.as_ref().is_some_and(|known| !known.oneway_methods.is_empty());
+        let has_policies = known.as_ref().is_some_and(|known| !known.policies.is_empty());
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
         let gone = |error: &Error| matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService);
-        // Without settings a service is there only while it has an instance.
-        let none = || Some(Vec::new());
-        let settings = ServiceSettings {
-            balance: Some(Balance::LeastRequest),
-            idempotent_methods: none(),
-            call_keys: none(),
-            routes: None,
-            descriptors: Some(bytes::Bytes::new()),
-            timeout: Some(Duration::ZERO),
+        // A service without settings exists only while it has an instance. Some fields require feature level 3.
+        let reset = ConfigureServiceRequest {
+            service: name,
+            namespace: self.client.namespace().to_owned(),
+            balance: Balance::LeastRequest.into(),
+            set_idempotent_methods: true,
+            set_call_keys: true,
+            set_descriptors: true,
+            timeout_ms: Some(0),
+            set_oneway_methods: has_oneway_methods,
+            set_policies: has_policies,
+            ..Default::default()
         };
-        self.configure(&name, settings).await?;
-        if has_oneway_methods {
-            self.set_oneway_methods(&name, Vec::new()).await?;
-        }
+        self.send_settings(reset).await?;
         for instance in instances {
             let request = DeregisterInstanceRequest { instance: instance.id, ..Default::default() };
             match deregister(&self.client, request).await {
@@ -286,7 +289,7 @@ impl InstanceBuilder {
         self
     }
 
-    /// Adds a metadata entry, which Weft displays but does not interpret. At most 64 entries and 16 KiB in total.
+    /// Adds a metadata entry, which selects the instance for subsets. At most 64 entries and 16 KiB in total.
     pub fn metadata(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.metadata.insert(name.into(), value.into());
         self

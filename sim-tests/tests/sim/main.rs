@@ -1,6 +1,7 @@
 //! Tests of the simulator itself.
 
 mod access;
+mod call_stats;
 mod calls;
 mod combinations;
 mod commands;
@@ -8,6 +9,7 @@ mod compaction;
 mod dead_letters;
 mod drain;
 mod edges;
+mod failing_instances;
 mod feeds;
 mod filters;
 mod groups;
@@ -19,6 +21,8 @@ mod lagging;
 mod loops;
 mod observers;
 mod old_disks;
+mod overload;
+mod owned_serial;
 mod quotas;
 mod requests;
 mod restores;
@@ -27,8 +31,10 @@ mod rounds;
 mod scenarios;
 mod schemas;
 mod services;
+mod slot_watch;
 mod slow;
 mod sockets;
+mod splits;
 mod successors;
 mod thrift;
 mod timers;

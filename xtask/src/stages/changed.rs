@@ -20,9 +20,9 @@ pub(super) const SIMULATOR_PACKAGE: &str = "weft-sim";
 
 /// Packages that only some scenarios and checks exercise: name, modules of `sim-tests/tests/sim`, end-to-end checks.
 const NARROW_PACKAGES: [(&str, &[&str], &[&str]); 5] = [
-    ("weft-frontend-grpc", &["calls", "services"], &["grpc", "json", "behaviour"]),
+    ("weft-frontend-grpc", &["calls", "services"], &["grpc", "json", "behaviour", "mesh"]),
     ("weft-frontend-http", &["http", "sockets", "uploads"], &["http", "web", "json", "behaviour"]),
-    ("weft-frontend-thrift", &["thrift"], &["thrift", "behaviour"]),
+    ("weft-frontend-thrift", &["thrift"], &["thrift", "behaviour", "mesh"]),
     ("weft-console", &[], &["console", "access"]),
     ("weft-backup", &[], &["backup", "backup-round-trip", "backup-s3"]),
 ];

@@ -25,7 +25,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks of `test` and `proof`. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 24] = [
+pub(super) const CHECKS: [Check; 25] = [
     Check::new(
         &["stories"],
         Light,
@@ -59,6 +59,16 @@ pub(super) const CHECKS: [Check; 24] = [
             ("reply", "0 was answered with "),
             ("schema", "fits: false, and is refused: false"),
             ("compress", "on the disks"),
+        ],
+    ),
+    Check::new(
+        &["mesh"],
+        Heavy,
+        &[
+            ("ejection", "of the calls failed with a broken instance"),
+            ("split", "the canary got "),
+            ("limit", "the rate limit does not hold"),
+            ("hedge", "waited for the slow instance"),
         ],
     ),
     Check::new(&["access"], Light, &[("open", "a publish of nobody: None")]),

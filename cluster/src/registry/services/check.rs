@@ -17,7 +17,7 @@ use crate::registry::limits::{
 use crate::registry::names;
 
 pub use http::HttpKey;
-pub(super) use http::all_names;
+pub(super) use http::{all_names, routes};
 pub(super) use thrift::oneway_methods;
 
 /// Checks a registration and fills in the defaults: the namespace, the gRPC service names (without any, the service's

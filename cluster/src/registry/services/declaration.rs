@@ -11,6 +11,8 @@ use crate::registry::{State, names};
 
 /// The maximum number of objects that define one service.
 const ORIGINS_MAX: usize = 256;
+/// The maximum number of settings that a declaration names.
+const SETTINGS_MAX: usize = 64;
 
 impl State {
     pub(in crate::registry) fn declare_service(&mut self, command: &DeclareService) -> Answer {
@@ -51,7 +53,12 @@ impl State {
 fn check_declaration(namespace: &str, service: &str, declaration: &ServiceDeclaration) -> Result<(), Error> {
     names::check("namespace", namespace).map_err(invalid)?;
     names::check_service("service", service).map_err(invalid)?;
-    let ServiceDeclaration { origins, routes } = declaration;
+    let ServiceDeclaration { origins, routes, settings } = declaration;
+    if settings.len() > SETTINGS_MAX || settings.iter().any(|setting| setting.len() > NODE_TEXT_BYTES_MAX) {
+        return Err(invalid(format!(
+            "a service can declare {SETTINGS_MAX} settings of {NODE_TEXT_BYTES_MAX} bytes each"
+        )));
+    }
     if origins.len() > ORIGINS_MAX || origins.iter().any(|origin| origin.len() > NODE_TEXT_BYTES_MAX) {
         return Err(invalid(format!("a service can have {ORIGINS_MAX} origins of {NODE_TEXT_BYTES_MAX} bytes each")));
     }

@@ -1,15 +1,17 @@
 //! Services and instances: registered, changed, refused.
 
+mod policies;
+
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    Bootstrap, InstanceFlip, NodeRecord, RegistryCommand, RegistryEntry, RegistryOutcome, Rehomed,
+    Bootstrap, ConfigureService, InstanceFlip, NodeRecord, RegistryCommand, RegistryEntry, RegistryOutcome, Rehomed,
 };
 use weft_proto::v1::health_check::Kind;
 use weft_proto::v1::{HealthCheck, ThriftInstance};
 
 use super::*;
 use crate::ids::LogPosition;
-use crate::registry::limits::WEIGHT_DEFAULT;
+use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, WEIGHT_DEFAULT};
 
 /// A founded registry of two nodes, 1 and 2, with its log's end and the log time.
 struct Log(State, u64, i64);

@@ -38,6 +38,7 @@ pub(super) async fn create(site: &Site, dice: &mut Dice, instance: &str, ticking
     create_schedules(&client, dice).await?;
     create_handlers(&client, dice, instance).await?;
     Box::pin(create_services(&client, dice, instance)).await?;
+    super::policies::create(&client, dice).await?;
     create_access(&client, dice).await
 }
 
@@ -148,15 +149,22 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
 async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
     let permissions =
         [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
+    let is_level_3 = client.cluster().status().await?.feature_level >= 3;
     for number in 0..dice.within(1..4) {
         let mut patterns = |pattern: &str| if dice.flip() { vec![pattern.to_owned()] } else { Vec::new() };
-        let role = Role {
+        let mut role = Role {
             name: format!("role-{number}"),
             namespaces: patterns("sh*"),
             topics: patterns("orders.*"),
             services: patterns("thrift:*"),
             allows: vec![dice.pick(&permissions).into()],
+            methods: Vec::new(),
         };
+        if is_level_3 && dice.flip() {
+            role.allows = vec![Permission::Call.into()];
+            role.services = vec!["*".into()];
+            role.methods = vec!["get".into(), "GET /cart".into()];
+        }
         let role = client.access().set_role(role).await?;
         client.access().grant(&role.name, dice.pick(&["alice", "group:ops", "anonymous"])).await?;
     }

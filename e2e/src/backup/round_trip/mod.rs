@@ -4,6 +4,7 @@
 
 mod definitions;
 mod observe;
+mod policies;
 mod topics;
 
 use std::collections::BTreeSet;

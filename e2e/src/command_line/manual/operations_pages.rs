@@ -8,7 +8,7 @@ const BUILDS: &str = "builds Weft; covered by `cargo xtask proof`";
 
 pub(super) const PAGES: &[Page] = &[
     Page { name: "services/discovery", stands_for: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
-    Page { name: "services/load-balancing", stands_for: &[("/Get", "/Greet"), GREETER], ..PLAIN },
+    Page { name: "services/load-balancing", stands_for: &[("Get", "Greet"), GREETER], ..PLAIN },
     Page {
         name: "services/grpc",
         before: r#"cp "$REPOSITORY"/proto/proto/weft/demo/v1/*.proto cart.proto"#,
@@ -90,7 +90,12 @@ pub(super) const PAGES: &[Page] = &[
         left_out: &[("weft recover", "needs a cluster that has lost its quorum")],
         ..PLAIN
     },
-    Page { name: "operations/monitoring", stands_for: &[("weft top", "weft top --once --interval 1s")], ..PLAIN },
+    Page {
+        name: "operations/monitoring",
+        before: "while sleep 0.2; do weft call weft.demo.v1.Greeter/Greet --data '{}' > /dev/null || true; done &",
+        stands_for: &[("weft top", "weft top --once --interval 1s"), ("--errors", "--count 1")],
+        ..PLAIN
+    },
     Page {
         name: "operations/console",
         left_out: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)],

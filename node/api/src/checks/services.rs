@@ -80,7 +80,7 @@ pub fn deregister_instance(request: &DeregisterInstanceRequest) -> Result<(), Er
 pub fn configure_service(request: ConfigureServiceRequest) -> Result<ConfigureServiceRequest, Error> {
     service(&request.namespace, &request.service)?;
     if Balance::try_from(request.balance).is_err() {
-        return Err(invalid(format!("balance is {}: use 1 to 5, or 0 to leave it unchanged", request.balance)));
+        return Err(invalid(format!("balance is {}: use 1 to 6, or 0 to leave it unchanged", request.balance)));
     }
     if !request.set_idempotent_methods && !request.idempotent_methods.is_empty() {
         return Err(invalid("idempotent_methods is given, but set_idempotent_methods is not: set it too"));
@@ -96,6 +96,12 @@ pub fn configure_service(request: ConfigureServiceRequest) -> Result<ConfigureSe
     }
     if !request.set_descriptors && !request.descriptors.is_empty() {
         return Err(invalid("descriptors is given, but set_descriptors is not: set it too"));
+    }
+    if !request.set_policies && !request.policies.is_empty() {
+        return Err(invalid("policies is given, but set_policies is not: set it too"));
+    }
+    if request.policy.is_some() && request.policy_fields.is_empty() {
+        return Err(invalid("policy is given, but policy_fields is not: name the fields to change, or * for all"));
     }
     let count = request.idempotent_methods.len();
     if count > limits::IDEMPOTENT_METHODS_MAX {

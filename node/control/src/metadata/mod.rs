@@ -7,12 +7,14 @@ pub mod access;
 pub mod backups;
 pub mod cluster;
 pub mod handlers;
+pub mod ownership;
 pub mod schedules;
 pub mod schemas;
 pub mod services;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod topics;
+pub mod traffic;
 
 use std::sync::Arc;
 use std::time::Duration;

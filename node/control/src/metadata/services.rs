@@ -5,12 +5,11 @@ mod descriptors;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use weft_api::{checks, error};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{InstanceId, NodeId};
-use weft_cluster::registry::{Service, names};
+use weft_cluster::registry::{Service, configure_command, names};
 use weft_cluster::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
@@ -20,6 +19,7 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{MetadataStore, unexpected};
 use crate::instances::InstanceManager;
+pub use descriptors::checked as check_descriptors;
 
 /// The instance operations that [`ServiceAdmin`] needs.
 pub trait InstanceBackend: Send + Sync + 'static {
@@ -112,7 +112,7 @@ impl ServiceAdmin {
         self.instances.deregister(caller, known.instance_at(&address).ok_or_else(missing)?).await
     }
 
-    /// Sets a service's load-balancing policy, idempotent methods, call keys, timeout, HTTP routes or gRPC descriptors.
+    /// Changes a service's load balancing, policies and other settings.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, and the registry's rejections.
@@ -123,29 +123,12 @@ impl ServiceAdmin {
     ) -> Result<v1::Service, v1::Error> {
         self.store.settled()?;
         let request = checks::configure_service(request)?;
-        let descriptors = match request.set_descriptors {
-            true => {
-                let registry = self.store.newest().await;
-                descriptors::checked(&request.descriptors, registry.service(&request.namespace, &request.service))?
-            }
-            false => Bytes::new(),
-        };
-        let command = ConfigureService {
-            namespace: request.namespace,
-            service: request.service,
-            balance: request.balance,
-            idempotent_methods: request.idempotent_methods,
-            set_idempotent_methods: request.set_idempotent_methods,
-            oneway_methods: request.oneway_methods,
-            set_oneway_methods: request.set_oneway_methods,
-            call_keys: request.call_keys,
-            set_call_keys: request.set_call_keys,
-            routes: request.routes,
-            set_routes: request.set_routes,
-            descriptors,
-            set_descriptors: request.set_descriptors,
-            timeout_ms: request.timeout_ms,
-        };
+        let mut command = configure_command(request);
+        if command.set_descriptors {
+            let registry = self.store.newest().await;
+            let known = registry.service(&command.namespace, &command.service);
+            command.descriptors = descriptors::checked(&command.descriptors, &grpc_services(&command, known))?;
+        }
         let Outcome::Service(record) = self.store.change(caller, Command::ConfigureService(command)).await? else {
             return Err(unexpected());
         };
@@ -211,6 +194,16 @@ impl ServiceAdmin {
     async fn newest(&self) -> ClusterView {
         let registry = self.store.newest().await;
         ClusterView { registry, ..ClusterView::clone(&self.store.view()) }
+    }
+}
+
+/// Returns the gRPC service names that a service has after a command, or none if the registry will reject its descriptors.
+fn grpc_services(command: &ConfigureService, known: Option<&Service>) -> Vec<String> {
+    match known {
+        Some(known) => [known.grpc_services(), &command.grpc_services].concat(),
+        None if !command.create || !names::is_grpc(&command.service) => Vec::new(),
+        None if command.grpc_services.is_empty() => vec![command.service.clone()],
+        None => command.grpc_services.clone(),
     }
 }
 

@@ -24,6 +24,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{self, ErrorCode};
 
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
+pub use groups::check_accept;
 use groups::{described_group, subscriber};
 
 /// How long a description waits for the owners of partitions before it does without.

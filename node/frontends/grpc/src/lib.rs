@@ -9,12 +9,14 @@ pub mod events;
 pub mod handlers;
 mod health;
 pub mod in_process;
+pub mod ownership;
 pub mod proxy;
 pub mod reflection;
 pub mod schedules;
 pub mod schemas;
 pub mod services;
 pub mod topics;
+pub mod traffic;
 
 pub use health::HealthService;
 pub use reflection::ReflectionService;

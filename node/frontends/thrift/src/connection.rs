@@ -325,7 +325,14 @@ impl Served<'_> {
         arguments: Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
         let mut call = asked.call(caller);
-        let default = || self.frontend.calls.default_deadline(call.namespace, call.service);
+        if self.frontend.calls.is_limited_to_methods(&call)
+            && !wire::is_single_struct(asked.request.protocol, &arguments, self.frontend.limits())
+        {
+            let message = "the call's arguments are not exactly one struct: send one call per frame";
+            return Err(error(ErrorCode::InvalidArgument, message).into());
+        }
+        let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
+        let default = || self.frontend.calls.default_deadline(call.namespace, &target);
         call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));
         let io = (!call.once).then_some(&mut self.io);

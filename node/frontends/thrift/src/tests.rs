@@ -6,6 +6,7 @@ mod formats;
 mod instances;
 mod limits;
 mod threads;
+mod traffic;
 
 use parking_lot::Mutex;
 use std::io;

@@ -33,12 +33,11 @@ pub(super) async fn carry(
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let carried = match upgrade::is_asked(request.head()) {
         // They stay for long, and are as many as their clients' connections. A box of its own takes no room in other calls.
-        true => Box::pin(upgrade::carry(pool, request, trusted, client, on_head)).await,
-        false => ask(pool, request, trusted, client, on_head).await,
+        true => Box::pin(upgrade::carry(pool, request, trusted, client)).await,
+        false => ask(pool, request, trusted, client).await,
     };
     if let Err(CallError::Failed(failed)) = &carried
         && (failed.unreachable || !failed.not_sent)
@@ -53,7 +52,6 @@ async fn ask(
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let _place = beside(client, pin!(pool.room.enter(&pool.shared, &pool.endpoint))).await??;
     let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
@@ -84,7 +82,7 @@ async fn ask(
     };
     let mut upload = pin!(pass_and_stay(request, &mut parts, ended));
     let response = interim::forward_until(upload.as_mut(), pin!(begin), &interim, client).await?;
-    relay(upload, pin!(ready(Ok(response))), client, on_head).await
+    relay(upload, pin!(ready(Ok(response))), client).await
 }
 
 /// An answer on its way to the client.

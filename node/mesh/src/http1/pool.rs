@@ -50,9 +50,8 @@ impl Protocol for Http1Pool {
         request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http1Pool>,
-        on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client, on_head)
+        exchange::carry(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

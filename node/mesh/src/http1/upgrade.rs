@@ -41,7 +41,6 @@ pub(super) async fn carry(
     request: &mut ReplayableRequest<'_, Http1Pool, impl BodySource<Http1Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let mut head = to_instance(request.head(), trusted, request.left(Instant::now())?, pool);
     frame(&mut head, true);
@@ -75,7 +74,7 @@ pub(super) async fn carry(
         };
         pass_and_stay(request, &mut out, false).await
     };
-    relay(pin!(up), pin!(begin), client, on_head).await
+    relay(pin!(up), pin!(begin), client).await
 }
 
 /// What goes to the instance.

@@ -23,10 +23,9 @@ pub(super) async fn carry(
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let mut lease = beside(client, pin!(pool.lease())).await??;
-    let ended = over(&mut lease, request, trusted, client, on_head).await;
+    let ended = over(&mut lease, request, trusted, client).await;
     match ended {
         Err(CallError::Failed(failed)) if !failed.not_sent && !client.is_answered() && lease.is_unwritten() => {
             lease.close();
@@ -46,7 +45,6 @@ async fn over(
     request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http2Pool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     let mut head = request::to_instance(request.head(), request.left(Instant::now())?, lease.endpoint());
     trusted.write_http(head.headers_mut());
@@ -65,7 +63,7 @@ async fn over(
         let answer = Answer::new(&head, body, end, header_bytes_max, broken)?;
         Ok((head, answer, end))
     };
-    let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client, on_head).await;
+    let relayed = relay(pin!(pass_and_stay(request, target, ended)), pin!(begin), client).await;
     if matches!(relayed, Ok(()) | Err(CallError::Reset(_))) {
         lease.is_over();
     }

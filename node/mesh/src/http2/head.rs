@@ -2,13 +2,11 @@
 
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use tonic::Code;
 use weft_cluster::caller::Trace;
-use weft_cluster::route;
+use weft_cluster::route::{self, ResponseStatus};
 use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
-use crate::outcome::OK;
 use crate::protocol::{Fields, Head};
 use crate::trusted::remove_trusted_headers;
 
@@ -51,11 +49,10 @@ impl Head for Response<()> {
         self.status().is_informational() && self.status() != StatusCode::SWITCHING_PROTOCOLS
     }
 
-    fn code(&self) -> Option<&'static str> {
-        match self.status().as_u16() / 100 {
-            4 => Some("HTTP_4XX"),
-            5 => Some("HTTP_5XX"),
-            _ => self.headers().code(),
+    fn response_status(&self) -> Option<ResponseStatus> {
+        match self.status().as_u16() {
+            status @ 400..600 => Some(ResponseStatus::Http(status)),
+            _ => self.headers().response_status(),
         }
     }
 
@@ -78,35 +75,12 @@ impl Head for HeaderMap {
         remove_trusted_headers(self);
     }
 
-    fn code(&self) -> Option<&'static str> {
-        self.get("grpc-status").map(|status| grpc_name(status.as_bytes()))
+    fn response_status(&self) -> Option<ResponseStatus> {
+        self.get("grpc-status").map(|status| ResponseStatus::from_grpc_header(status.as_bytes()))
     }
 
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
         map(fields.headers)
-    }
-}
-
-/// What the specification of gRPC calls a status.
-fn grpc_name(status: &[u8]) -> &'static str {
-    match Code::from_bytes(status) {
-        Code::Ok => OK,
-        Code::Cancelled => "CANCELLED",
-        Code::Unknown => "UNKNOWN",
-        Code::InvalidArgument => "INVALID_ARGUMENT",
-        Code::DeadlineExceeded => "DEADLINE_EXCEEDED",
-        Code::NotFound => "NOT_FOUND",
-        Code::AlreadyExists => "ALREADY_EXISTS",
-        Code::PermissionDenied => "PERMISSION_DENIED",
-        Code::ResourceExhausted => "RESOURCE_EXHAUSTED",
-        Code::FailedPrecondition => "FAILED_PRECONDITION",
-        Code::Aborted => "ABORTED",
-        Code::OutOfRange => "OUT_OF_RANGE",
-        Code::Unimplemented => "UNIMPLEMENTED",
-        Code::Internal => "INTERNAL",
-        Code::Unavailable => "UNAVAILABLE",
-        Code::DataLoss => "DATA_LOSS",
-        Code::Unauthenticated => "UNAUTHENTICATED",
     }
 }
 
@@ -266,13 +240,13 @@ mod tests {
             let mut answer = Response::new(());
             *answer.status_mut() = StatusCode::from_u16(status).expect("a status");
             *answer.headers_mut() = headers_map(headers);
-            answer.code()
+            answer.response_status().map(ResponseStatus::label)
         };
         assert_eq!(answer(200, &[]), None, "the trailers say it");
         assert_eq!(answer(200, &[("grpc-status", b"5")]), Some("NOT_FOUND"));
         assert_eq!([answer(404, &[]), answer(503, &[])], [Some("HTTP_4XX"), Some("HTTP_5XX")]);
-        let trailers = [&b"0"[..], b"13", b"99"].map(|status| headers_map(&[("grpc-status", status)]).code());
-        assert_eq!(trailers, [Some("OK"), Some("INTERNAL"), Some("UNKNOWN")]);
+        let trailers = [&b"0"[..], b"13", b"99"].map(|status| headers_map(&[("grpc-status", status)]).response_status());
+        assert_eq!(trailers, [0, 13, 2].map(|code| Some(ResponseStatus::Grpc(code))));
     }
 
     #[test]

@@ -93,9 +93,8 @@ impl Protocol for Http2Pool {
         request: &mut ReplayableRequest<'_, Http2Pool, impl BodySource<Http2Pool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Http2Pool>,
-        on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client, on_head)
+        exchange::carry(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

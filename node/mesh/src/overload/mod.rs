@@ -12,10 +12,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_cluster::registry::Service;
-use weft_cluster::route::{self, CallTarget, Outcome};
+use weft_cluster::route::{self, Outcome};
 use weft_proto::v1::{Error, Policy};
 
 use super::CallRouter;
+use super::authorization::is_reflection;
 use super::balancer::Rotation;
 use super::call::CallSpec;
 use super::stats::ServiceMeter;
@@ -39,6 +40,7 @@ pub(super) struct ServiceLimits {
 /// Holds a call's place under the concurrency limits until it is dropped.
 pub(super) struct Admission(Box<AdmissionParts>);
 
+#[derive(Default)]
 struct AdmissionParts {
     pass: Option<BreakerPass>,
     _slots: Vec<CallSlot>,
@@ -83,7 +85,7 @@ impl Admission {
 }
 
 impl CallRouter {
-    /// Admits a call, after waiting for a slot if a concurrency limit allows that. `path` is empty unless the call is HTTP.
+    /// Admits a call, after waiting for a slot if a concurrency limit allows that.
     ///
     /// # Errors
     /// `UNREACHABLE` if the circuit is open, or `OVERLOADED` if the call is over a limit.
@@ -94,9 +96,13 @@ impl CallRouter {
         call: &CallSpec<'_>,
         path: &str,
     ) -> Result<Admission, Error> {
+        // Reflection precedes a JSON call. It must not use up that call's limits, or close a circuit as its probe.
+        if is_reflection(call, path) {
+            return Ok(Admission(Box::default()));
+        }
         let metrics = &self.shared.metrics.overload;
         let service = rotation.service.record();
-        let policies = rotation.service.call_policy(&CallTarget { service: call.service, method: call.method, path });
+        let policies = rotation.service.call_policy(&call.target(path));
 
         let mut pass = None;
         if let Some((method, settings)) = policies.circuit_breaker()

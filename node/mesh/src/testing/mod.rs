@@ -98,6 +98,7 @@ impl<P: Protocol> MeshTestNode<P> {
             telemetry: Telemetry::default(),
             failed: Arc::new(move |id, reason: &str| told.lock().push((id, reason.to_owned()))),
             audit: weft_auth::AuditLog::default(),
+            limits: Arc::default(),
         }));
         links.serve(Arc::new(PeerDoor(calls.clone())));
         MeshTestNode { calls, tasks, view, failed, newest, links }

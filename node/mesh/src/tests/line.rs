@@ -58,7 +58,6 @@ impl Protocol for Line {
         request: &mut ReplayableRequest<'_, Self, impl BodySource<Self>>,
         _trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<Self>,
-        on_head: &mut (impl FnMut() + Send),
     ) -> Result<(), CallError> {
         request.left(Instant::now())?;
         let idle = self.idle.lock().pop();
@@ -97,7 +96,7 @@ impl Protocol for Line {
                 _ => Err(CallError::unknown("the instance ended the connection")),
             }
         };
-        relay(pin!(request.read_ahead()), pin!(begin), client, on_head).await
+        relay(pin!(request.read_ahead()), pin!(begin), client).await
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

@@ -26,7 +26,6 @@ pub(super) async fn carry(
     request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<ThriftPool>,
-    on_head: &mut impl FnMut(),
 ) -> Result<(), CallError> {
     // First of all: arguments that are not taken from their source can go elsewhere, however large they are.
     let head = request.head();
@@ -52,7 +51,7 @@ pub(super) async fn carry(
         Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
     };
     let up = request.read_ahead();
-    let relayed = relay(pin!(up), pin!(begin), client, on_head).await;
+    let relayed = relay(pin!(up), pin!(begin), client).await;
     if let Err(CallError::Failed(failed)) = &relayed
         && !failed.not_sent
         // A limit of this node's says nothing against the instance.

@@ -4,10 +4,11 @@ use std::iter;
 
 use bytes::Bytes;
 use weft_cluster::caller::Trace;
+use weft_cluster::route::ResponseStatus;
 use weft_proto::internal::v1::{CallHeader, CallProtocol};
 use weft_proto::v1::ThriftTransport;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
-use weft_thrift_wire::{Headers, MessageType, Protocol};
+use weft_thrift_wire::{Exception, ExceptionType, Headers, MessageType, Protocol};
 
 use crate::protocol::{Fields, Head};
 
@@ -111,8 +112,17 @@ impl Head for ThriftRequest {
         Some(request)
     }
 
+    fn header(&self, name: &str) -> Option<&[u8]> {
+        pairs(&self.info).find(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+    }
+
     fn protocol(&self) -> CallProtocol {
         CallProtocol::Thrift
+    }
+
+    fn status_in_response(&self, data: &[u8]) -> Option<ResponseStatus> {
+        let kind = Exception::read(self.protocol, data).map_or(ExceptionType::Unknown as i32, |exception| exception.kind);
+        Some(ResponseStatus::ThriftException(kind))
     }
 
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {
@@ -144,6 +154,11 @@ pub struct ThriftAnswer {
 impl Head for ThriftAnswer {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {
         Fields { path: "", authority: "", status: self.kind as u32, headers: pairs(&self.info) }
+    }
+
+    /// The type of an exception follows in the body.
+    fn response_status(&self) -> Option<ResponseStatus> {
+        (self.kind != MessageType::Exception).then_some(ResponseStatus::ThriftReply)
     }
 
     fn read(fields: Fields<String, Vec<CallHeader>>) -> Result<Self, String> {

@@ -70,9 +70,8 @@ impl Protocol for ThriftPool {
         request: &mut ReplayableRequest<'_, ThriftPool, impl BodySource<ThriftPool>>,
         trusted: TrustedHeaders<'_>,
         client: &mut impl CallClient<ThriftPool>,
-        on_head: &mut (impl FnMut() + Send),
     ) -> impl Future<Output = Result<(), CallError>> + Send {
-        exchange::carry(self, request, trusted, client, on_head)
+        exchange::carry(self, request, trusted, client)
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

@@ -49,6 +49,7 @@ fn a_frontend_selects_its_own_scenarios_and_checks() {
         "compatibility",
         "doc tests",
         "e2e behaviour",
+        "e2e mesh",
         "e2e thrift",
         "sim scenarios",
         "tools",

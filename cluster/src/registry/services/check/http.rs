@@ -4,7 +4,8 @@ use weft_proto::internal::v1::PutInstance;
 use weft_proto::v1::Error;
 use weft_proto::v1::health_check::Kind;
 
-use crate::registry::apply::invalid;
+use crate::registry::apply::{full, invalid};
+use crate::registry::limits::GRPC_SERVICES_MAX;
 use crate::registry::names::{self, HTTP};
 
 /// Where a request to an HTTP service has its key.
@@ -65,6 +66,20 @@ pub(in crate::registry::services) fn all_names(service: &str, routes: &[String])
     if names.len() == 1 {
         let route = names::http_route(names::ANY_HOST, &format!("/{}", &service[HTTP.len()..]));
         names.push(names::check_http_route(&route).map_err(invalid)?);
+    }
+    Ok(names)
+}
+
+/// Validates the routes that replace those of a service, and returns all of its names.
+pub(in crate::registry::services) fn routes(service: &str, routes: &[String]) -> Result<Vec<String>, Error> {
+    if !service.starts_with(HTTP) {
+        return Err(invalid(format!(
+            "service {service:?} cannot have routes: only HTTP services can, such as \"http:shop\""
+        )));
+    }
+    let names = all_names(service, routes)?;
+    if names.len() > GRPC_SERVICES_MAX {
+        return Err(full("routes of this service", GRPC_SERVICES_MAX));
     }
     Ok(names)
 }

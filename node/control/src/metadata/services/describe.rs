@@ -24,6 +24,8 @@ pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<
         call_keys: record.call_keys.clone(),
         descriptors_bytes: count(record.descriptors.len()),
         timeout_ms: record.timeout_ms,
+        policies: record.policies.clone(),
+        retained: record.retained,
         instances: count(instances().count()),
         instances_healthy: count(instances().filter(|instance| callable(view, instance)).count()),
     }

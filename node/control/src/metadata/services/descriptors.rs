@@ -4,14 +4,13 @@ use bytes::Bytes;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use weft_api::error;
-use weft_cluster::registry::{Service, names};
 use weft_proto::v1::{Error, ErrorCode};
 
-/// A `google.protobuf.FileDescriptorSet` as it is kept: without comments. `known`: the service that it is for.
+/// Validates a `google.protobuf.FileDescriptorSet` for a service with the names `called`, and removes its comments.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT`: it cannot be read, an import is missing, or it is of other services.
-pub(super) fn checked(set: &Bytes, known: Option<&Service>) -> Result<Bytes, Error> {
+pub fn checked(set: &Bytes, called: &[String]) -> Result<Bytes, Error> {
     let invalid = |message| error(ErrorCode::InvalidArgument, message);
     if set.is_empty() {
         return Ok(Bytes::new());
@@ -26,10 +25,7 @@ pub(super) fn checked(set: &Bytes, known: Option<&Service>) -> Result<Bytes, Err
         invalid(format!("the descriptors are invalid: {fault}; generate them with `protoc --include_imports`"))
     })?;
     let services: Vec<String> = pool.services().map(|service| service.full_name().to_owned()).collect();
-    let called = known.map(Service::grpc_services).unwrap_or_default();
-    // What is wrong with another service the registry says.
-    let is_grpc = known.is_some_and(|known| names::is_grpc(&known.record().name));
-    if is_grpc && !called.iter().any(|name| services.contains(name)) {
+    if !called.is_empty() && !called.iter().any(|name| services.contains(name)) {
         return Err(invalid(format!("the descriptors define {services:?}, but the service is called as {called:?}")));
     }
     Ok(kept)
@@ -46,14 +42,14 @@ mod tests {
         let file = FileDescriptorProto { name: Some("shop.proto".into()), ..Default::default() };
         let checked = |file: FileDescriptorProto| {
             let set = FileDescriptorSet { file: vec![file] };
-            checked(&set.encode_to_vec().into(), None).map_err(|refusal| refusal.message)
+            checked(&set.encode_to_vec().into(), &[]).map_err(|refusal| refusal.message)
         };
         let bare = checked(file.clone()).expect("it is good");
         let commented = FileDescriptorProto { source_code_info: Some(SourceCodeInfo::default()), ..file.clone() };
         assert_eq!(checked(commented), Ok(bare));
         let cut = checked(FileDescriptorProto { dependency: vec!["none.proto".into()], ..file });
         assert!(cut.as_ref().is_err_and(|why| why.contains("--include_imports")), "{cut:?}");
-        let text = super::checked(&Bytes::from_static(b"syntax"), None);
+        let text = super::checked(&Bytes::from_static(b"syntax"), &[]);
         assert!(text.is_err_and(|refusal| refusal.message.contains("FileDescriptorSet")));
     }
 }

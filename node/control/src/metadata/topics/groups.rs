@@ -222,8 +222,11 @@ pub(super) fn find<'a>(
     Ok((record, registry.group(TopicId(record.id), group).ok_or_else(unknown)?))
 }
 
-/// The registry knows no media types.
-fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
+/// Validates the `accept` setting, which the registry cannot parse.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`.
+pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Error> {
     let accept = Accept::parse(settings.map_or("", v1::GroupSettings::accept));
     let accept = accept.map_err(|wrong| error(ErrorCode::InvalidArgument, format!("accept: {wrong}")))?;
     let Some(unwritten) = accept.unwritten() else { return Ok(()) };

@@ -65,7 +65,8 @@ impl GrpcProxy {
     ) -> Result<(), CallError> {
         let ended = match read::call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
-                call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, call.service));
+                let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
+                call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
                 let carried = self.calls.carry(&call, head, source, client);
                 until(call.deadline, pin!(carried)).await
             }

@@ -75,8 +75,10 @@ impl Proxy {
         let noted = broken.clone();
         let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
         let calls = self.calls;
+        let method = head.0.method().as_str();
+        let target = weft_cluster::route::CallTarget { service: &found.service, method, path: head.0.uri().path() };
         // A WebSocket is meant to stay.
-        let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &found.service))?;
+        let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
         let deadline = asked.deadline.or_else(default);
         let work = |mut client: HttpResponseSink| async move {
             if let Some(queue) = interim {

@@ -1,0 +1,118 @@
+//! Restores the settings of a service, which usually has no instances yet.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use weft_proto::v1;
+use weft_sdk::{Client, Error as Refusal, ErrorCode, Services};
+
+/// The address of a placeholder instance. Below feature level 3, only a registration creates a service.
+const PLACEHOLDER: &str = "127.0.0.1:1";
+/// The placeholder's lease, which removes it if the restore is interrupted.
+const PLACEHOLDER_TTL: Duration = Duration::from_secs(5);
+
+/// Sets a service to its state in the backup, and creates it if necessary.
+pub(super) async fn set_service(
+    client: &Client,
+    service: &v1::Service,
+    descriptors: Option<Bytes>,
+) -> Result<(), Refusal> {
+    let needs_level_3 = !service.policies.is_empty() || service.retained || service.balance() == v1::Balance::Owned;
+    let has_settings = needs_level_3
+        || !matches!(service.balance(), v1::Balance::Unspecified | v1::Balance::LeastRequest)
+        || !service.idempotent_methods.is_empty()
+        || !service.oneway_methods.is_empty()
+        || service.timeout_ms > 0
+        || !service.call_keys.is_empty()
+        || descriptors.is_some();
+    if !has_settings {
+        // Its instances create it again.
+        return Ok(());
+    }
+    let services = client.services();
+    let request = request(service, descriptors);
+    if needs_level_3 {
+        return create(&services, service, request).await;
+    }
+    match services.update(request.clone()).await {
+        Err(error) if error.code() == ErrorCode::UnknownService => {}
+        configured => return configured.map(drop),
+    }
+
+    let mut instance = services.instance(&service.name, PLACEHOLDER).ttl(PLACEHOLDER_TTL);
+    if !service.grpc_services.is_empty() {
+        instance = instance.grpc_services(service.grpc_services.clone());
+    }
+    if let Some(format) = placeholder_format(&service.name) {
+        instance = instance.thrift(format);
+    }
+    instance.register_once().await?;
+    let configured = services.update(request).await;
+    services.deregister(&service.name, PLACEHOLDER).await?;
+    configured.map(drop)
+}
+
+/// Returns the request for all settings but the policies.
+fn request(service: &v1::Service, descriptors: Option<Bytes>) -> v1::ConfigureServiceRequest {
+    let is_http = service.name.starts_with("http:");
+    v1::ConfigureServiceRequest {
+        service: service.name.clone(),
+        balance: service.balance,
+        idempotent_methods: service.idempotent_methods.clone(),
+        set_idempotent_methods: true,
+        oneway_methods: service.oneway_methods.clone(),
+        set_oneway_methods: !service.oneway_methods.is_empty(),
+        call_keys: service.call_keys.clone(),
+        set_call_keys: true,
+        routes: if is_http { service.grpc_services.clone() } else { Vec::new() },
+        set_routes: is_http,
+        set_descriptors: descriptors.is_some(),
+        descriptors: descriptors.unwrap_or_default(),
+        timeout_ms: Some(service.timeout_ms),
+        ..Default::default()
+    }
+}
+
+/// Creates or updates a service with its policies, whose subsets may have no instances yet.
+async fn create(
+    services: &Services,
+    service: &v1::Service,
+    request: v1::ConfigureServiceRequest,
+) -> Result<(), Refusal> {
+    let request = v1::ConfigureServiceRequest {
+        policies: service.policies.clone(),
+        set_policies: true,
+        create: true,
+        allow_empty_subsets: true,
+        grpc_services: if request.set_routes { Vec::new() } else { service.grpc_services.clone() },
+        ..request
+    };
+    let restored = services.update(request).await?;
+    if restored.retained != service.retained {
+        // A change without `create` resets the flag.
+        services.update(v1::ConfigureServiceRequest { service: service.name.clone(), ..Default::default() }).await?;
+    }
+    Ok(())
+}
+
+/// Returns the format of a Thrift placeholder. Without one, a node would try to detect it, and nothing responds.
+fn placeholder_format(service: &str) -> Option<v1::ThriftInstance> {
+    service.starts_with("thrift:").then(|| v1::ThriftInstance {
+        protocol: v1::ThriftProtocol::Binary.into(),
+        transport: v1::ThriftTransport::Framed.into(),
+        ..v1::ThriftInstance::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_instance_of_a_thrift_service_leaves_nothing_to_find_out() {
+        let format = placeholder_format("thrift:Cart").expect("it is of Thrift");
+        assert_ne!(format.protocol(), v1::ThriftProtocol::Unspecified);
+        assert_ne!(format.transport(), v1::ThriftTransport::Unspecified);
+        assert_eq!((placeholder_format("shop.Cart"), placeholder_format("http:shop")), (None, None));
+    }
+}

@@ -1,0 +1,118 @@
+//! Applies a service's traffic policies to a call: subset selection and fault injection.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::time::{Instant, sleep_until};
+use weft_cluster::registry::{Service, names};
+use weft_cluster::route::{Availability, CallPolicy, CallTarget, Fault, RoutedCall};
+use weft_proto::v1::{Error, ErrorCode};
+
+use super::authorization::is_reflection;
+use super::balancer::Rotation;
+use super::body::CallClient;
+use super::protocol::Head;
+use super::relay::beside;
+use super::{CallError, CallRouter, CallSpec, Protocol};
+
+/// Metrics of fault injection and mirroring.
+#[derive(Clone, Default)]
+pub(super) struct TrafficMetrics {
+    faults: Counter,
+    pub(super) mirrored: Counter,
+    pub(super) mirrors_dropped: Counter,
+    pub(super) mirrors_open: Gauge,
+}
+
+impl TrafficMetrics {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "weft_calls_faults_injected",
+            "Number of calls delayed or aborted by fault injection",
+            self.faults.clone(),
+        );
+        registry.register("weft_calls_mirrored", "Number of copies sent to mirror instances", self.mirrored.clone());
+        registry.register(
+            "weft_calls_mirrors_dropped",
+            "Number of copies not sent because the request was too large or incomplete, or no mirror instance had capacity",
+            self.mirrors_dropped.clone(),
+        );
+        registry.register("weft_calls_mirrors_open", "Number of copies in flight", self.mirrors_open.clone());
+    }
+}
+
+impl<'a> CallSpec<'a> {
+    /// Returns what method patterns match. `path` is the request's path, which only counts for HTTP.
+    pub(super) fn target(&self, path: &'a str) -> CallTarget<'a> {
+        let path = if self.service.starts_with(names::HTTP) { path } else { "" };
+        CallTarget { service: self.service, method: self.method, path }
+    }
+
+    /// Returns the service's policies that match this call.
+    #[inline]
+    pub(super) fn policy<'s>(&self, service: &'s Service, path: &str) -> CallPolicy<'s> {
+        if service.record().policies.is_empty() {
+            return CallPolicy::default();
+        }
+        service.call_policy(&self.target(path))
+    }
+}
+
+impl Rotation {
+    /// Returns the indexes of the members that a call may go to, or `None` for all. `turn` is the call's number.
+    ///
+    /// # Errors
+    /// `NO_INSTANCE` if the call's subset has no callable instance.
+    pub(super) fn eligible(
+        &self,
+        call: &CallSpec<'_>,
+        head: &impl Head,
+        turn: u64,
+        availability: &dyn Fn(usize) -> Availability,
+    ) -> Result<Option<&[usize]>, Error> {
+        // Without any member, the balancer's error is the better one: it has the result of the health check.
+        if self.subsets.is_unrestricted() || self.members.is_empty() {
+            return Ok(None);
+        }
+        let policy = call.policy(&self.service, head.path());
+        let header = |name: &str| head.header(name);
+        self.subsets.eligible(&RoutedCall { policy, turn, key: call.key, header: &header, availability })
+    }
+}
+
+impl CallRouter {
+    /// Returns the fault to inject into a call, if any.
+    pub(super) fn fault(&self, service: &Service, call: &CallSpec<'_>, path: &str, turn: u64) -> Option<Fault> {
+        call.policy(service, path).fault(turn, || self.host.wall()).filter(|_| !is_reflection(call, path))
+    }
+
+    /// Delays a call, aborts it, or both.
+    ///
+    /// # Errors
+    /// `UNREACHABLE` for an abort, `DEADLINE` if the delay outlasts the call's deadline, or `Gone`.
+    pub(super) async fn inject<P: Protocol>(
+        &self,
+        fault: Fault,
+        call: &CallSpec<'_>,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
+        self.shared.metrics.traffic.faults.inc();
+        if fault.delay_ms > 0 {
+            let end = Instant::now() + Duration::from_millis(fault.delay_ms.into());
+            let deadline = call.deadline.filter(|deadline| *deadline <= end);
+            beside(client, pin!(sleep_until(deadline.unwrap_or(end)))).await?;
+            if deadline.is_some() {
+                return Err(CallError::late());
+            }
+        }
+        if fault.abort {
+            let message =
+                format!("the call to {} was aborted by fault injection; see `weft service fault`", call.service);
+            return Err(CallError::refused(ErrorCode::Unreachable, message));
+        }
+        Ok(())
+    }
+}
