@@ -98,10 +98,10 @@ mod tests {
         let now = origin();
         for (principal, method, admitted, retry_after_ms, rejection) in [
             ("web", "Put", 2, 500, "Put of service shop.Cart is over its rate limit of 2 calls per second;"),
-            ("web", "Get", 2, 250, "limit of 4 calls per second for caller web;"),
-            ("mobile", "Get", 4, 250, "limit of 4 calls per second for caller mobile;"),
-            ("billing", "Get", 8, 125, "limit of 8 calls per second for caller billing;"),
-            ("search", "Get", 4, 250, "limit of 4 calls per second for caller search;"),
+            ("web", "Get", 2, 250, r#"limit of 4 calls per second for caller "web";"#),
+            ("mobile", "Get", 4, 250, r#"limit of 4 calls per second for caller "mobile";"#),
+            ("billing", "Get", 8, 125, r#"limit of 8 calls per second for caller "billing";"#),
+            ("search", "Get", 4, 250, r#"limit of 4 calls per second for caller "search";"#),
             ("mail", "Get", 0, 50, "service shop.Cart is over its rate limit of 20 calls per second; retry in 50 ms"),
         ] {
             let policies = CallPolicy::new(&service.policies, &CallTarget { service: "shop.Cart", method, path: "" });

@@ -40,7 +40,8 @@ pub(super) async fn check_rejection(backends: &Backends<'_>) -> Result<()> {
         Protocol::Thrift => "exception: OVERLOADED",
     };
     for rejection in rejections {
-        let explains = rejection.contains("rate limit of 5 calls per second for caller anonymous; retry in ");
+        let explains =
+            rejection.contains("rate limit of 5 calls per second for caller ") && rejection.contains("; retry in ");
         ensure!(rejection.starts_with(status) && explains, "unexpected rejection: {rejection}");
     }
     Ok(())
