@@ -137,7 +137,12 @@ fn stats_of(counts: &CallCounts) -> TrafficStats {
     }
 }
 
+/// Returns the number of successes and failures. Measured against all calls, failures would hide behind rejections.
+pub(super) fn answered(stats: &TrafficStats) -> u64 {
+    stats.calls.saturating_sub(stats.rejections).saturating_sub(stats.cancellations)
+}
+
 fn is_failing(stats: &TrafficStats) -> bool {
     stats.failures >= FAILING_CALLS_MIN
-        && stats.failures.saturating_mul(100) >= stats.calls.saturating_mul(FAILING_PERCENT_MIN)
+        && stats.failures.saturating_mul(100) >= answered(stats).saturating_mul(FAILING_PERCENT_MIN)
 }

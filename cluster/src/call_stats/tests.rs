@@ -40,6 +40,7 @@ fn registry(nodes: Vec<NodeRecord>, level: u32) -> State {
     };
     let state = RegistryState {
         cluster_id: 1,
+        shards_total: 1,
         level,
         nodes,
         services: vec![service],
@@ -194,6 +195,9 @@ fn check_rates_services_by_their_failures() {
     ] {
         assert_eq!(finding(response(counts(successes, failures), vec![])).0, verdict, "{successes} and {failures}");
     }
+
+    let throttled = CallCounts { failures: 10, rejections: 990, ..CallCounts::default() };
+    assert_eq!(finding(response(Some(throttled), vec![])), (Verdict::Bad, "shop.Cart: 100% of calls fail".to_owned()));
 
     let mut ejected = response(None, vec![(2, None)]);
     ejected.services.clear();

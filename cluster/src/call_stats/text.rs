@@ -2,6 +2,7 @@
 
 use weft_proto::v1::{InstanceTraffic, MissingNode, OpenCircuit, ServiceTraffic, TrafficReport, TrafficStats};
 
+use super::report::answered;
 use crate::registry::limits::NAMESPACE_DEFAULT;
 
 /// The most nodes that a sentence names. The others are counted.
@@ -26,7 +27,7 @@ pub struct TrafficProblem {
 pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
     let problem_of = |service: &ServiceTraffic| {
         let stats = service.stats.unwrap_or_default();
-        let mostly_fails = service.failing && stats.failures >= stats.calls.div_ceil(2);
+        let mostly_fails = service.failing && stats.failures >= answered(&stats).div_ceil(2);
         let mut remedy = format!("weft service describe {}", service.service);
         if service.namespace != NAMESPACE_DEFAULT {
             remedy.push_str(&format!(" --namespace {}", service.namespace));
@@ -77,7 +78,7 @@ fn circuit_state(circuit: &OpenCircuit) -> String {
 
 fn failure_share(stats: Option<TrafficStats>) -> String {
     let stats = stats.unwrap_or_default();
-    format!("{:.0}% of calls fail", stats.failures as f64 * 100.0 / stats.calls.max(1) as f64)
+    format!("{:.0}% of calls fail", stats.failures as f64 * 100.0 / answered(&stats).max(1) as f64)
 }
 
 fn node_list(names: &[String]) -> String {

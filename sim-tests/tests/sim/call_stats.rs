@@ -155,6 +155,9 @@ fn statistics_and_taps_add_up_the_calls_of_all_nodes() {
     for seed in seeds([331, 332, 333]) {
         let faults =
             vec![(ms(100), Fault::Join { node: EDGE }), (ms(PAUSE_AT_MS), Fault::Pause { node: 2, lasts: ms(4_000) })];
-        conduct(Plan { nodes: 4, late: 1, edges: 1, guarded: true, ..plan(seed, ms(30_000), faults) }, operator);
+        conduct(
+            Plan { nodes: 4, late: 1, edges: 1, guarded: true, gauges: true, ..plan(seed, ms(30_000), faults) },
+            operator,
+        );
     }
 }
