@@ -26,7 +26,9 @@ const SERVICE: &str = "http:counter";
 /// Also the number of instances.
 const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The target for the time that calls wait during planned handoffs, at p99.
+/// Number of calls that measure the latency without handoffs.
+const STEADY_CALLS: usize = 300;
+/// The target for the latency that planned handoffs add at p99.
 const HANDOFF_WAIT_TARGET: Duration = Duration::from_millis(100);
 /// Other work on the machine delays calls too, so only a multiple of the target fails the check.
 const TOLERANCE: u32 = 3;
@@ -95,7 +97,9 @@ impl OwnershipRun {
             self.register(server, server).await?;
         }
         self.until_served(None).await?;
-        let handoff = self.hand_off().await?;
+        let steady_until = self.load.calls().len() + STEADY_CALLS;
+        let steady = self.p99_during(self.until("calls are made", || self.load.calls().len() >= steady_until)).await?;
+        let handoff = self.p99_during(self.hand_off()).await?;
         let recovery = self.survive_faults().await?;
 
         let calls = self.load.calls();
@@ -106,15 +110,20 @@ impl OwnershipRun {
             let is_stored = ledger.rows.get(key).is_some_and(|row| row.value >= value);
             ensure!(confirmed.insert((key, value)) && is_stored, "the update of {key} to {value} was lost");
         }
-        Ok(json!({
-            "handoff": handoff, "recovery_s": recovery, "updates": confirmed.len(), "assignments": ledger.owners.len(),
-            "fenced": ledger.fenced,
-        }))
+        let ms = |time: Duration| (time.as_secs_f64() * 10_000.0).round() / 10.0;
+        let figures = json!({
+            "steady_p99_ms": ms(steady), "handoff_p99_ms": ms(handoff), "recovery_s": recovery,
+            "updates": confirmed.len(), "assignments": ledger.owners.len(), "fenced": ledger.fenced,
+        });
+        ensure!(
+            handoff <= (steady + HANDOFF_WAIT_TARGET) * TOLERANCE,
+            "planned handoffs delay calls too long: {figures}"
+        );
+        Ok(figures)
     }
 
     /// Lets the spare instance join and leave under load.
-    async fn hand_off(&self) -> Result<Value> {
-        let began = Instant::now();
+    async fn hand_off(&self) -> Result<()> {
         let fenced = self.store.ledger().fenced;
         for node in 0..NODES {
             self.register(NODES, node).await?;
@@ -122,20 +131,23 @@ impl OwnershipRun {
             self.until("the instance has lost its keys", || self.keys_of(NODES).is_empty()).await?;
         }
         self.until_served(None).await?;
+        ensure!(self.store.ledger().fenced == fenced, "a planned handoff did not wait for a call in flight");
+        Ok(())
+    }
 
-        let mut waits = Vec::new();
+    /// Returns the p99 latency of the calls that begin during `phase`, none of which may fail.
+    async fn p99_during(&self, phase: impl Future<Output = Result<()>>) -> Result<Duration> {
+        let began = Instant::now();
+        phase.await?;
+        let mut latencies = Vec::new();
         for call in self.load.calls().iter().filter(|call| call.began >= began) {
             if let Err(error) = &call.result {
-                bail!("a call failed during a planned handoff: {error:#}");
+                bail!("a call failed although no fault was injected: {error:#}");
             }
-            waits.push(call.took);
+            latencies.push(call.took);
         }
-        waits.sort();
-        let p99 = waits[waits.len() * 99 / 100];
-        ensure!(self.store.ledger().fenced == fenced, "a planned handoff did not wait for a call in flight");
-        ensure!(p99 <= HANDOFF_WAIT_TARGET * TOLERANCE, "calls took {p99:?} at p99 during planned handoffs");
-        let ms = |time: Duration| (time.as_secs_f64() * 10_000.0).round() / 10.0;
-        Ok(json!({ "calls": waits.len(), "p99_ms": ms(p99), "max_ms": waits.last().copied().map(ms) }))
+        latencies.sort();
+        latencies.get(latencies.len() * 99 / 100).copied().context("no call was made")
     }
 
     /// Returns, for each fault, the seconds until the affected keys had new epochs and all keys were served.
