@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use weft_cluster::ownership::{PlannedChange, SlotPlanner};
+use weft_cluster::ownership::{LEASE, PlannedChange, SlotPlanner};
 use weft_cluster::registry;
 use weft_host::Tasks;
 use weft_mesh::HeldSlots;
@@ -18,8 +19,6 @@ use weft_telemetry::decisions::DecisionLog;
 
 /// The interval between lease renewals.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// How long one renewal may take. It is well below the lease, so that the next one can reach a new leader in time.
-const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a slot change may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a slot change has failed.
@@ -66,26 +65,39 @@ impl OwnershipDriver {
         }
     }
 
+    /// Renewals overlap, so that neither a slow registry nor a read that is stuck at a failed leader delays the next one.
     async fn renew_lease(self) {
         let mut changes = self.slots.changes();
+        let mut renewals = FuturesUnordered::new();
+        let mut next_renewal = Instant::now();
         let mut has_lapsed = false;
         loop {
-            while !self.slots.update(|gate, _, _| gate.needs_lease()) {
-                let _ = changes.changed().await;
+            changes.mark_unchanged();
+            let needs_lease = self.slots.update(|gate, _, _| gate.needs_lease());
+            tokio::select! {
+                biased;
+                Some(()) = renewals.next(), if !renewals.is_empty() => {
+                    let has_lease = self.slots.update(|gate, now, _| gate.has_lease(now));
+                    if needs_lease && has_lease == has_lapsed {
+                        has_lapsed = !has_lease;
+                        self.report_lease(has_lease);
+                    }
+                }
+                () = sleep_until_some(needs_lease.then(|| next_renewal.into_std())) => {
+                    next_renewal = Instant::now() + RENEW_INTERVAL;
+                    renewals.push(self.renew_once());
+                }
+                _ = changes.changed() => {}
             }
-            let began = Instant::now();
-            if let Ok(Ok(state)) = timeout(RENEW_TIMEOUT, self.registry.read(RENEW_TIMEOUT)).await {
-                self.slots.update(|gate, now, effects| gate.renew(now, began.into_std(), &state, effects));
-            } else {
-                self.slots.metrics().registry_failures.inc();
-            }
+        }
+    }
 
-            let has_lease = self.slots.update(|gate, now, _| gate.has_lease(now));
-            if has_lease == has_lapsed {
-                has_lapsed = !has_lease;
-                self.report_lease(has_lease);
-            }
-            sleep_until(began + RENEW_INTERVAL).await;
+    async fn renew_once(&self) {
+        let began = Instant::now().into_std();
+        if let Ok(Ok(state)) = timeout(LEASE, self.registry.read(LEASE)).await {
+            self.slots.update(|gate, now, effects| gate.renew(now, began, &state, effects));
+        } else {
+            self.slots.metrics().registry_failures.inc();
         }
     }
 
