@@ -78,9 +78,9 @@ async function causeIncident() {
 }
 
 async function load(signal) {
-  while (!signal.aborted) {
+  for (let round = 0; !signal.aborted; round++) {
     const calls = ["/checkout", "/long", "/long"].map((route) => send(route, { method: "POST" }));
-    await Promise.all([...calls, publish("clicks", "hay"), sleep(200)]);
+    await Promise.all([...calls, publish("clicks", `hay-${round}`), sleep(200)]);
   }
 }
 
@@ -107,7 +107,7 @@ async function showsCanary(page) {
   await page.getByRole("definition").getByText("many errors").waitFor();
   const subsets = page.getByRole("region", { name: "Subsets" }).getByRole("row");
   const success = (subset) => subsets.filter({ hasText: subset }).getByRole("cell").nth(4).innerText();
-  assert.deepEqual([await success("version=v1"), await success("version=v2")], ["100\u00a0%", "0\u00a0%"]);
+  assert.deepEqual([await success("version=v1"), await success("version=v2")], ["100%", "0%"]);
   assert.match(await page.getByRole("region", { name: "Policies" }).innerText(), /version=v2/);
   await screenshot(page, "canary");
 }

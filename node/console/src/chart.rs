@@ -53,7 +53,7 @@ pub(crate) fn row(charts: &[(&str, Measurement, &[Point])]) -> Markup {
     html! {
         @if charts.iter().all(|(.., points)| points.is_empty()) {
             p.faint {
-                "No history. Nodes take a sample every " (SAMPLE_INTERVAL.as_secs()) " seconds, which covers up to 4,096 "
+                "No history yet. Nodes take a sample every " (SAMPLE_INTERVAL.as_secs()) " seconds, which covers up to 4,096 "
                 "partitions. Edge nodes take no samples."
             }
         } @else {

@@ -8,10 +8,12 @@ use crate::show;
 
 /// Boxes drawn in each column.
 const EACH_MAX: usize = 30;
-const WIDTH: usize = 170;
+const WIDTH: usize = 240;
+/// Characters of a monospace label that fit into a box. The tooltip has the whole name.
+const LABEL_CHARS_MAX: usize = 27;
 const HEIGHT: usize = 30;
 /// From one column to the next, and from one row to the next.
-const STEP: (usize, usize) = (250, 44);
+const STEP: (usize, usize) = (312, 44);
 const TOP: usize = 30;
 
 /// Something that passes things on: its column, and what it is called there.
@@ -93,7 +95,7 @@ fn drawn(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
     html! {
         title { (name) }
         rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
-        text x=(x + 10) y=(y + 20) { (show::line(node.text.as_bytes(), 20)) }
+        text x=(x + 10) y=(y + 20) { (show::line(node.text.as_bytes(), LABEL_CHARS_MAX)) }
     }
 }
 

@@ -71,10 +71,10 @@ pub(crate) fn rate(rate: Option<f64>) -> String {
     }
 }
 
-/// Formats a share from 0 to 1 as a percentage. Only exactly none or all are shown as 0 % or 100 %.
+/// Formats a share from 0 to 1 as a percentage. Only exactly none or all are shown as 0% or 100%.
 pub(crate) fn percent(share: f64) -> String {
     let percent = if share > 0.0 && share < 1.0 { (share * 100.0).clamp(0.1, 99.9) } else { share * 100.0 };
-    format!("{}\u{a0}%", format!("{percent:.1}").trim_end_matches(".0"))
+    format!("{}%", format!("{percent:.1}").trim_end_matches(".0"))
 }
 
 /// Capitalizes a message and ends it with a full stop.
@@ -208,8 +208,8 @@ mod tests {
             ["250 µs", "3.1 ms", "250 ms", "2.0 s"]
         );
         assert_eq!([rate(None), rate(Some(0.25)), rate(Some(1234.4))], ["–", "0.2", "1\u{202f}234"]);
-        let shares = [0.0, 0.000_01, 0.43, 0.999_99, 1.0].map(|share| percent(share).replace('\u{a0}', " "));
-        assert_eq!(shares, ["0 %", "0.1 %", "43 %", "99.9 %", "100 %"]);
+        let shares = [0.0, 0.000_01, 0.43, 0.999_99, 1.0].map(percent);
+        assert_eq!(shares, ["0%", "0.1%", "43%", "99.9%", "100%"]);
         assert!(ago(i64::MIN / 2, 0).into_string().contains("days ago"));
     }
 

@@ -58,7 +58,7 @@ fn told(console: &Console, query: &Query, found: ListDecisionsResponse) -> Marku
     decisions.reverse();
     let text = |it: &Decision| format!("{}{}", it.text, subject(it));
     let table = Table::new("Decisions")
-        .plain("when", move |it: &Decision| html! { (show::time(it.at_ms)) " (" (show::ago(it.at_ms, now)) ")" })
+        .plain("when", move |it: &Decision| html! { (show::time(it.at_ms)) small { (show::ago(it.at_ms, now)) } })
         .text("node", |it| it.node.clone(), |it| plain(&it.node))
         .text("decision", text, move |it| plain(text(it)));
     html! {

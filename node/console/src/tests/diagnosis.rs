@@ -11,20 +11,20 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("", "href=\"/console/services/shop.Cart\">shop.Cart</a>"),
         ("", "No consumers are connected, and the lag has grown to"),
         ("", "The calls of weft-3 are missing"),
-        ("", "Error rate, last 60 minutes: peak 43\u{a0}%"),
+        ("", "Error rate, last 60 minutes: peak 43%"),
         ("/services", "<span class=\"state bad\">many errors</span>"),
         (
             "/services",
-            "<td class=\"n\">400</td><td class=\"n\">57\u{a0}%</td><td class=\"n\">7.0 ms</td><td class=\"n\">42 ms</td>",
+            "<td class=\"n\">400</td><td class=\"n\">57%</td><td class=\"n\">7.0 ms</td><td class=\"n\">42 ms</td>",
         ),
         ("/services/shop.Cart", "ejected</span><small>by weft-1, weft-2: 5 consecutive failures"),
-        ("/services/shop.Cart", "<td>version=v2</td><td class=\"n\">1</td><td class=\"n\">50\u{a0}%</td>"),
+        ("/services/shop.Cart", "<td>version=v2</td><td class=\"n\">1</td><td class=\"n\">50%</td>"),
         ("/services/shop.Cart", "<td>Get</td>"),
         ("/services/shop.Cart", "Latency, last 60 minutes"),
         ("/services/shop.Audit", "<dt>Moving</dt><dd><span class=\"state warning\">1</span>"),
         ("/groups", "<span class=\"state bad\">no consumers, lag growing</span>"),
         ("/groups/orders/search", "Lag, last 60 minutes"),
-        ("/groups/orders/billing", "No history."),
+        ("/groups/orders/billing", "No history yet."),
     ] {
         let body = get(&used(false), path).await.body;
         assert!(body.contains(expected) && !body.contains(HOSTILE), "{path} has no {expected:?}: {body}");

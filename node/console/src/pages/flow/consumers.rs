@@ -24,12 +24,12 @@ pub(in crate::pages) fn form(query: &Query) -> Markup {
     }
 }
 
-/// The fewest consumers that are enough, or why there is no such number.
-pub(super) fn needed(flow: &GroupFlow) -> String {
+/// Returns the fewest consumers that are enough, and a remark that explains it.
+pub(super) fn needed(flow: &GroupFlow) -> (String, String) {
     match flow.consumers_needed {
-        Some(consumers) => consumers.to_string(),
-        None if flow.service_ms == 0.0 => "unknown: no events consumed".to_owned(),
-        None => "unattainable: the service time is too long".to_owned(),
+        Some(consumers) => (consumers.to_string(), format!("currently {}", flow.consumers)),
+        None if flow.service_ms == 0.0 => ("unknown".to_owned(), "no events were consumed".to_owned()),
+        None => ("unattainable".to_owned(), "the service time is too long".to_owned()),
     }
 }
 
@@ -37,9 +37,10 @@ pub(super) fn needed(flow: &GroupFlow) -> String {
 pub(super) fn answer(flow: &GroupFlow, within: Option<Duration>) -> Markup {
     let limit_ms = within.map(|time| time.as_secs_f64() * 1e3);
     let bars = bars(flow);
+    let (needed, remark) = needed(flow);
     html! {
         @if let Some(limit_ms) = limit_ms {
-            p { "Consumers needed for a p99 of " (time(limit_ms)) ": " strong { (needed(flow)) } @if flow.consumers_needed.is_some() { " (currently " (flow.consumers) ")" } "." }
+            p { "Consumers needed for a p99 of " (time(limit_ms)) ": " strong { (needed) } " (" (remark) ")." }
         }
         @if !bars.is_empty() {
             div.scroll role="region" aria-label="Response time by consumer count" tabindex="0" {

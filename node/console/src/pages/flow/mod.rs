@@ -109,12 +109,16 @@ async fn flows(
 }
 
 fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
-    let link = |row: &Row| to(query, &["flow", &row.group.topic, &row.group.name], &row.group.name);
+    let link = |row: &Row| {
+        html! {
+            (to(query, &["flow", &row.group.topic, &row.group.name], &row.group.name))
+            @if !row.group.handler.is_empty() { small { "handler " (handler_link(query, &row.group.handler)) } }
+        }
+    };
     let busy = |row: &Row| html! { (percent(row.flow.utilisation)) (plot::share(row.flow.utilisation, 1.0)) };
     let table = Table::new("Groups")
         .text("group", |row: &Row| row.group.name.clone(), link)
         .text("topic", |row| row.group.topic.clone(), |row| to(query, &["topics", &row.group.topic], &row.group.topic))
-        .text("handler", |row| row.group.handler.clone(), |row| handler_link(query, &row.group.handler))
         .number("arrivals/s", |row| Some(row.flow.arrivals_per_s), |rate| show::rate(Some(rate)))
         .number("handled/s", |row| Some(row.flow.consumed_per_s), |rate| show::rate(Some(rate)))
         .count("consumers", |row| Some(row.flow.consumers.into()))
@@ -125,7 +129,7 @@ fn table(query: &Query, rows: Vec<Row>, asked: bool) -> Markup {
         .number("predicted", Row::predicted_ms, time)
         .number("deviation", |row| off(row.flow.response_ms, row.predicted_ms()), difference);
     let table =
-        if asked { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow)) }) } else { table };
+        if asked { table.plain("consumers needed", |row| html! { (consumers::needed(&row.flow).0) }) } else { table };
     table.render(query, rows)
 }
 
@@ -179,7 +183,7 @@ fn time(ms: f64) -> String {
 }
 
 fn percent(share: f64) -> String {
-    format!("{:.1} %", share * 100.0)
+    format!("{:.1}%", share * 100.0)
 }
 
 /// How far a prediction is from what was measured, as a share of that.
@@ -188,5 +192,5 @@ fn off(measured: f64, predicted: Option<f64>) -> Option<f64> {
 }
 
 fn difference(share: f64) -> String {
-    format!("{:+.0} %", share * 100.0)
+    format!("{:+.0}%", share * 100.0)
 }

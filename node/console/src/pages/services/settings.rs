@@ -20,10 +20,9 @@ struct PolicyRow<'a> {
 
 pub(super) fn policies(query: &Query, service: &Service, now_ms: i64) -> Markup {
     let timeout = (service.timeout_ms > 0).then(|| show::seconds(f64::from(service.timeout_ms) / 1e3));
-    let idempotent = service.idempotent_methods.join(", ");
     let general = [
         ("load balancing", balance(service.balance()).to_owned()),
-        ("idempotent methods", if idempotent.is_empty() { "none".to_owned() } else { idempotent }),
+        ("idempotent methods", service.idempotent_methods.join(", ")),
         ("timeout", timeout.unwrap_or_default()),
         ("call keys", service.call_keys.join(", ")),
     ];
