@@ -23,7 +23,7 @@ use super::relay::beside;
 use super::response_gate::HeldResponse;
 use super::retry::{NextStep, next_step, start_attempt};
 use super::upload::{TrackedBody, UploadProgress};
-use super::{CallProxy, CallRouter, Protocol};
+use super::{CallProxy, CallRouter, Protocol, ownership};
 
 /// How long a hedged call waits for the rest of its request. Many clients send the headers separately.
 const WHOLE_REQUEST_WAIT: Duration = Duration::from_millis(20);
@@ -130,7 +130,7 @@ impl<P: Protocol> CallProxy<P> {
                 }
             };
             if record.count_once(&rotation) && !rotation.service.record().policies.is_empty() {
-                self.apply_policies(&rotation, client, record).await?;
+                self.apply_policies(&rotation, request, client, record).await?;
                 // The view may have changed meanwhile.
                 continue;
             }
@@ -196,13 +196,16 @@ impl<P: Protocol> CallProxy<P> {
     async fn apply_policies(
         &self,
         rotation: &Arc<Rotation>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
         record: &mut CallRecord<'_>,
     ) -> Result<(), CallError> {
         let router = &self.router;
         let CallRecord { call, path, turn, .. } = *record;
         if let Some(limits) = &rotation.limits {
-            let admitted = beside(client, Box::pin(router.admit(limits, rotation, call, path)).as_mut()).await?;
+            // A pending call must not occupy the flow-control window that the calls ahead of it need.
+            let admitting = async { Ok(router.admit(limits, rotation, call, path).await) };
+            let admitted = Box::pin(ownership::wait(request, client, admitting)).await?;
             record.is_over_limit = admitted.is_err();
             record.admission = Some(admitted?);
         }
