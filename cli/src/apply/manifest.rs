@@ -15,12 +15,13 @@ use weft_node::declarative::{Setting, SettingError, Value, flatten, parse_docume
 use super::resource::{KINDS, Kind, Resource, kind_keys};
 use crate::failure::Failure;
 use crate::input::text_reader;
-use crate::output::plural;
 
 /// The maximum size of a file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of problems that an error describes.
-const PROBLEMS_SHOWN_MAX: usize = 5;
+/// The maximum number of commas, equals signs, dots and opening brackets, which bounds the parser's time and memory.
+const SEPARATORS_MAX: usize = 500_000;
+/// The maximum number of problems that an error describes. Validation stops after one more.
+pub(super) const PROBLEMS_SHOWN_MAX: usize = 5;
 
 /// A parsed file.
 pub(super) struct Manifest {
@@ -91,6 +92,9 @@ impl Manifest {
 
     /// Parses the text of the file `name`.
     pub(super) fn parse(name: String, text: String, namespace: &str) -> Result<Manifest, Failure> {
+        if text.bytes().filter(|byte| b",=.[{".contains(byte)).count() > SEPARATORS_MAX {
+            return Err(Failure::invalid(format!("{name} has too many values; split it into several files")));
+        }
         let source = Source { name, text };
         let document = parse_document(&source.text).map_err(|error| source.failure(&[error]))?;
         let definitions = definitions(document, namespace).map_err(|errors| source.failure(&errors))?;
@@ -124,7 +128,7 @@ impl Source {
         let shown = errors.iter().take(PROBLEMS_SHOWN_MAX);
         let mut parts: Vec<String> = shown.map(|error| format!("{}: {error}", self.position(error.offset))).collect();
         if errors.len() > PROBLEMS_SHOWN_MAX {
-            parts.push(format!("and {}", plural(errors.len() - PROBLEMS_SHOWN_MAX, "more problem")));
+            parts.push("and more".to_owned());
         }
         Failure::invalid(parts.join(" | "))
     }
@@ -150,7 +154,7 @@ pub(super) fn read_text(input: impl Read) -> io::Result<String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// Parses all entries of a document, and returns the errors of all of them.
+/// Parses all entries of a document, and returns the first errors.
 fn definitions(document: Setting, namespace: &str) -> Result<Vec<Definition>, Vec<SettingError>> {
     let Value::Table(mut sections) = document.value else { return Ok(Vec::new()) };
     let namespace = match sections.iter().position(|(key, _)| key == "namespace") {
@@ -164,6 +168,9 @@ fn definitions(document: Setting, namespace: &str) -> Result<Vec<Definition>, Ve
     let mut definitions = Vec::new();
     let mut errors = Vec::new();
     for (key, section) in sections {
+        if errors.len() > PROBLEMS_SHOWN_MAX {
+            break;
+        }
         let Some(kind) = KINDS.iter().find(|kind| kind.key == key) else {
             errors.push(unknown_section(&key, &section));
             continue;
@@ -173,6 +180,9 @@ fn definitions(document: Setting, namespace: &str) -> Result<Vec<Definition>, Ve
             continue;
         };
         for table in tables {
+            if errors.len() > PROBLEMS_SHOWN_MAX {
+                break;
+            }
             match definition(kind, table, &namespace) {
                 Ok(definition) => definitions.push(definition),
                 Err(error) => errors.push(error.within(&key)),

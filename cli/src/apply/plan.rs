@@ -7,7 +7,7 @@ use weft_node::declarative::{Entries, Value, flatten, rehearse};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::v1::Error;
 
-use super::manifest::{Definition, Manifest};
+use super::manifest::{Definition, Manifest, PROBLEMS_SHOWN_MAX};
 use super::resource::{KINDS, PlanContext, SCHEDULES, TOPICS};
 use super::snapshot::Snapshot;
 use crate::failure::Failure;
@@ -47,6 +47,9 @@ impl<'a> Plan<'a> {
     ) -> Result<Plan<'a>, Failure> {
         let stages = stages(manifest, &snapshot.registry);
         let mut plan = Plan { changes: Vec::new(), unchanged: 0, warnings: Vec::new(), registry: snapshot.registry };
+        if stages.is_empty() {
+            plan.warnings.push("the file defines no objects".to_owned());
+        }
         for stage in stages.into_values() {
             let mut rejections = Vec::new();
             for definition in stage {
@@ -62,6 +65,9 @@ impl<'a> Plan<'a> {
                 };
                 rejections.extend(plan.add(definition, &mut context).err().map(|error| (definition, error)));
                 plan.warnings.extend(context.warnings.iter().map(|warning| format!("{definition}: {warning}")));
+                if rejections.len() > PROBLEMS_SHOWN_MAX {
+                    break;
+                }
             }
             // Later stages would only report the consequences.
             if let Some((_, first)) = rejections.first() {

@@ -56,7 +56,7 @@ fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
     let mut cluster = Cluster::with(ALL_KINDS);
     assert_eq!(cluster.export("default"), ALL_KINDS);
     assert_eq!(cluster.apply(ALL_KINDS), Ok(String::new()));
-    assert_eq!(cluster.apply(""), Ok(String::new()));
+    assert_eq!(cluster.apply(""), Ok("the file defines no objects".to_owned()));
 
     let document = export::document(&cluster.registry, &kind_keys().into_iter().collect(), "default");
     assert_eq!(Cluster::with(&to_json(&Value::Table(document)).to_string()).export("default"), ALL_KINDS);
@@ -142,6 +142,9 @@ fn errors_name_the_line_the_field_and_the_remedy() {
         let message = cluster.apply(text).expect_err(text);
         assert!(message.contains(expected), "{text}: {message}");
     }
+    let many = |count: usize| format!("topics = [{}]", "1,".repeat(count));
+    assert!(cluster.apply(&many(100)).unwrap_err().ends_with("found 1 | and more"));
+    assert!(cluster.apply(&many(500_000)).unwrap_err().contains("too many values"));
 }
 
 #[test]

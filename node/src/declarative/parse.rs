@@ -41,6 +41,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> SettingError {
     let remedy = match assignment {
         _ if line.contains(['“', '”', '‘', '’']) => "; use straight quotes",
         _ if line.contains('\u{a0}') => "; replace the non-breaking spaces",
+        _ if line.starts_with("```") => "; remove the Markdown code fence",
         _ if line.contains('\0') => "; save the file as UTF-8",
         None if line.contains(':') || line.starts_with("---") => "; write `key = value`, not YAML",
         Some((_, value)) if is_unquoted_text(value.trim()) => {

@@ -107,7 +107,8 @@ impl ServiceSettings {
             command.call_keys = self.call_keys.clone();
         }
         let policies = self.policies(&record.policies);
-        if policies != record.policies {
+        // The registry would silently drop the `ownership` of unchanged policies when the balance changes.
+        if policies != record.policies || (command.balance != 0 && !policies.is_empty()) {
             command.set_policies = true;
             command.policies = policies;
         }

@@ -94,7 +94,7 @@ fn annotations_control_only_their_own_settings_until_they_are_removed() {
         ("timeout", "5s"),
         ("idempotent-methods", "Get, List"),
         ("retry.attempts-max", "3"),
-        ("retry.statuses", "unavailable"),
+        ("retry.statuses", "UNAVAILABLE"),
         ("split", "version=v1:90 version=v2:10"),
         ("methods", "{ Get = { timeout = '1s' } }"),
     ];
