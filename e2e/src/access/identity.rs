@@ -44,10 +44,7 @@ pub(super) async fn principals(cluster: &Cluster, node: usize, access: &Access, 
     for door in calls() {
         let visit = Visit::new(&Ports::of(cluster, node), token.clone(), &instances.served);
         let _open = enter(door, visit.clone()).await.with_context(|| door.name)?;
-        let received = instances.received(&mark(&visit)).await?;
-        // In THeader, only the length of the value separates it from the name.
-        let value = received.split("weft-principal").nth(1).unwrap_or_default().trim_start_matches(|it: char| it < 'a');
-        ensure!(value.starts_with(&principal), "{} lacks its principal: {received:?}", door.name);
+        instances.expect_principal(&mark(&visit), &principal).await.context(door.name)?;
     }
     ensure!(instances.find(FORGED).is_none(), "a forged header reached an instance: {:?}", instances.find(FORGED));
     Ok(())
@@ -58,8 +55,7 @@ pub(super) async fn handlers(weft: impl Fn(&[&str]) -> Result<String>, instances
     weft(&["topic", "create", "vault-handled"])?;
     weft(&["handler", "bind", "vault-handled", "vault", &format!("{GRPC}/Handle")])?;
     weft(&["publish", "vault-handled", "--data", "x"])?;
-    let received = instances.received("EventHandler/Handle").await?;
-    ensure!(received.contains("weft-principal: node:n"), "a delivery lacks its principal: {received:?}");
+    instances.expect_principal("EventHandler/Handle", "node:n").await?;
     weft(&["topic", "delete", "vault-handled", "--yes"]).map(drop)
 }
 

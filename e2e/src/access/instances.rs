@@ -64,11 +64,16 @@ impl Instances {
         self.calls.borrow().iter().rfind(|call| call.contains(text)).cloned()
     }
 
-    /// Waits for a call that contains `text`.
-    pub(super) async fn received(&self, text: &str) -> Result<String> {
+    /// Waits for a call that contains `text`, and whose `weft-principal` begins with `principal`.
+    pub(super) async fn expect_principal(&self, text: &str, principal: &str) -> Result<()> {
+        let matches = |call: &String| {
+            // In THeader, only the length of the value separates it from the name.
+            let value = call.split("weft-principal").nth(1).unwrap_or_default().trim_start_matches(|it: char| it < 'a');
+            call.contains(text) && value.starts_with(principal)
+        };
         let mut calls = self.calls.subscribe();
-        let _ = timeout(TIMEOUT, calls.wait_for(|calls| calls.iter().any(|call| call.contains(text)))).await;
-        self.find(text).with_context(|| format!("no instance has received a call with {text}"))
+        let arrived = timeout(TIMEOUT, calls.wait_for(|calls| calls.iter().any(matches))).await.map(drop);
+        arrived.with_context(|| format!("the call {text} lacks the principal {principal}: {:?}", self.find(text)))
     }
 
     async fn hold_streams(self, stream: TcpStream) -> Result<()> {
@@ -90,7 +95,7 @@ impl Instances {
     }
 
     async fn hold_bytes(self, mut stream: TcpStream) -> Result<()> {
-        let mut read = Vec::new();
+        let mut read = Vec::with_capacity(4 << 10);
         while stream.read_buf(&mut read).await? > 0 {
             self.note(&String::from_utf8_lossy(&read));
         }
