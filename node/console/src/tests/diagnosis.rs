@@ -56,6 +56,7 @@ async fn silent_owners_are_not_mistaken_for_an_empty_topic() {
     assert!(topic.contains("<dt>Events</dt><dd>–</dd>") && !topic.contains("This topic is empty"), "{topic}");
     let group = get(&fake, "/groups/orders/billing").await.body;
     assert!(group.contains("<dt>Lag</dt><dd>–</dd>") && !group.contains("No parked events"), "{group}");
+    assert!(!get(&fake, "/groups/orders/search").await.body.contains("No consumers are connected"));
     assert_eq!(get(&fake, "/topics/orders/events?key=a").await.status, StatusCode::SERVICE_UNAVAILABLE);
 }
 

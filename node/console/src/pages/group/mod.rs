@@ -63,7 +63,8 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         h2 { "Parked events (dead letters)" }
         (parked::table(query, topic, name, now, parked))
         h2 { "Consumers" }
-        (consumers(query, topic, &group, &record.handler))
+        @if status.progress.is_none() && group.members.is_empty() { p { "Waiting for the partition owners to respond." } }
+        @else { (consumers(query, topic, &group, &record.handler)) }
         h2 { "Partitions" }
         (cursors(query, group.cursors))
         h2 { "Seek" }

@@ -424,7 +424,8 @@ impl Backend for Fake {
     fn group<'a>(&'a self, _: &'a str, topic: &'a str, name: &'a str) -> Answer<'a, v1::GroupDescription> {
         match (topic, name) {
             ("orders", "billing") if self.is_empty => {
-                ready(v1::GroupDescription { name: name.into(), ..v1::GroupDescription::default() })
+                let cursors = (0..4).map(|partition| v1::GroupCursor { partition, ..Default::default() }).collect();
+                ready(v1::GroupDescription { name: name.into(), cursors, ..v1::GroupDescription::default() })
             }
             ("orders", "billing") => ready(described(topic, name, "")),
             ("orders", "audit") => ready(described(topic, name, "shop.Audit/Handle")),
