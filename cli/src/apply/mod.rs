@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Apply, target: &Target, output: &mut Output) -> Re
     let manifest = Manifest::read(&args.file, &target.namespace)?;
     let client = target.connect().await?;
     let snapshot = Snapshot::load(&client, &Scope::of(&manifest)).await?;
-    let plan = Plan::new(&manifest, snapshot, &|name| std::env::var(name).ok())?;
+    let plan = Plan::new(&manifest, snapshot, args.force, &|name| std::env::var(name).ok())?;
 
     // Printing comes last, so that a closed pipe cannot interrupt the changes.
     let mut done = 0;

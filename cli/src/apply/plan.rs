@@ -43,6 +43,7 @@ impl<'a> Plan<'a> {
     pub(super) fn new(
         manifest: &'a Manifest,
         snapshot: Snapshot,
+        allow_empty_subsets: bool,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Plan<'a>, Failure> {
         let stages = stages(manifest, &snapshot.registry);
@@ -60,6 +61,7 @@ impl<'a> Plan<'a> {
                     directory: &manifest.directory,
                     now: registry.log_time(),
                     schedule_interval_ms_min: snapshot.schedule_interval_ms_min,
+                    allow_empty_subsets,
                     environment,
                     warnings: Vec::new(),
                 };

@@ -46,6 +46,7 @@ pub(super) struct PlanContext<'a> {
     pub(super) directory: &'a Path,
     pub(super) now: Millis,
     pub(super) schedule_interval_ms_min: i64,
+    pub(super) allow_empty_subsets: bool,
     /// Looks up an environment variable.
     pub(super) environment: &'a dyn Fn(&str) -> Option<String>,
     pub(super) warnings: Vec<String>,

@@ -95,6 +95,7 @@ impl Resource for ServiceEntry {
         let command = ConfigureService {
             // Below this level, only services that have instances or settings can be configured.
             create: service.is_none() || context.registry.level() >= DECLARED_SERVICES,
+            allow_empty_subsets: context.allow_empty_subsets,
             grpc_services: added.cloned().collect(),
             set_routes: self.routes.is_some(),
             routes: self.routes.clone().unwrap_or_default(),

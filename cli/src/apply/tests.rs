@@ -39,8 +39,8 @@ impl Cluster {
         let manifest = Manifest::parse("f".into(), text.into(), "default").map_err(|failure| failure.message)?;
         let snapshot =
             Snapshot { registry: self.registry.clone(), schedule_interval_ms_min: 10_000, omissions: Vec::new() };
-        let plan =
-            Plan::new(&manifest, snapshot, &|_| self.variable.map(str::to_owned)).map_err(|failure| failure.message)?;
+        let plan = Plan::new(&manifest, snapshot, false, &|_| self.variable.map(str::to_owned))
+            .map_err(|failure| failure.message)?;
         let lines: Vec<String> = plan.changes.iter().flat_map(report::change_lines).chain(plan.warnings).collect();
         self.registry = plan.registry;
         Ok(lines.join("\n"))

@@ -16,6 +16,9 @@ pub(crate) struct Apply {
     /// Validate the file and print the changes without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Accept new subsets that match no registered instance.
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -65,9 +65,11 @@ pub(super) async fn round_trip() -> Result<()> {
     ensure!(run(&["--json", "handler", "list"])?.contains("/mail?key=5ec2e7"), "the webhook lacks its query");
 
     run(&["service", "register", "shop.Stock", "--address", "127.0.0.1:9"])?;
-    let rejected = apply(node, "[[services]]\nname = 'shop.Stock'\nsplit = 'version=v3:100'", &[])?;
+    let split = "[[services]]\nname = 'shop.Stock'\nsplit = 'version=v3:100'";
+    let rejected = apply(node, split, &[])?;
     let message = rejected["message"].as_str().unwrap_or_default();
     ensure!(message.starts_with("stdin:3:") && message.contains("version=v3"), "an empty subset: {rejected}");
+    ensure!(change_count(&apply(node, split, &["--force"])?)? == 1, "--force does not accept an empty subset");
 
     let directory = TempDir::with_prefix("weft-e2e-apply-")?;
     let path = directory.path().join("shop.toml");
