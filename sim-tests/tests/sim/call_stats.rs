@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_proto::v1::RegisterInstanceRequest;
+use weft_proto::v1::traffic_client::TrafficClient;
 use weft_sdk::traffic::{GetTrafficRequest, Tap, TapServiceRequest, TrafficReport};
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 use weft_sim::cluster::INSTANCES;
@@ -12,7 +13,7 @@ use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::calls::{Call, Caller, Outcome, PORT, SERVICE};
 use weft_sim::workload::{Phase, Shared};
 
-use super::instances::connect;
+use super::instances::{channel, connect};
 use super::scenarios::{conduct, ms, plan, seeds};
 
 const EDGE: usize = 3;
@@ -30,9 +31,12 @@ async fn grant(admin: &Client, name: &str, allows: &[Permission], to: &str) -> a
     Ok(())
 }
 
+fn last_minute() -> GetTrafficRequest {
+    GetTrafficRequest { service: SERVICE.into(), window_ms: 60_000, ..GetTrafficRequest::default() }
+}
+
 async fn report(client: &Client) -> anyhow::Result<TrafficReport> {
-    let request = GetTrafficRequest { service: SERVICE.into(), window_ms: 60_000, ..GetTrafficRequest::default() };
-    Ok(client.traffic().report(request).await?)
+    Ok(client.traffic().report(last_minute()).await?)
 }
 
 /// Connects to one node, and waits until its reports cover all nodes.
@@ -138,7 +142,9 @@ async fn operator(shared: Shared) -> turmoil::Result {
 
     assert!(Instant::now() < pause_at, "the calls must end before the third node is paused");
     sleep_until(pause_at + ms(100)).await;
-    let partial = report(&admin).await?;
+    // The simulator's SDK clients time out after 2 seconds, which is as long as a node waits for the paused one.
+    let mut traffic = TrafficClient::new(channel(&shared.servers[0]).await?);
+    let partial = timeout(ms(2_500), traffic.get_traffic(last_minute())).await??.into_inner();
     let missing: Vec<&str> = partial.missing_nodes.iter().map(|node| node.name.as_str()).collect();
     // The edge node is missing too if it follows the paused node.
     let lost = match missing[..] {
