@@ -149,24 +149,36 @@ impl ShareExchange {
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let metrics = self.metrics.clone();
-        let registry = registry.sub_registry_with_prefix("weft_limits");
+        self.metrics.register(registry);
+    }
+}
+
+impl ShareMetrics {
+    fn register(&self, registry: &mut Registry) {
         registry.register(
-            "shares",
+            "weft_limits_shares",
             "Number of rate limits and quotas of which this node holds a share",
-            metrics.shares,
+            self.shares.clone(),
         );
         registry.register(
-            "demands",
+            "weft_limits_demands",
             "Number of demands for shares that this node stores as coordinator",
-            metrics.demands,
+            self.demands.clone(),
         );
-        registry.register("reports", "Number of times this node requested new shares", metrics.reports);
-        registry.register("report_failures", "Number of requests for shares that failed", metrics.report_failures);
         registry.register(
-            "caller_overflows",
+            "weft_limits_reports",
+            "Number of times this node requested new shares",
+            self.reports.clone(),
+        );
+        registry.register(
+            "weft_limits_report_failures",
+            "Number of requests for shares that failed",
+            self.report_failures.clone(),
+        );
+        registry.register(
+            "weft_limits_caller_overflows",
             "Number of calls that used a common per-caller limit because this node tracked too many callers",
-            metrics.caller_overflows,
+            self.caller_overflows.clone(),
         );
     }
 }
