@@ -25,7 +25,7 @@ pub(crate) enum Break {
     Ejection,
     /// The canary gets 13 % of the calls.
     Split,
-    /// The rate limit is 700 calls per second.
+    /// The rate limit is 30 % too low.
     Limit,
     /// Calls are not hedged.
     Hedge,
