@@ -150,20 +150,21 @@ impl OwnershipRun {
         latencies.get(latencies.len() * 99 / 100).copied().context("no call was made")
     }
 
-    /// Returns, for each fault, the seconds until the affected keys had new epochs and all keys were served.
+    /// Returns, for each fault, the seconds until the affected keys were served under new epochs.
     async fn survive_faults(&mut self) -> Result<Map<String, Value>> {
         let mut recovery = Map::new();
         self.register(NODES, 0).await?;
         self.servers[NODES].signal(Signal::KILL)?;
         recovery.insert("instance_kill".into(), self.until_served(Some(NODES)).await?.into());
 
+        // These faults overlap, because the paused instance keeps its keys until the handoff times out. Until now, each server's
+        // home is the node with its number.
         self.servers[0].signal(Signal::STOP)?;
-        recovery.insert("instance_pause".into(), self.until_served(Some(0)).await?.into());
+        self.network.isolate(Some(1));
+        let (paused, isolated) = tokio::try_join!(self.until_served(Some(0)), self.until_served(Some(1)))?;
+        recovery.insert("instance_pause".into(), paused.into());
+        recovery.insert("partition".into(), isolated.into());
         self.servers[0].signal(Signal::CONT)?;
-
-        let (server, node) = self.busy_home().await?;
-        self.network.isolate(Some(node));
-        recovery.insert("partition".into(), self.until_served(Some(server)).await?.into());
         self.network.isolate(None);
 
         let (server, node) = self.busy_home().await?;
@@ -213,20 +214,22 @@ impl OwnershipRun {
         owned.map(|(key, row)| (key.clone(), row.epoch)).collect()
     }
 
-    /// Waits until the keys of the `affected` server have new epochs and a new call has succeeded for every key. Returns the seconds.
+    /// Waits until the keys of the `affected` server have new epochs and a new call has succeeded for every key. Returns the
+    /// seconds until the new epochs.
     async fn until_served(&self, affected: Option<usize>) -> Result<f64> {
         let began = Instant::now();
         let keys = affected.map(|server| self.keys_of(server));
         ensure!(keys.as_ref().is_none_or(|keys| !keys.is_empty()), "the fault affects no key");
         let has_moved = |(key, epoch): &(String, u64)| self.store.ledger().rows[key].epoch > *epoch;
         self.until("the affected keys have new epochs", || keys.iter().flatten().all(has_moved)).await?;
+        let moved_after = began.elapsed();
         let is_served = || {
             let calls = self.load.calls();
             let served = calls.iter().filter(|call| call.began >= began && call.result.is_ok());
             served.map(|call| &call.key).collect::<BTreeSet<_>>().len() as u64 == KEYS
         };
         self.until("every key is served", is_served).await?;
-        Ok((began.elapsed().as_secs_f64() * 10.0).round() / 10.0)
+        Ok((moved_after.as_secs_f64() * 10.0).round() / 10.0)
     }
 
     async fn until(&self, what: &str, holds: impl Fn() -> bool) -> Result<()> {

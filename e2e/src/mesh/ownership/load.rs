@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// Number of keys.
-pub(super) const KEYS: u64 = 12;
+pub(super) const KEYS: u64 = 24;
 const CLIENTS_PER_NODE: usize = 3;
 const THINK_TIME: Duration = Duration::from_millis(20);
 /// Calls for a key without an owner must end, so that the client goes on to other keys.
