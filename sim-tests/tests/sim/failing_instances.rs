@@ -102,9 +102,7 @@ async fn retries(nodes: Vec<String>) -> Answer<()> {
     let service = TestService::start(&nodes).await?;
     let configure = async |retry: Option<RetryPolicy>| {
         let outlier_detection = Some(OutlierDetection { disabled: true, ..OutlierDetection::default() });
-        let whole_service = Policy { outlier_detection, ..Policy::default() };
-        let of_method = retry.map(|retry| Policy { method: "Echo".into(), retry: Some(retry), ..Policy::default() });
-        service.configure(Balance::RoundRobin, [whole_service].into_iter().chain(of_method).collect()).await
+        service.configure(Balance::RoundRobin, vec![Policy { outlier_detection, retry, ..Policy::default() }]).await
     };
     configure(None).await?;
     // The first instance is local to the client's node, and the second is remote.

@@ -89,6 +89,9 @@ impl TestService {
             balance: balance.into(),
             policies,
             set_policies: true,
+            // A retry policy requires an idempotent method. Calls of `Echo` are marked one by one.
+            idempotent_methods: vec![format!("{SERVICE}/Other")],
+            set_idempotent_methods: true,
             ..ConfigureServiceRequest::default()
         };
         connect(&self.node).await?.configure_service(request).await?;
