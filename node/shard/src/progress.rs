@@ -36,3 +36,15 @@ impl ShardManager {
         partitions.iter().filter_map(progress).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use weft_proto::internal::v1::PartitionStats;
+
+    #[test]
+    fn golden_progress_request() {
+        let request = PartitionStats { sizes: true, progress: true, ..PartitionStats::default() };
+        assert_eq!(request.encode_to_vec(), [0x20, 0x01, 0x98, 0x0c, 0x01]);
+    }
+}
