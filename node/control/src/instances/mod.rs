@@ -21,6 +21,7 @@ use weft_cluster::caller::Caller;
 use weft_cluster::errors::error;
 use weft_cluster::home;
 use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::ownership::DRAIN_TIMEOUT;
 use weft_cluster::registry;
 use weft_cluster::registry::names::THRIFT;
 use weft_cluster::view::ClusterView;
@@ -278,7 +279,7 @@ impl InstanceManager {
 
     /// Moves this node's instances to other nodes before shutdown, and rejects further registrations.
     ///
-    /// Returns when all have moved, if there is no other node, or after a few seconds.
+    /// Returns when all have moved with their slots, if there is no other node, or after a timeout.
     pub async fn leave(&self) {
         let inner = &self.inner;
         inner.leaving.store(true, Ordering::Release);
@@ -288,7 +289,7 @@ impl InstanceManager {
             let here = state.instances().filter(|instance| instance.home == inner.me.0);
             let here: Vec<InstanceId> = here.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect();
             if here.is_empty() {
-                return self.await_slot_handoff(deadline).await;
+                return self.await_slot_handoff().await;
             }
             if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
                 tracing::warn!(
@@ -303,13 +304,13 @@ impl InstanceManager {
 
     /// Waits until this node's slots have followed their instances. Slots that it takes along are unavailable until its lease has
     /// expired.
-    async fn await_slot_handoff(&self, deadline: Instant) {
+    async fn await_slot_handoff(&self) {
         let me = self.inner.me.0;
         let is_done = |state: &Arc<registry::State>| {
             state.slot_tables().flat_map(|table| &table.slots).all(|record| record.home != me)
         };
         let mut states = self.inner.registry.states();
-        if tokio::time::timeout_at(deadline, states.wait_for(is_done)).await.is_err() {
+        if tokio::time::timeout(DRAIN_TIMEOUT, states.wait_for(is_done)).await.is_err() {
             tracing::warn!("this node still holds slots; they will move when its lease has expired");
         }
     }
