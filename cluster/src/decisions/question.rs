@@ -256,6 +256,9 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
     if more > 0 {
         told.push(format!("and {more} more"));
     }
-    told.extend(crate::ownership::describe(&view.registry, service).map(|slots| crate::ownership::summarize(&slots).to_string()));
+    told.extend(
+        crate::ownership::describe(&view.registry, service)
+            .map(|slots| crate::ownership::summarize(&slots).to_string()),
+    );
     told
 }

@@ -29,18 +29,20 @@ pub use breaker::{Circuit, CircuitChange, CircuitPass};
 pub use budget::Budget;
 pub use http::http_service;
 pub use latency::{FailureRate, Latency, is_overdue};
-pub use outlier::{EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits};
+pub use outlier::{
+    EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits,
+};
 pub use owner::{KeyOwner, NoKeyOwner, key_owner, missing_key};
 pub use pattern::{CallTarget, MethodPattern, PatternError};
 pub use policy::{CallPolicy, POLICIES_MAX};
 pub use policy_text::describe_policy;
 pub use rate_limits::{policy_subject, take_rate_limits};
+pub use retry::{Failed, RetryPlan, may_retry};
 pub use share::Fault;
+pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 pub(crate) use subset::selects;
 pub use subset::{in_subset, parse_subset, subset_name, subsets};
 pub use traffic::{Availability, RoutedCall, Subsets};
-pub use retry::{Failed, RetryPlan, may_retry};
-pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 
 use crate::errors::error;
 use crate::ids::{InstanceId, NodeId};

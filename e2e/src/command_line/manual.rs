@@ -86,7 +86,14 @@ pub(super) fn selection() -> Option<String> {
 }
 
 fn all_pages() -> impl Iterator<Item = &'static Page> {
-    pages::PAGES.iter().chain(operations_pages::PAGES).chain(apply_page::PAGES).chain(ownership_page::PAGES).chain(rate_limits_page::PAGES).chain(retries_page::PAGES).chain(traffic_pages::PAGES)
+    pages::PAGES
+        .iter()
+        .chain(operations_pages::PAGES)
+        .chain(apply_page::PAGES)
+        .chain(ownership_page::PAGES)
+        .chain(rate_limits_page::PAGES)
+        .chain(retries_page::PAGES)
+        .chain(traffic_pages::PAGES)
 }
 
 fn selected_pages(prefixes: &str) -> Result<Vec<&'static Page>> {

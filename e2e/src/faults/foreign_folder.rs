@@ -48,7 +48,8 @@ pub(super) async fn check() -> Result<Value> {
     ensure!(!probing.is_finished(), "it was ready for clients");
     probing.abort();
     let log = cluster.log(2)?;
-    let said = log.lines().rev().find(|line| line.contains("NODE_REFUSED")).with_context(|| format!("no reason in {log}"))?;
+    let said =
+        log.lines().rev().find(|line| line.contains("NODE_REFUSED")).with_context(|| format!("no reason in {log}"))?;
     ensure!(said.contains("of another") && said.contains("empty one"), "it says what to do: {said}");
 
     fs::remove_dir_all(&folder)?;

@@ -15,8 +15,8 @@ use weft_proto::v1::ErrorCode;
 use weft_telemetry::{LabelLimiter, OTHER};
 
 use super::failure::CallError;
-use super::overload::OverloadMetrics;
 use super::outcome::OK;
+use super::overload::OverloadMetrics;
 
 /// Seconds until an answer begins.
 const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];

@@ -109,9 +109,7 @@ impl<P: Protocol> CallProxy<P> {
         let attempt = Box::pin(async {
             request.gather()?;
             match member.home == self.router.me {
-                true => {
-                    self.local(&member.instance, TrustedHeaders::of(caller), &mut request, &mut client).await
-                }
+                true => self.local(&member.instance, TrustedHeaders::of(caller), &mut request, &mut client).await,
                 false => self.remote(member, caller, &mut request, &mut client).await,
             }
         });

@@ -40,15 +40,16 @@ impl ClientCertificate {
 
     /// Registers the certificate's metrics.
     pub fn register(&self, registry: &mut Registry) {
+        let CertificateMetrics { days_left, refused } = &self.metrics;
         registry.register(
             "weft_calls_certificate_days_left",
             "Days until the client certificate in calls.tls_cert expires; negative once it has expired",
-            self.metrics.days_left.clone(),
+            days_left.clone(),
         );
         registry.register(
             "weft_calls_certificate_refused",
             "1 if calls.tls_cert or calls.tls_key cannot be loaded and the previous certificate remains in use, otherwise 0",
-            self.metrics.refused.clone(),
+            refused.clone(),
         );
     }
 

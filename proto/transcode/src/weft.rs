@@ -59,6 +59,8 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/instances/{instance}:renew", "Services/RenewInstance"),
     Route::delete("/v1/instances/{instance}", "Services/DeregisterInstance")
         .named("DeregisterInstanceById", "Deregisters an instance by its ID."),
+    Route::get("/v1/services/{service}/slots", "Ownership/DescribeSlots"),
+    Route::get("/v1/instances/{instance}/slots:watch", "Ownership/WatchSlots"),
     Route::get("/v1/traffic", "Traffic/GetTraffic"),
     Route::get("/v1/services/{service}/traffic", "Traffic/GetTraffic")
         .named("GetServiceTraffic", "Returns the call statistics of a service, its subsets and its instances."),

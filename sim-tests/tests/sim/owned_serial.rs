@@ -53,8 +53,9 @@ fn planned_handoffs_fail_no_call_and_need_no_fencing() {
             .partition(|call| call.work_ms == ABANDONED_WORK_MS);
         assert!(abandoned.iter().any(|call| !call.ran.is_empty()), "seed {seed}: no abandoned call held its key");
         // A call can miss a short deadline behind several abandoned ones.
-        let failed =
-            awaited.iter().find(|call| !(call.answered || (call.error.contains("Deadline") && call.took() < ms(1_500))));
+        let failed = awaited
+            .iter()
+            .find(|call| !(call.answered || (call.error.contains("Deadline") && call.took() < ms(1_500))));
         assert_eq!(failed, None, "seed {seed}");
     }
 }

@@ -245,7 +245,8 @@ mod tests {
         assert_eq!(answer(200, &[]), None, "the trailers say it");
         assert_eq!(answer(200, &[("grpc-status", b"5")]), Some("NOT_FOUND"));
         assert_eq!([answer(404, &[]), answer(503, &[])], [Some("HTTP_4XX"), Some("HTTP_5XX")]);
-        let trailers = [&b"0"[..], b"13", b"99"].map(|status| headers_map(&[("grpc-status", status)]).response_status());
+        let trailers =
+            [&b"0"[..], b"13", b"99"].map(|status| headers_map(&[("grpc-status", status)]).response_status());
         assert_eq!(trailers, [0, 13, 2].map(|code| Some(ResponseStatus::Grpc(code))));
     }
 

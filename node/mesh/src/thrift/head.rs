@@ -121,7 +121,8 @@ impl Head for ThriftRequest {
     }
 
     fn status_in_response(&self, data: &[u8]) -> Option<ResponseStatus> {
-        let kind = Exception::read(self.protocol, data).map_or(ExceptionType::Unknown as i32, |exception| exception.kind);
+        let kind =
+            Exception::read(self.protocol, data).map_or(ExceptionType::Unknown as i32, |exception| exception.kind);
         Some(ResponseStatus::ThriftException(kind))
     }
 
