@@ -12,6 +12,8 @@ use weft_thrift_wire::Headers;
 const PRINCIPAL: &str = "weft-principal";
 const SLOT: &str = "weft-slot";
 const EPOCH: &str = "weft-epoch";
+/// The Thrift header with the client's deadline.
+const THRIFT_TIMEOUT: &[u8] = b"weft-timeout-ms";
 
 /// The slot of an owned key, and the epoch at which the instance owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +41,18 @@ impl<'a> TrustedHeaders<'a> {
         TrustedHeaders { caller, fence: None }
     }
 
+    /// Returns whether the call excludes the other calls of its key. The instance must not see its deadline, because a server
+    /// may respond when that passes although its handler is still running.
+    pub(crate) fn is_serial(self) -> bool {
+        self.fence.is_some_and(|fence| fence.serial)
+    }
+
     /// Replaces the trusted headers of a gRPC or HTTP request.
     pub(crate) fn write_http(self, headers: &mut HeaderMap) {
         remove_trusted_headers(headers);
+        if self.is_serial() {
+            headers.remove(crate::HTTP_TIMEOUT);
+        }
         self.for_each(|name, value| {
             let value = HeaderValue::try_from(value).expect("the values are printable ASCII");
             headers.insert(HeaderName::from_static(name), value);
@@ -55,7 +66,8 @@ impl<'a> TrustedHeaders<'a> {
         if rewritten.is_empty() && !headers.iter().any(|(name, _)| is_trusted_header(name)) {
             return None;
         }
-        rewritten.extend(headers.iter().filter(|(name, _)| !is_trusted_header(name)).cloned());
+        let is_removed = |name: &[u8]| is_trusted_header(name) || (self.is_serial() && name == THRIFT_TIMEOUT);
+        rewritten.extend(headers.iter().filter(|(name, _)| !is_removed(name)).cloned());
         Some(rewritten)
     }
 
@@ -156,6 +168,22 @@ mod tests {
             expected.sort();
             assert_eq!(over_http(trusted), expected);
             assert_eq!(over_thrift(trusted), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_serial_call_loses_its_deadline() {
+        let caller = Caller::anonymous();
+        for serial in [false, true] {
+            let trusted = TrustedHeaders { caller: &caller, fence: Some(Fence { slot: 0, epoch: 42, serial }) };
+            let mut headers = HeaderMap::new();
+            headers.insert(crate::HTTP_TIMEOUT, HeaderValue::from_static("5s"));
+            trusted.write_http(&mut headers);
+            assert_eq!(headers.contains_key(crate::HTTP_TIMEOUT), !serial);
+
+            let thrift: Headers = vec![("weft-timeout-ms".into(), "5000".into())];
+            let rewritten = trusted.rewrite_thrift(&thrift).expect("the fence is added");
+            assert_eq!(rewritten.contains(&thrift[0]), !serial);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Calls of an owned HTTP service, from clients of the home node and of another node.
+//! Calls of an owned service, from clients of the home node and of another node.
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -20,12 +21,12 @@ use weft_cluster::caller::Caller;
 use weft_cluster::ids::InstanceId;
 use weft_cluster::registry::State;
 use weft_proto::internal::v1::{
-    CallFrame, CallHead, CallOpen, LogId, SlotRecord, SlotRoute, SlotTable, call_frame, call_open,
+    CallFrame, CallHead, CallOpen, InstanceRecord, LogId, SlotRecord, SlotRoute, SlotTable, call_frame, call_open,
 };
-use weft_proto::v1::{Balance, ErrorCode, KeyOwnership, Policy};
+use weft_proto::v1::{Balance, ErrorCode, KeyOwnership, Policy, ThriftInstance, ThriftProtocol, ThriftTransport};
 
-use crate::testing::{MemoryNet, MeshTestNode, SERVICE, pair};
-use crate::{CallError, CallSpec, Http1Pool, HttpRequest, frames};
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, pair, record, view};
+use crate::{CallError, CallSpec, Http1Pool, HttpRequest, Protocol, ThriftPool, ThriftRequest, frames};
 
 type Node = MeshTestNode<Http1Pool>;
 
@@ -66,7 +67,7 @@ fn instance(net: &MemoryNet) -> mpsc::Receiver<RunningRequest> {
 }
 
 /// Tells a node that the serial service's only slot is held by node 2 under `epoch`, with a lease that outlasts the test.
-fn assign(node: &Node, epoch: u64) {
+fn assign<P: Protocol>(node: &MeshTestNode<P>, epoch: u64) {
     let mut state = node.view.borrow().registry.to_proto();
     state.level = 3;
     state.applied = Some(LogId { term: 1, index: epoch });
@@ -82,24 +83,27 @@ fn assign(node: &Node, epoch: u64) {
     node.view.send_modify(|view| Arc::make_mut(view).registry = state);
 }
 
+fn call_spec(key: Option<u64>) -> CallSpec<'static> {
+    CallSpec {
+        caller: Caller::anonymous(),
+        client: "",
+        namespace: "",
+        service: SERVICE,
+        method: "POST",
+        deadline: Some(Instant::now() + Duration::from_secs(60)),
+        idempotent: false,
+        once: false,
+        key,
+        hops: 0,
+    }
+}
+
 fn call(node: &Node, key: Option<u64>, body: impl Into<Bytes>) -> JoinHandle<Result<(), CallError>> {
     let calls = node.calls.clone();
     let body = body.into();
     tokio::spawn(async move {
         let head = Request::post("/cart").header(CONTENT_LENGTH, body.len()).header("weft-epoch", "999");
-        let call = CallSpec {
-            caller: Caller::anonymous(),
-            client: "",
-            namespace: "",
-            service: SERVICE,
-            method: "POST",
-            deadline: Some(Instant::now() + Duration::from_secs(60)),
-            idempotent: false,
-            once: false,
-            key,
-            hops: 0,
-        };
-        calls.exchange(&call, &HttpRequest(head.body(()).expect("a valid head")), body).await.map(drop)
+        calls.exchange(&call_spec(key), &HttpRequest(head.body(()).expect("a valid head")), body).await.map(drop)
     })
 }
 
@@ -195,6 +199,33 @@ async fn call_from_a_node_that_missed_the_switch_to_owned_waits_for_it() {
     assert_eq!(running.headers["weft-epoch"], "5");
     running.finish();
     assert_eq!(unrouted.await.expect("no panic"), Ok(()));
+}
+
+#[tokio::test]
+async fn oneway_call_keeps_its_key_until_the_server_has_handled_it() {
+    let (net, _entry, home) = pair::<ThriftPool>(2).await;
+    let mut connections = net.take(80);
+    tokio::time::pause();
+    for transport in [ThriftTransport::Framed, ThriftTransport::Http] {
+        let protocol = ThriftProtocol::Binary.into();
+        let thrift = Some(ThriftInstance { protocol, transport: transport.into(), ..ThriftInstance::default() });
+        let instance = InstanceRecord { thrift, ..record(1, home.id(), 80) };
+        home.view.send_replace(Arc::new(view(home.id(), &[instance], &[])));
+        assign(&home, 5);
+        let calls = home.calls.clone();
+        let oneway = tokio::spawn(async move {
+            let head = ThriftRequest::new("Echo", "note", weft_thrift_wire::Protocol::Binary, true);
+            calls.exchange(&call_spec(Some(7)), &head, Bytes::from_static(b"\0")).await.map(drop)
+        });
+
+        let mut connection = connections.recv().await.expect("the node connects");
+        connection.read_u8().await.expect("the call arrives");
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        assert!(!oneway.is_finished(), "{transport:?}: the server is still running the call");
+        connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.expect("the connection is open");
+        connection.shutdown().await.expect("the connection is open");
+        assert_eq!(oneway.await.expect("no panic"), Ok(()));
+    }
 }
 
 #[tokio::test]

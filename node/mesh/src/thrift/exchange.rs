@@ -46,8 +46,11 @@ pub(super) async fn carry(
             return Ok((answer, result, false));
         }
         probe.passed();
-        let is_serial = trusted.fence.is_some_and(|fence| fence.serial);
-        Box::pin(oneway::finish(pool, lease, head, deadline, is_serial)).await;
+        if trusted.is_serial() {
+            Box::pin(oneway::finish_serial(pool, lease)).await?;
+        } else {
+            Box::pin(oneway::finish(pool, lease, head, deadline)).await;
+        }
         Ok((ThriftAnswer { kind: MessageType::Oneway, info: Vec::new() }, Struct(None), true))
     };
     let up = request.read_ahead();

@@ -18,6 +18,7 @@ use weft_thrift_wire::Transport;
 
 use super::head::{ThriftClientInfo, ThriftRequest};
 use super::pool::{Lease, ThriftPool};
+use crate::failure::CallError;
 
 /// The sustained rate of drained connections, 100 per second, keeps sockets in TIME_WAIT well below the ephemeral port range.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -77,24 +78,37 @@ fn client_of(request: &ThriftRequest) -> u64 {
 }
 
 /// Returns when the client's next call can be sent after the oneway call on `lease`, and in any case before `deadline`.
-/// If the call `is_serial`, any client's call for the same key can be next, so reserving the connection would not order them.
 pub(super) async fn finish(
     pool: &Arc<ThriftPool>,
     mut lease: Lease,
     request: &ThriftRequest,
     deadline: Option<Instant>,
-    is_serial: bool,
 ) {
     // The call was delivered, so it must not be reported as having timed out.
     let patience =
         deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
     if thrift::transport(&lease.connection.format) == Transport::Http {
         await_http_response(pool, lease, patience).await;
-    } else if is_serial || pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
+    } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
         let _ = timeout(patience, lease.connection.drain()).await;
     } else {
         reserve(pool, lease, client_of(request));
     }
+}
+
+/// Returns when the server has handled the serial oneway call on `lease`. Returning lets the key's next call start in the same
+/// epoch, so this has no time limit. As with any serial call, the home node cancels it some time after its client has left.
+///
+/// # Errors
+/// Fails if an HTTP server's connection ends without a response.
+pub(super) async fn finish_serial(pool: &ThriftPool, mut lease: Lease) -> Result<(), CallError> {
+    if thrift::transport(&lease.connection.format) == Transport::Http {
+        let (message, _) = lease.connection.receive(pool.unread()).await?;
+        lease.release(&message.envelope);
+    } else {
+        lease.connection.drain().await;
+    }
+    Ok(())
 }
 
 /// Holds a connection until its client claims it, and drains it if it is idle for too long.
