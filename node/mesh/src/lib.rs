@@ -88,6 +88,7 @@ pub use failure::CallError;
 pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, answer};
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
+pub use http1::trusted::remove_trusted_headers;
 pub use http1::{Http1Pool, HttpRequest, HttpRoute, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
@@ -98,7 +99,7 @@ pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::Protocol;
 pub use stats::{CallStats, TapSession};
 pub use thrift::{ThriftAnswer, ThriftClientInfo, ThriftPool, ThriftRequest};
-pub use trusted::{Fence, TrustedHeaders, is_trusted_header, remove_trusted_headers};
+pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
 use balancer::Rotations;
 use commit_index::News;

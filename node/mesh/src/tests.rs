@@ -2,7 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
-mod http_retries;
 mod line;
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@ mod request_body;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trusted;
 mod upgrade;
 
 use http::header::HOST;

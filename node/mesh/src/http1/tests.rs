@@ -24,6 +24,8 @@ use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, pair, record, 
 use crate::{BufferedResponse, CallError, CallSpec, CallsConfig};
 
 mod compatibility;
+mod ownership;
+mod retries;
 
 const GOLDEN: &str = "08ac0212092f636172743f783d311a00220e0a073a6d6574686f64120350555422140a04686f7374120c73686f702e6578616d706c65310100000000000000d00502";
 

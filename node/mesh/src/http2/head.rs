@@ -8,7 +8,7 @@ use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use crate::protocol::{Fields, Head};
-use crate::trusted::remove_trusted_headers;
+use crate::remove_trusted_headers;
 
 impl Head for Request<()> {
     fn fields(&self) -> Fields<&str, impl Iterator<Item = (&[u8], &[u8])>> {

@@ -8,8 +8,6 @@ mod metrics;
 mod pipe;
 mod routing;
 mod slots;
-#[cfg(test)]
-mod tests;
 
 use weft_proto::v1::ErrorCode;
 

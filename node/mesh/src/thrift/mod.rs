@@ -9,6 +9,7 @@ mod head;
 mod idle;
 mod oneway;
 mod pool;
+mod trusted;
 
 use weft_cluster::registry::THRIFT_CLIENT_INFO;
 use weft_cluster::route;
