@@ -12,9 +12,10 @@ const ROUNDS: usize = 60;
 /// How often they are counted, until less is left than this: some 20 bytes of each.
 const BATCHES_MAX: usize = 4;
 const LEFT_BYTES_MAX: i64 = 24 << 10;
+/// QUIC keeps about 350 bytes for each of the first 4,096 streams that a peer opens, and reuses them from then on.
+const LINK_STREAMS: usize = 4_096;
 
-/// Methods whose calls end badly, or in order, without a wait: an answer that takes its time goes on in a stream of the
-/// link, and QUIC keeps some 300 bytes of each of the first 4,096 streams to use them again.
+/// Methods whose calls end without a wait, most of them badly. A slow response would make the home node open a stream.
 const BAD: [&str; 13] = [
     "Unary",
     "Status",
@@ -30,6 +31,18 @@ const BAD: [&str; 13] = [
     "Head_65",
     "Trailers_65",
 ];
+
+/// Makes streaming calls until QUIC reuses its buffers. Otherwise the stream of each round uses most of `LEFT_BYTES_MAX`.
+async fn fill_stream_pool(client: &h2::client::SendRequest<Bytes>) {
+    for _ in 0..LINK_STREAMS {
+        let mut ready = client.clone().ready().await.expect("open");
+        let (response, mut send) = ready.send_request(request("Stream"), false).expect("sent");
+        let mut body = response.await.expect("the head comes first").into_body();
+        send.send_data(Bytes::new(), true).expect("taken");
+        assert!(body.data().await.is_none());
+        assert_eq!(body.trailers().await.expect("whole").expect("there")["grpc-status"], "0");
+    }
+}
 
 async fn round(client: &h2::client::SendRequest<Bytes>, instance: &Instance) {
     for method in BAD {
@@ -62,6 +75,7 @@ fn calls_that_end_badly_leave_no_memory() {
     let (near, far, client, instance) = runtime.block_on(async {
         let (net, near, far) = pair(2).await;
         let (client, instance) = (near.client().await, Instance::start(&net, 80));
+        fill_stream_pool(&client).await;
         (near, far, client, instance)
     });
     let rounds = |count: usize| {
