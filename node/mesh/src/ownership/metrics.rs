@@ -7,8 +7,8 @@ use prometheus_client::registry::Registry;
 #[derive(Clone, Default)]
 pub struct OwnershipMetrics {
     pub(super) slots: Gauge,
-    pub(super) queued: Gauge,
-    pub(super) redirects: Counter,
+    pub(crate) queued: Gauge,
+    pub(crate) redirects: Counter,
     pub(super) cancelled: Counter,
     /// Slots that this node has released.
     pub released: Counter,
