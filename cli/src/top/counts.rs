@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 use weft_sdk::TopicDescription;
 
+use super::node_calls::NodeCalls;
+
 /// Events and bytes that a topic has had.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Stored {
@@ -27,6 +29,8 @@ impl Stored {
 pub(super) struct Counts {
     pub(super) at: Instant,
     pub(super) topics: BTreeMap<String, Stored>,
+    /// Empty without `--json`.
+    pub(super) calls: NodeCalls,
 }
 
 impl Counts {
@@ -46,7 +50,7 @@ mod tests {
     use super::*;
 
     fn counts(at: Instant, events: u64) -> Counts {
-        Counts { at, topics: [("orders".to_owned(), Stored { events, bytes: 0 })].into() }
+        Counts { at, topics: [("orders".to_owned(), Stored { events, bytes: 0 })].into(), calls: NodeCalls::default() }
     }
 
     #[test]

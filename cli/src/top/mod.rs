@@ -2,6 +2,7 @@
 
 mod counts;
 mod keys;
+mod node_calls;
 mod screen;
 mod services;
 mod terminal;
@@ -25,6 +26,7 @@ use super::failure::Failure;
 use super::output::Output;
 use super::server::Target;
 use counts::{Counts, Stored};
+use node_calls::NodeCalls;
 
 /// Topics that are looked at each time; the first by name.
 const TOPICS_MAX: usize = 100;
@@ -80,14 +82,17 @@ pub(crate) async fn run(top: Top, target: &Target, output: &mut Output) -> Resul
             never = follow(&client, first.counts, interval, &seen) => match never {},
         };
     }
+    let nodes = if output.json { &top.admin_listen[..] } else { &[] };
     let mut before = first.counts;
+    before.calls = NodeCalls::fetch(nodes, target, first.status.cluster_id).await;
     loop {
         tokio::select! {
             () = sleep(interval) => {}
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::reader_gone() => return Ok(()),
         }
-        let picture = look(&client).await?;
+        let mut picture = look(&client).await?;
+        picture.counts.calls = NodeCalls::fetch(nodes, target, picture.status.cluster_id).await;
         print(&picture, &before, output)?;
         output.flush()?;
         if top.once {
@@ -134,7 +139,7 @@ async fn look(client: &Client) -> Result<Picture, Failure> {
         flows.extend(groups.into_iter().map(|flow| (topic.clone(), flow)));
         stored.insert(topic, of_topic);
     }
-    let counts = Counts { at: Instant::now(), topics: stored };
+    let counts = Counts { at: Instant::now(), topics: stored, calls: NodeCalls::default() };
     let services = client.services().list().await?;
     let calls = CallReport::request(client, GetTrafficRequest { details: true, ..GetTrafficRequest::default() }).await;
     Ok(Picture { status, members, flows, services, calls, counts })
@@ -195,7 +200,10 @@ fn picture_json(picture: &Picture, before: &Counts) -> Value {
             "consumed_per_s": flow.consumed_per_s, "waiting": flow.waiting, "consumers": flow.consumers,
         })
     });
-    let services = picture.services.iter().map(|service| services::json(service, &picture.calls));
+    let services = picture.services.iter().map(|service| {
+        let rates = counts.calls.rates(&before.calls, counts.at.saturating_duration_since(before.at), &service.name);
+        services::json(service, &picture.calls, rates)
+    });
     json!({
         "nodes": Value::from_iter(picture.members.iter().map(cluster::member_json)),
         "topics": Value::from_iter(topics), "groups": Value::from_iter(groups), "services": Value::from_iter(services),

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use weft_sdk::Service;
 use weft_sdk::traffic::{InstanceTraffic, TrafficStats};
 
+use super::node_calls::CallRates;
 use crate::call_stats::{CallReport, SUMMARY_COLUMNS, cells};
 use crate::output::plural;
 
@@ -36,14 +37,10 @@ fn state(instance: &InstanceTraffic) -> &'static str {
     }
 }
 
-pub(super) fn json(service: &Service, calls: &CallReport) -> Value {
-    let stats = calls.stats(&service.name);
-    let failed_per_s = |stats: TrafficStats| {
-        stats.calls_per_second * (stats.failures + stats.rejections) as f64 / stats.calls.max(1) as f64
-    };
+pub(super) fn json(service: &Service, calls: &CallReport, rates: Option<CallRates>) -> Value {
     json!({
         "name": service.name, "instances": service.instances, "healthy": service.instances_healthy,
-        "calls_per_s": stats.map(|stats| stats.calls_per_second), "failed_per_s": stats.map(failed_per_s),
-        "call_ms": stats.map(|stats| stats.mean_us as f64 / 1_000.0), "traffic": calls.json(&service.name),
+        "calls_per_s": rates.map(|rates| rates.calls_per_s), "failed_per_s": rates.map(|rates| rates.failed_per_s),
+        "call_ms": rates.map(|rates| rates.mean_ms), "traffic": calls.json(&service.name),
     })
 }
