@@ -200,7 +200,9 @@ impl Resource for ScheduleEntry {
     }
 }
 
+/// Omits the schedules whose event may be hidden from the caller, because applying their entries would erase it.
 pub(super) fn export(registry: &State, namespace: &str) -> Vec<Entries> {
     let schedules = registry.schedules(namespace).filter_map(|record| record.schedule.as_ref());
-    schedules.map(|schedule| write_section(&ScheduleEntry::of(schedule))).collect()
+    let complete = schedules.filter(|schedule| schedule.event.is_some());
+    complete.map(|schedule| write_section(&ScheduleEntry::of(schedule))).collect()
 }

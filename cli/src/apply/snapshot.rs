@@ -197,7 +197,8 @@ impl Loader<'_> {
             let Some(topic) = topics.get(&schedule.topic) else { continue };
             if schedule.event.is_none() {
                 let name = &schedule.name;
-                self.omissions.push(format!("schedule {name} has no event, or you lack the permission to read it"));
+                self.omissions
+                    .push(format!("schedule {name} is omitted: it has no event, or reading it needs `subscribe`"));
             }
             let id = self.state.next_schedule_id;
             self.state.next_schedule_id += 1;

@@ -63,6 +63,15 @@ fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
 }
 
 #[test]
+fn an_export_omits_a_schedule_whose_event_is_hidden() {
+    let mut state = Cluster::with(ALL_KINDS).registry.to_proto();
+    let mut schedules = state.schedules.iter_mut().filter_map(|record| record.schedule.as_mut());
+    schedules.find(|schedule| schedule.name == "nightly").unwrap().event = None;
+    let exported = Cluster { registry: State::from_proto(state).unwrap(), variable: None }.export("default");
+    assert!(exported.contains("name = \"close\"") && !exported.contains("nightly"), "{exported}");
+}
+
+#[test]
 fn namespaces_survive_an_export() {
     let cluster =
         Cluster::with("namespace = 'shop'\n[[topics]]\nname = 'a'\n[[topics]]\nname = 'a'\nnamespace = 'default'");
