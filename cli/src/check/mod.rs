@@ -1,6 +1,7 @@
 //! `weft check`: what is wrong with a deployment, and how to mend it. What is good and what is bad, `cluster::operate` says.
 
 pub(super) mod machine;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -64,7 +65,8 @@ pub(super) async fn look(
             Ok(page) => {
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);
-                found.extend(check::node(&measures).into_iter().map(|finding| Found { node: node.clone(), finding }));
+                let of_node = check::node(&measures).into_iter().chain(warnings::kubernetes(&page));
+                found.extend(of_node.map(|finding| Found { node: node.clone(), finding }));
             }
             Err(why) => unseen.push(why),
         }
@@ -72,11 +74,14 @@ pub(super) async fn look(
     (found, unseen)
 }
 
-/// Checks the recent calls of all namespaces. A node of an older version has no statistics, and gives no finding.
+/// Checks the recent calls and the slots of all namespaces. A node of an older version has neither, and gives no finding.
 async fn services(target: &Target) -> Vec<Finding> {
     let Ok(client) = target.connect().await else { return Vec::new() };
     let request = GetTrafficRequest { namespace: ALL_NAMESPACES.to_owned(), ..GetTrafficRequest::default() };
-    client.traffic().report(request).await.map(|report| check_traffic(&report)).unwrap_or_default()
+    let mut findings = client.traffic().report(request).await.map(|report| check_traffic(&report)).unwrap_or_default();
+    let services = client.in_namespace(ALL_NAMESPACES).services().list().await.unwrap_or_default();
+    findings.extend(warnings::unassigned_slots(&services));
+    findings
 }
 
 /// Asks each node for the roles, as a stranger. One that cannot be reached from here, or not without a certificate, says nothing.
