@@ -15,6 +15,7 @@ use weft_host::Tasks;
 use weft_mesh::HeldSlots;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_registry::RegistryHandle;
+use weft_shard::StallTracker;
 use weft_telemetry::decisions::DecisionLog;
 
 /// The interval between lease renewals.
@@ -25,10 +26,19 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of slot changes in flight from one task.
 const CHANGES_IN_FLIGHT_MAX: usize = 16;
+/// The subjects of stalls.
+const RELEASES: &str = "releases of key ownership slots";
+const MOVES: &str = "moves of key ownership slots";
 
 /// Starts the tasks. They run until the node stops.
-pub fn start(registry: RegistryHandle, slots: Arc<HeldSlots>, decisions: DecisionLog, tasks: &Tasks) {
-    let driver = OwnershipDriver { registry, slots, decisions };
+pub fn start(
+    registry: RegistryHandle,
+    slots: Arc<HeldSlots>,
+    decisions: DecisionLog,
+    stalls: StallTracker,
+    tasks: &Tasks,
+) {
+    let driver = OwnershipDriver { registry, slots, decisions, stalls };
     tasks.spawn_vital("slot gate", driver.clone().follow_registry());
     tasks.spawn_vital("slot lease", driver.clone().renew_lease());
     tasks.spawn_vital("slot releases", driver.clone().release_slots());
@@ -40,6 +50,7 @@ struct OwnershipDriver {
     registry: RegistryHandle,
     slots: Arc<HeldSlots>,
     decisions: DecisionLog,
+    stalls: StallTracker,
 }
 
 // The senders of all watch channels below live as long as the driver, so waiting on them cannot fail.
@@ -123,13 +134,14 @@ impl OwnershipDriver {
             changes.mark_unchanged();
             let releases = self.slots.update(|gate, _, _| gate.releasable());
             if releases.is_empty() {
+                self.stalls.recovered(RELEASES);
                 let _ = changes.changed().await;
                 continue;
             }
             let state = self.registry.state();
             let count: usize = releases.iter().map(|release| release.slots.len()).sum();
             let planned = releases.into_iter().map(|release| PlannedChange::of_release(&state, release)).collect();
-            if self.commit_all(planned).await {
+            if self.commit_all(RELEASES, planned).await {
                 self.slots.metrics().released.inc_by(count as u64);
             }
             let state = self.registry.state();
@@ -146,12 +158,13 @@ impl OwnershipDriver {
             if view.registry_leader == Some(view.me) {
                 let planned = planner.plan(Instant::now().into_std(), &view);
                 if !planned.is_empty() {
-                    self.commit_all(planned).await;
+                    self.commit_all(MOVES, planned).await;
                     continue;
                 }
             } else {
                 planner = SlotPlanner::default();
             }
+            self.stalls.recovered(MOVES);
             tokio::select! {
                 biased;
                 _ = views.changed() => {}
@@ -161,11 +174,14 @@ impl OwnershipDriver {
     }
 
     /// Commits changes and returns whether all succeeded. After a failure it pauses, because the caller tries again.
-    async fn commit_all(&self, planned: Vec<PlannedChange>) -> bool {
+    async fn commit_all(&self, subject: &str, planned: Vec<PlannedChange>) -> bool {
         let commits = futures::stream::iter(planned).map(|change| self.commit(change));
         let results: Vec<bool> = commits.buffered(CHANGES_IN_FLIGHT_MAX).collect().await;
         let succeeded = results.into_iter().all(|is_committed| is_committed);
-        if !succeeded {
+        if succeeded {
+            self.stalls.recovered(subject);
+        } else {
+            self.stalls.failed(subject, "the registry does not commit them; see the log for the reason");
             sleep(RETRY_INTERVAL).await;
         }
         succeeded
