@@ -87,7 +87,8 @@ impl Planes {
         tasks.spawn("limit shares", shares.clone().run(view.clone(), shards.clone()));
         let calls = start_calls(context, peers, &instances, dialer, telemetry, audit.clone(), limits);
         let slots = calls.grpc.held_slots().clone();
-        weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), &tasks.for_clients());
+        let stalls = shards.stalls().clone();
+        weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), stalls, &tasks.for_clients());
         links.serve(Arc::new(PeerDispatcher {
             replicas: replicas.clone(),
             shards: shards.clone(),
