@@ -68,8 +68,10 @@ impl Instances {
     pub(super) async fn expect_principal(&self, text: &str, principal: &str) -> Result<()> {
         let matches = |call: &String| {
             // In THeader, only the length of the value separates it from the name.
-            let value = call.split("weft-principal").nth(1).unwrap_or_default().trim_start_matches(|it: char| it < 'a');
-            call.contains(text) && value.starts_with(principal)
+            // A `trailer` header can list the name before the header itself.
+            let mut values =
+                call.split("weft-principal").skip(1).map(|rest| rest.trim_start_matches(|it: char| it < 'a'));
+            call.contains(text) && values.any(|value| value.starts_with(principal))
         };
         let mut calls = self.calls.subscribe();
         let arrived = timeout(TIMEOUT, calls.wait_for(|calls| calls.iter().any(matches))).await.map(drop);

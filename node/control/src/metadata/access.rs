@@ -50,7 +50,12 @@ impl AccessAdmin {
     /// `PERMISSION_DENIED` unless the caller is a cluster administrator.
     pub async fn roles(&self, caller: &Caller) -> Result<Vec<v1::Role>, v1::Error> {
         self.may_look(caller)?;
-        Ok(self.store.newest().await.roles().cloned().collect())
+        let mut roles: Vec<v1::Role> = self.store.newest().await.roles().cloned().collect();
+        // The built-in role permits everything, but lists only the permissions that released clients can decode.
+        for role in roles.iter_mut().filter(|role| role.name == ADMIN) {
+            role.allows.retain(|allowed| *allowed != i32::from(Permission::Tap));
+        }
+        Ok(roles)
     }
 
     /// Deletes a role.
