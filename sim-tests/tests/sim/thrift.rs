@@ -55,13 +55,16 @@ fn thrift_calls_go_on_when_a_home_dies_under_them() {
 fn a_thrift_instance_that_flaps_is_left_alone_and_found_again() {
     let away = ms(4_000);
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
-    let (verdict, calls) = run(plan(73, ms(17_000), vec![flap(3_000), flap(9_000)]));
+    let (verdict, calls) = run(plan(73, ms(27_000), vec![flap(3_000), flap(9_000)]));
     let killed = noted(&verdict, "Instance").expect("it was noted");
     let (after, back) = (killed + ms(2_000), killed + away);
     let during: Vec<&Call> = calls.iter().filter(|call| call.invoked > after && call.invoked < back).collect();
     assert!(answered_by(&calls, "i2", after, back) > 15, "{during:#?}");
     assert!(!during.iter().any(|call| call.error.contains("UNREACHABLE")), "{during:#?}");
-    assert!(answered_by(&calls, "i1", killed + ms(11_000), killed + ms(14_000)) > 5, "it is called again");
+    // Its failures have ejected it, so its share grows during the 10 s of slow start.
+    let returned = answered_by(&calls, "i1", killed + ms(11_000), killed + ms(14_000));
+    let warm = answered_by(&calls, "i1", killed + ms(21_000), killed + ms(24_000));
+    assert!(returned > 0 && warm > returned.max(5), "it is called again: {returned} times at first, then {warm} times");
 }
 
 /// Nobody is told what became of a oneway call: so it runs once, or not at all (P8), and most run.

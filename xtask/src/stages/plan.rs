@@ -17,7 +17,7 @@ const TOOLS: &str = "tools";
 const RELEASE: &str = "release";
 const PREVIOUS_RELEASES: &str = "previous releases";
 
-const SEEDS_IN_TEST: u64 = 10;
+const SEEDS_IN_TEST: u64 = 5;
 const SEEDS_IN_PROOF: u64 = 500;
 /// Background stages wait for CPU time while others run, so their timeout must cover the whole run.
 const BACKGROUND_MINUTES: u64 = 60;

@@ -25,8 +25,8 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Balance, ErrorCode, KeyOwnership, Policy, ThriftInstance, ThriftProtocol, ThriftTransport};
 
-use crate::testing::{MemoryNet, MeshTestNode, SERVICE, pair, record, view};
-use crate::{CallError, CallSpec, Http1Pool, HttpRequest, Protocol, ThriftPool, ThriftRequest, frames};
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, pair, record, view};
+use crate::{CallError, CallSpec, CallsConfig, Http1Pool, HttpRequest, Protocol, ThriftPool, ThriftRequest, frames};
 
 type Node = MeshTestNode<Http1Pool>;
 
@@ -203,7 +203,9 @@ async fn call_from_a_node_that_missed_the_switch_to_owned_waits_for_it() {
 
 #[tokio::test]
 async fn oneway_call_keeps_its_key_until_the_server_has_handled_it() {
-    let (net, _entry, home) = pair::<ThriftPool>(2).await;
+    // With a link to a peer, the paused clock would advance no faster than real time.
+    let net = Arc::new(MemoryNet::default());
+    let home = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 2, CallsConfig::default()).await;
     let mut connections = net.take(80);
     tokio::time::pause();
     for transport in [ThriftTransport::Framed, ThriftTransport::Http] {
