@@ -204,7 +204,7 @@ async fn call_from_a_node_that_missed_the_switch_to_owned_waits_for_it() {
 #[tokio::test]
 async fn oneway_call_keeps_its_key_until_the_server_has_handled_it() {
     // With a link to a peer, the paused clock would advance no faster than real time.
-    let net = Arc::new(MemoryNet::default());
+    let net = MemoryNet::new();
     let home = MeshTestNode::<ThriftPool>::start(&authority(), net.clone(), 2, CallsConfig::default()).await;
     let mut connections = net.take(80);
     tokio::time::pause();
