@@ -193,18 +193,9 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
             Outcome::Neutral => {}
         }
 
-        let is_sample = match verdict {
-            Verdict::Success => true,
-            Verdict::Cancelled if responded => true,
-            Verdict::Rejected => false,
-            // Without a good response, the wait is only a lower bound: it can worsen a score but never improve it.
-            Verdict::Failure | Verdict::MissedDeadline | Verdict::Cancelled => {
-                let own_us = member.seen.latency().average_us;
-                let known_us = if own_us > 0 { own_us } else { rotation.peers_latency_us(member) };
-                known_us > 0 && waited_us > known_us
-            }
-        };
-        if is_sample {
+        // Only responses measure latency. One wait for a broken or cancelled call would keep calls away from an instance long
+        // after it has recovered.
+        if verdict == Verdict::Success || (verdict == Verdict::Cancelled && responded) {
             member.seen.record_latency(now_us, waited_us);
         }
     }
