@@ -86,6 +86,7 @@ pub const TABLE: &[Row] = {
         row(C::SchemaMismatch, G::InvalidArgument, 422, R::Never),
         row(C::Unauthenticated, G::Unauthenticated, 401, R::Never),
         row(C::PermissionDenied, G::PermissionDenied, 403, R::Never),
+        row(C::ConditionFailed, G::FailedPrecondition, 412, R::Never),
     ]
 };
 
