@@ -200,7 +200,8 @@ impl Backend for ConsoleBackend {
     }
 
     fn groups<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Group>> {
-        let request = v1::ListGroupsRequest { namespace: namespace.to_owned(), topic: String::new() };
+        let request =
+            v1::ListGroupsRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
         Box::pin(self.topics.groups(request))
     }
 
@@ -284,7 +285,8 @@ impl Backend for ConsoleBackend {
     }
 
     fn handlers<'a>(&'a self, namespace: &'a str) -> Answer<'a, Vec<v1::Handler>> {
-        let request = v1::ListHandlersRequest { namespace: namespace.to_owned(), topic: String::new() };
+        let request =
+            v1::ListHandlersRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
         Box::pin(self.bindings.list(&self.caller, request))
     }
 }

@@ -74,7 +74,7 @@ impl Access {
     /// Only the [common errors](crate#common-errors).
     pub async fn roles(&self) -> Result<Vec<Role>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_roles(request).await };
-        Ok(self.client.rpc("list roles", ListRolesRequest {}, list).await?.roles)
+        Ok(self.client.rpc("list roles", ListRolesRequest::default(), list).await?.roles)
     }
 
     /// Deletes a role and all of its grants.
@@ -118,7 +118,7 @@ impl Access {
     /// Only the [common errors](crate#common-errors).
     pub async fn grants(&self) -> Result<Vec<Grant>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_grants(request).await };
-        Ok(self.client.rpc("list grants", ListGrantsRequest {}, list).await?.grants)
+        Ok(self.client.rpc("list grants", ListGrantsRequest::default(), list).await?.grants)
     }
 
     /// Creates a token that authenticates `principal` as a member of `groups`.
@@ -147,7 +147,7 @@ impl Access {
     /// Only the [common errors](crate#common-errors).
     pub async fn tokens(&self) -> Result<Vec<weft_proto::v1::Token>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_tokens(request).await };
-        Ok(self.client.rpc("list tokens", ListTokensRequest {}, list).await?.tokens)
+        Ok(self.client.rpc("list tokens", ListTokensRequest::default(), list).await?.tokens)
     }
 
     /// Revokes a token. Set `last` to allow revoking the last administrator token.
@@ -179,6 +179,6 @@ impl Access {
     /// Only the [common errors](crate#common-errors).
     pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
         let list = |channel, request| async move { AccessClient::new(channel).list_quotas(request).await };
-        Ok(self.client.rpc("list quotas", ListQuotasRequest {}, list).await?.quotas)
+        Ok(self.client.rpc("list quotas", ListQuotasRequest::default(), list).await?.quotas)
     }
 }

@@ -51,7 +51,7 @@ impl Groups {
     /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Group>, Error> {
         let topic = topic.unwrap_or_default().to_owned();
-        let request = ListGroupsRequest { namespace: self.client.namespace().to_owned(), topic };
+        let request = ListGroupsRequest { namespace: self.client.namespace().to_owned(), topic, ..Default::default() };
         let response = self
             .client
             .rpc("list groups", request, |channel, request| async move {

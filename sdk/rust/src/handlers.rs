@@ -133,9 +133,11 @@ impl Handlers {
         let (namespace, topic) = (self.client.namespace().to_owned(), topic.unwrap_or_default().to_owned());
         let response = self
             .client
-            .rpc("list handlers", ListHandlersRequest { namespace, topic }, |channel, request| async move {
-                HandlersClient::new(channel).list_handlers(request).await
-            })
+            .rpc(
+                "list handlers",
+                ListHandlersRequest { namespace, topic, ..Default::default() },
+                |channel, request| async move { HandlersClient::new(channel).list_handlers(request).await },
+            )
             .await?;
         Ok(response.handlers)
     }

@@ -77,7 +77,7 @@ impl Schedules {
     }
 
     async fn listing(&self) -> Result<ListSchedulesResponse, Error> {
-        let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned() };
+        let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
         self.client
             .rpc("list schedules", request, |channel, request| async move {
                 SchedulesClient::new(channel).list_schedules(request).await

@@ -88,7 +88,7 @@ impl Schemas {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Schema>, Error> {
-        let request = ListSchemasRequest { namespace: self.client.namespace().to_owned() };
+        let request = ListSchemasRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list schemas", request, |channel, request| async move {

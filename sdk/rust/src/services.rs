@@ -70,7 +70,7 @@ impl Services {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Service>, Error> {
-        let request = ListServicesRequest { namespace: self.client.namespace().to_owned() };
+        let request = ListServicesRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list services", request, |channel, request| async move {

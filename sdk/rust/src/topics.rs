@@ -179,7 +179,7 @@ impl Topics {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Topic>, Error> {
-        let request = ListTopicsRequest { namespace: self.client.namespace().to_owned() };
+        let request = ListTopicsRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list topics", request, |channel, request| async move {

@@ -106,7 +106,7 @@ async fn a_subscription_ends_when_its_role_is_taken_away() {
 async fn a_caller_that_no_listener_has_named_may_nothing() {
     let house = open().await;
     let mut client = AccessClient::new(connect(AccessService::new(house.backend.clone()).service()).await);
-    let refused = client.list_roles(v1::ListRolesRequest {}).await.expect_err("nobody asks");
+    let refused = client.list_roles(v1::ListRolesRequest::default()).await.expect_err("nobody asks");
     assert_eq!(from_status(&refused).code(), ErrorCode::Unauthenticated);
     let role = v1::Role { name: "r".into(), allows: vec![Permission::Call.into()], ..v1::Role::default() };
     let refused = client.set_role(role).await.expect_err("nobody asks");

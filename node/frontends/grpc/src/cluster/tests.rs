@@ -305,7 +305,7 @@ async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
     not_ready(frontend.client.get_status(v1::GetStatusRequest {}).await.map(drop).expect_err("a status"));
     frontend.client.get_version(v1::GetVersionRequest {}).await.expect("it knows its version");
     // A client that comes back to a node must not forget the others.
-    let watch = frontend.client.watch_members(v1::WatchMembersRequest {}).await.expect("a watch").into_inner();
+    let watch = frontend.client.watch_members(v1::WatchMembersRequest::default()).await.expect("a watch").into_inner();
     let mut first = std::pin::pin!(futures::StreamExt::into_future(watch));
     assert!(futures::poll!(first.as_mut()).is_pending());
     frontend.registry.change(|view| view.registry = registry);
@@ -317,8 +317,12 @@ async fn a_node_that_has_just_started_says_nothing_of_its_cluster() {
 #[tokio::test]
 async fn watches_say_what_changed_and_end_with_the_node() {
     let mut frontend = open().await;
-    let mut watch =
-        frontend.client.watch_members(Request::new(v1::WatchMembersRequest {})).await.expect("a watch").into_inner();
+    let mut watch = frontend
+        .client
+        .watch_members(Request::new(v1::WatchMembersRequest::default()))
+        .await
+        .expect("a watch")
+        .into_inner();
     let mut next = async || {
         let members = watch.message().await.expect("no error")?.members;
         Some(members.into_iter().map(|member| member.client_address).collect::<Vec<_>>())

@@ -144,7 +144,7 @@ async fn topics_are_created_listed_described_and_deleted() {
 
     let listed = frontend.client.list_topics(v1::ListTopicsRequest::default()).await.expect("listed").into_inner();
     assert_eq!(listed.topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), ["alerts", "orders"]);
-    let all = v1::ListTopicsRequest { namespace: "*".into() };
+    let all = v1::ListTopicsRequest { namespace: "*".into(), ..Default::default() };
     let listed = frontend.client.list_topics(all).await.expect("of all namespaces").into_inner();
     assert_eq!(listed.topics.len(), 2);
 
@@ -252,7 +252,7 @@ async fn refusals_carry_code_and_retry() {
     *frontend.registry.broken.lock() = Some(error(ErrorCode::NoOwner, "no leader"));
     let refused = frontend.create("more", 1).await.expect_err("no leader");
     assert_eq!((refused.code(), refused.retry()), (ErrorCode::NoOwner, Retry::Same));
-    let bad = v1::ListTopicsRequest { namespace: "a/b".into() };
+    let bad = v1::ListTopicsRequest { namespace: "a/b".into(), ..Default::default() };
     assert_eq!(
         frontend.client.list_topics(bad).await.map(drop).expect_err("refused").code(),
         tonic::Code::InvalidArgument

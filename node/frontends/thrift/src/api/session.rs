@@ -211,7 +211,7 @@ impl Weft for Client {
         let of = self.names.read(&topic);
         checks::name("topic", &of.name)?;
         let QualifiedName { namespace, name: topic } = of.clone();
-        let groups = self.api.topics.groups(v1::ListGroupsRequest { namespace, topic }).await?;
+        let groups = self.api.topics.groups(v1::ListGroupsRequest { namespace, topic, ..Default::default() }).await?;
         Ok(groups.into_iter().map(|group| self.names.group(&of, group)).collect())
     }
 
@@ -282,7 +282,7 @@ impl Weft for Client {
         let of = self.names.read(&topic);
         checks::name("topic", &of.name)?;
         let QualifiedName { namespace, name: topic } = of.clone();
-        let request = v1::ListHandlersRequest { namespace, topic };
+        let request = v1::ListHandlersRequest { namespace, topic, ..Default::default() };
         let handlers = self.api.bindings.list(&self.caller, request).await?;
         Ok(handlers.into_iter().map(|handler| registry::handler(&self.names, &of, handler)).collect())
     }
