@@ -8,6 +8,10 @@ use crate::rng;
 /// Of two idle instances, the better one is chosen for sure if its cost is less than the other's by this factor.
 const IDLE_MARGIN: u128 = 2;
 
+/// With least request, one call in so many is a probe that ignores latency. Without probes, an instance that was slow
+/// once, for example while starting, would get no calls that could correct its latency or reveal its failures.
+const PROBE_INTERVAL: u64 = 64;
+
 /// With keys, an instance may always have so many calls in flight: keys stay together where little goes on.
 const KEYED_IN_FLIGHT_MIN: u64 = 8;
 /// Beyond that it has at most so many percent of its share of all calls in flight. Source: Mirrokni, Thorup and Zadimoghaddam,
@@ -71,7 +75,7 @@ fn by_load(balance: Balance, count: usize, look: &impl Fn(usize) -> Candidate, t
         Balance::Random => any_open(count, high, low, open),
         Balance::Weighted => by_weight(count, look, rng),
         Balance::Unspecified | Balance::LeastRequest | Balance::Keyed | Balance::Owned => {
-            least_of_two(count, look, high, low)
+            probe(count, look, turn).or_else(|| least_of_two(count, look, high, low))
         }
     }
 }
@@ -143,6 +147,17 @@ fn by_weight(count: usize, look: &impl Fn(usize) -> Candidate, rng: u64) -> Opti
         left = left.saturating_sub(here);
         found
     })
+}
+
+/// Returns the instance to probe with this call, if any. Instances take turns. One with calls in flight is already being
+/// measured, and may be hanging.
+fn probe(count: usize, look: &impl Fn(usize) -> Candidate, turn: u64) -> Option<usize> {
+    if turn % PROBE_INTERVAL != PROBE_INTERVAL - 1 {
+        return None;
+    }
+    let index = (turn / PROBE_INTERVAL % count as u64) as usize;
+    let candidate = look(index);
+    (candidate.open && candidate.in_flight == 0).then_some(index)
 }
 
 fn least_of_two(count: usize, look: &impl Fn(usize) -> Candidate, high: u32, low: u32) -> Option<usize> {

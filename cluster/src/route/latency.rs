@@ -3,6 +3,8 @@
 /// The average halves each time so many microseconds have passed without a sample: an instance that was slow, however slow, is soon
 /// tried again.
 const FADE_US: u64 = 10_000_000;
+/// After so many microseconds without a sample, a new one replaces the average.
+const STALE_US: u64 = 1_000_000;
 /// The least share of a new sample is one of so many.
 const SAMPLES: u64 = 16;
 
@@ -28,11 +30,11 @@ impl Latency {
     /// With a new sample. The longer nothing was heard, the more the sample counts.
     #[must_use]
     pub fn with(self, now_us: u64, sample_us: u64) -> Latency {
-        let age = now_us.saturating_sub(self.at_us).min(FADE_US);
+        let age = now_us.saturating_sub(self.at_us).min(STALE_US);
         // From a sixteenth, when samples come thick and fast, to all, after a long silence.
-        let share = age.max(FADE_US / SAMPLES);
+        let share = age.max(STALE_US / SAMPLES);
         let (old, new) = (u128::from(self.average_us), u128::from(sample_us.max(1)));
-        let (share, all) = (u128::from(share), u128::from(FADE_US));
+        let (share, all) = (u128::from(share), u128::from(STALE_US));
         let average = if self.average_us == 0 { new } else { (old * (all - share) + new * share) / all };
         Latency { average_us: u64::try_from(average).unwrap_or(u64::MAX).max(1), at_us: now_us }
     }

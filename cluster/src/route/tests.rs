@@ -74,7 +74,23 @@ fn least_request_spreads_calls_that_come_one_after_another() {
             .expect("three")] += 1;
     }
     assert!(calls[0] > 1_200 && calls[1] > 1_200, "about as quick: {calls:?}");
-    assert_eq!(calls[2], 0, "far slower: {calls:?}");
+    assert_eq!(calls[2], 3_000 / 64 / 3, "a far slower instance gets only probes: {calls:?}");
+}
+
+#[test]
+fn an_instance_that_was_slow_once_regains_its_share() {
+    let mut latencies = [1_000, 1_000, 200_000].map(|sample_us| Latency::default().with(0, sample_us));
+    let mut seed = 5;
+    let mut calls = [0; 3];
+    // Three seconds of 200 calls per second, each of which takes 1 ms.
+    for turn in 0..600 {
+        let now_us = turn * 5_000;
+        let look = |index: usize| Candidate { latency_us: latencies[index].at(now_us), ..FRESH };
+        let chosen = choose(Balance::LeastRequest, None, 3, look, turn, random(&mut seed)).expect("three");
+        latencies[chosen] = latencies[chosen].with(now_us, 1_000);
+        calls[chosen] += u32::from(turn >= 400);
+    }
+    assert!(calls[2] > 40, "the third second: {calls:?}");
 }
 
 #[test]
