@@ -53,7 +53,7 @@ fn a_drain_ends_although_nodes_die_meanwhile() {
         (115, Fault::PowerLoss { nodes: vec![0, 1, 2, 3], away: ms(500) }),
         (116, Fault::Partition { side: vec![0, 1], clients: true, lasts: ms(3_000) }),
     ];
-    for (seed, fault) in cases {
+    for (seed, fault) in seeds(cases) {
         drained(Plan { producers: 1, ..plan(seed, ms(14_000), vec![(ms(2_400), fault)]) });
     }
 }

@@ -203,6 +203,7 @@ fn with_edges(edges: usize) -> Plan {
 
 /// While nothing happens each has one link, and costs the voters a few pings.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn many_edge_nodes_cost_a_link_each_and_go_on_when_others_die() {
     conduct(with_edges(16), many);
 }

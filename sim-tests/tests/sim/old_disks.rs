@@ -48,6 +48,7 @@ fn an_old_copy_is_rejected_after_starts_without_a_peer() {
 
 /// As it must: nobody can tell, and what n2 and n3 have confirmed is not there.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn p1_breaks_when_an_old_copy_cannot_be_told() {
     let verdict = play(alone_with_an_old_copy(71, true));
     let confirmed = |line: &String| line.starts_with("P1: ") && line.contains("has a receipt for");

@@ -120,6 +120,7 @@ pub(crate) fn gaps(verdict: &Verdict, from: Duration) -> BTreeMap<u32, Duration>
 
 /// As it must: what such disks have confirmed is not there.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn p1_breaks_when_disks_lie_and_a_majority_loses_power() {
     let power = Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(300) };
     let verdict = play(Plan { disks_lie: true, ..plan(1, ms(6_000), vec![(ms(3_000), power)]) });
@@ -205,6 +206,7 @@ fn a_disk_that_fails_ends_its_node() {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn full_disks_refuse_publishes_and_lose_nothing() {
     let full = |node| (ms(2_000), Fault::FullDisk { node, room: 768 << 10, lasts: ms(6_000) });
     let verdict = sound(plan(8, ms(10_000), vec![full(0), full(1), full(2)]));
@@ -244,6 +246,7 @@ fn disks_that_fill_at_once_everywhere_hold_everything_up_and_lose_nothing() {
 
 /// The owner meets the damage when it is read, and leaves the shard to those that have it whole.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn rotten_segments_are_read_elsewhere() {
     let verdict = sound(plan(10, ms(6_000), vec![(ms(3_000), Fault::RottenSegments { node: 0, seed: 1 })]));
     assert!(noted(&verdict, "has flipped").is_some(), "the node had segments");
@@ -252,6 +255,7 @@ fn rotten_segments_are_read_elsewhere() {
 /// The damage is found by the scrub if nothing else reads it, the replica is fenced, and a new one is filled from the
 /// others. That all disks hold the same at the end, this one too, is P2; that none holds damage, P9.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn rotten_segments_are_found_and_healed() {
     let rot = |node, seed| (ms(3_000), Fault::RottenSegments { node, seed });
     let verdict = sound(Plan { heals: true, ..plan(12, ms(6_000), vec![rot(0, 1)]) });
