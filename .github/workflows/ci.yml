@@ -32,14 +32,16 @@ jobs:
         include:
           # The first job runs every stage that no other job selects, so a new stage cannot be left out.
           - name: lint and unit tests
-            stages: --exclude sim e2e workflows
+            stages: --exclude sim e2e sdk workflows
           - name: simulation
             stages: --only sim
           - name: end-to-end
-            stages: --only e2e
+            stages: --only e2e sdk
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
+      - if: matrix.name == 'end-to-end'
+        uses: ./.github/actions/sdk-toolchains
       - run: .ci/run ${{ matrix.stages }}
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -29,7 +29,7 @@ jobs:
         include:
           # The first job runs every stage that no other job selects, so a new stage cannot be left out.
           - name: artifacts
-            stages: --exclude sim e2e system previous
+            stages: --exclude sim e2e sdk system previous
           - name: simulation
             stages: --only sim
           - name: end-to-end
@@ -49,6 +49,8 @@ jobs:
         run: |
           apt-get update
           apt-get install --yes --no-install-recommends aardvark-dns buildah crun iproute2 iptables netavark podman systemd
+      - if: matrix.name == 'end-to-end'
+        uses: ./.github/actions/sdk-toolchains
       - if: matrix.name == 'artifacts'
         run: cargo install --locked mdbook
       - if: matrix.name == 'system'

@@ -28,6 +28,8 @@ mod python;
 mod quiet;
 mod report;
 mod retention;
+mod sdk;
+mod sdk_driver;
 mod stories;
 mod thrift;
 mod tls;
@@ -68,6 +70,11 @@ enum Check {
     Web(web::Args),
     /// Failing instances, a canary, rate limits, routing and key ownership, with gRPC, HTTP and Thrift servers.
     Mesh(mesh::Args),
+    /// The SDKs of all languages through the same faults, rejected events and slow handlers.
+    Sdk(sdk::Args),
+    /// The Rust SDK's driver, which `sdk` starts.
+    #[command(hide = true)]
+    SdkDriver,
     /// TLS on the ports for clients and operators, with certificates that are replaced under load.
     Tls(tls::Args),
     /// Access that is enforced at every door, and a token that is revoked.
@@ -126,6 +133,14 @@ async fn main() -> ExitCode {
         Check::Behaviour(args) => behaviour::run(args).await.print(),
         Check::Web(args) => web::run(args).await.print(),
         Check::Mesh(args) => mesh::run(args).await.print(),
+        Check::Sdk(args) => sdk::run(args).await.print(),
+        Check::SdkDriver => match sdk_driver::run().await {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("{error:#}");
+                ExitCode::FAILURE
+            }
+        },
         Check::Tls(args) => tls::run(args).await.print(),
         Check::Access(args) => access::run(args).await.print(),
         Check::Backup(args) => backup::run(args).await.print(),

@@ -25,7 +25,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks of `test` and `proof`. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 25] = [
+pub(super) const CHECKS: [Check; 26] = [
     Check::new(
         &["stories"],
         Light,
@@ -128,6 +128,11 @@ pub(super) const CHECKS: [Check; 25] = [
     Check::new(&["grpc"], Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
     Check::new(&["web"], Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),
     Check::new(&["json"], Light, &[("data", "case unary_call")]),
+    Check::new(
+        &["sdk"],
+        Exclusive,
+        &[("resequence", "duplicate"), ("no-watchdog", "python, pause: "), ("no-extend", "was not extended")],
+    ),
     Check { name: "overload", ..Check::new(&["faults", "--group", "exclusive"], Exclusive, &[]) },
 ];
 

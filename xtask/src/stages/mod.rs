@@ -11,6 +11,7 @@ mod linters;
 mod plan;
 mod scheduler;
 mod scripts;
+mod sdks;
 mod stage;
 mod step;
 mod summary;

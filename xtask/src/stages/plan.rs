@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use super::changed::{SIMULATOR_PACKAGE, Scope};
 use super::e2e_checks::{CHECKS, Check, LONG_CHECKS, LONG_FAULTS};
+use super::sdks;
 use super::stage::Load::{self, Background, Exclusive, Heavy, Light, Negligible};
 use super::stage::Stage;
 use super::workspace::Workspace;
@@ -14,6 +15,7 @@ use crate::commands::dev_binary;
 const BUILD_BINARIES: &str = "build binaries";
 const BUILD_TESTS: &str = "build tests";
 const TOOLS: &str = "tools";
+const SDK_CHECK: &str = "sdk";
 const RELEASE: &str = "release";
 const PREVIOUS_RELEASES: &str = "previous releases";
 
@@ -32,13 +34,17 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
         xtask("workflows", Negligible, &["step", "workflows"]),
         xtask("scripts", Negligible, &["step", "scripts"]),
     ];
-    if scope.packages.is_empty() {
+    if scope.packages.is_empty() && scope.checks.is_empty() {
         return stages;
     }
     stages.extend(builds());
     stages.push(xtask("clippy", Negligible, &["step", "lint"]).needs(BUILD_TESTS));
     if !scope.checks.is_empty() || scope.instructions {
         stages.push(tools());
+    }
+    if scope.checks.contains(SDK_CHECK) {
+        stages.extend(sdks::builds());
+        stages.extend(sdks::checks(BUILD_BINARIES));
     }
     if scope.scenarios.all {
         stages.extend(seeds(0, SEEDS_IN_TEST, BACKGROUND_MINUTES));
@@ -76,6 +82,7 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
 pub(super) fn proof(first_seed: u64) -> Vec<Stage> {
     let mut stages = Vec::from(builds());
     stages.push(tools());
+    stages.extend(sdks::builds());
     stages.extend(seeds(first_seed, SEEDS_IN_PROOF, 300));
     stages.push(scenarios(&["--include-ignored"]).variable("WEFT_SIM_SEEDS", "all").timeout_minutes(300));
     let instructions = instruction_counts().timeout_minutes(300);
@@ -149,7 +156,9 @@ fn instruction_counts() -> Stage {
 }
 
 fn e2e(name: &str, load: Load, args: &[&str]) -> Stage {
-    Stage::new(&format!("e2e {name}"), load, dev_binary("weft-e2e"), args).needs(BUILD_BINARIES).after(TOOLS)
+    let stage = Stage::new(&format!("e2e {name}"), load, dev_binary("weft-e2e"), args);
+    let sdk_builds = sdks::SDKS.iter().filter(|_| name == SDK_CHECK);
+    sdk_builds.fold(stage.needs(BUILD_BINARIES).after(TOOLS), |stage, (_, build)| stage.needs(build))
 }
 
 fn long(stage: Stage) -> Stage {

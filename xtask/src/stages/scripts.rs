@@ -1,4 +1,5 @@
 //! The stage `scripts`: Ruff and ESLint on Python and JavaScript files, and mypy on Python files that are not tests.
+//! The SDKs have their own stages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::linters::skip;
+use super::sdks;
 use crate::commands::{in_ci, output, root, run, target_folder};
 use crate::release;
 
@@ -41,7 +43,7 @@ pub(super) fn check() -> Result<()> {
 
 fn checked_files<'a>(files: &[&'a str], extensions: &[&str]) -> Vec<&'a str> {
     let has_extension = |path: &str| path.rsplit_once('.').is_some_and(|(_, last)| extensions.contains(&last));
-    let is_exempt = |path: &str| EXEMPT_FILES.lines().any(|exempt| exempt == path);
+    let is_exempt = |path: &str| sdks::contains(path) || EXEMPT_FILES.lines().any(|exempt| exempt == path);
     files.iter().copied().filter(|path| has_extension(path) && !is_exempt(path)).collect()
 }
 
@@ -94,9 +96,10 @@ mod tests {
 
     #[test]
     fn checks_new_files_and_type_checks_only_sources() {
-        let files = ["e2e/python/client.py", "e2e/python/new.py", "sdk/python/new.py", "e2e/node/new.js"];
+        let files =
+            ["e2e/python/client.py", "e2e/python/new.py", "examples/new.py", "sdk/python/new.py", "e2e/node/new.js"];
         let python = checked_files(&files, &["py"]);
-        assert_eq!(python, ["e2e/python/new.py", "sdk/python/new.py"]);
+        assert_eq!(python, ["e2e/python/new.py", "examples/new.py"]);
         assert_eq!(python.into_iter().map(is_test).collect::<Vec<_>>(), [true, false]);
     }
 

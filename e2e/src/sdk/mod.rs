@@ -1,0 +1,215 @@
+//! The SDK conformance suite. One driver program per language runs the same scenarios, all at once, on three nodes.
+
+mod access;
+mod consumers;
+mod driver;
+mod failover;
+mod key_value;
+mod log;
+mod producers;
+mod relay;
+mod services;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use weft_e2e::cluster::{Cluster, SMALL_FOLDERS, weft};
+use weft_sdk::{Client, Token};
+
+use self::driver::{Driver, DriverClient, Language};
+use self::failover::Fault;
+use crate::frame;
+use crate::report::Report;
+
+/// The longest wait for anything that must happen.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Defects that the Python driver injects into its SDK.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Break {
+    /// The producer opens a new session when it reconnects.
+    Resequence,
+    /// The client does not notice a silent node.
+    NoWatchdog,
+    /// The consumer does not extend ack deadlines.
+    NoExtend,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    Interop,
+    Producers,
+    Consumers,
+    KeyValue,
+    Services,
+    Access,
+    LostResponse,
+    Kill,
+    Pause,
+    Restart,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Tests only these SDKs.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    language: Vec<Language>,
+    /// Runs only these parts.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<Part>,
+    #[command(flatten)]
+    frame: frame::Args<Break>,
+}
+
+impl Args {
+    fn runs(&self, part: Part) -> bool {
+        match self.frame.how {
+            None => self.only.is_empty() || self.only.contains(&part),
+            Some(Break::Resequence) => part == Part::LostResponse,
+            Some(Break::NoWatchdog) => part == Part::Pause,
+            Some(Break::NoExtend) => part == Part::Consumers,
+        }
+    }
+
+    fn languages(&self) -> &[Language] {
+        match self.frame.how {
+            Some(_) => &[Language::Python],
+            None if self.language.is_empty() => &Language::ALL,
+            None => &self.language,
+        }
+    }
+}
+
+/// The cluster under test, and the drivers.
+struct Suite {
+    drivers: Vec<Driver>,
+    nodes: Vec<String>,
+    token: String,
+    token_file: String,
+    ca_file: String,
+    /// Reads the logs independently of the drivers.
+    admin: Client,
+}
+
+impl Suite {
+    /// Connects a new client of `driver`. `options` override the default ones.
+    async fn connect<'a>(&self, driver: &'a Driver, name: &str, mut options: Value) -> Result<DriverClient<'a>> {
+        let fields = options.as_object_mut().context("the options are an object")?;
+        fields.entry("servers").or_insert(json!(self.nodes));
+        fields.entry("token").or_insert(json!(self.token));
+        driver.connect(name, options).await
+    }
+
+    /// Runs the command line as the administrator.
+    fn cli(&self, args: &[&str]) -> Result<String> {
+        let options = ["--server", &self.nodes.join(","), "--token-file", &self.token_file];
+        tokio::task::block_in_place(|| weft(&[&options, args].concat()))
+    }
+
+    /// Runs a scenario in all languages at once, each with a new client, and reports its failures.
+    async fn each(
+        &self,
+        name: &str,
+        report: &mut Report,
+        scenario: impl AsyncFn(&Suite, &DriverClient<'_>) -> Result<()>,
+    ) {
+        let began = Instant::now();
+        let run = async |driver| {
+            let client = self.connect(driver, name, json!({})).await?;
+            let outcome = scenario(self, &client).await;
+            outcome.and(client.close().await)
+        };
+        let outcomes = join_all(self.drivers.iter().map(run)).await;
+        self.record(name, outcomes, report);
+        eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
+    }
+
+    fn record(&self, name: &str, outcomes: Vec<Result<()>>, report: &mut Report) {
+        for (driver, outcome) in self.drivers.iter().zip(outcomes) {
+            if let Err(error) = outcome {
+                report.fail(format!("{}, {name}: {error:#}", driver.language));
+            }
+        }
+    }
+}
+
+/// Runs the suite.
+pub(crate) async fn run(args: Args) -> Report {
+    let mut report = frame::report("sdk", args.frame.how);
+    if let Err(error) = start(&args, &mut report).await {
+        report.fail(format!("{error:#}"));
+    }
+    report
+}
+
+async fn start(args: &Args, report: &mut Report) -> Result<()> {
+    let mut drivers = Vec::new();
+    for language in args.languages() {
+        drivers.push(Driver::start(*language, args.frame.how).await.with_context(|| format!("{language} driver"))?);
+    }
+
+    let directory = TempDir::with_prefix("weft-e2e-sdk-").context("create a directory for credentials")?;
+    let path = |name: &str| format!("{}/{name}", directory.path().display());
+    let token = weft(&["token", "generate"])?.trim().to_owned();
+    let token_file = path("admin.token");
+    std::fs::write(&token_file, &token).context("write the token")?;
+    weft(&["ca", "init", "--dir", &path("ca"), "--for-clients"])?;
+    weft(&["ca", "issue", "ports", "--dir", &path("ca"), "--ip", "127.0.0.1"])?;
+    let variables = [
+        ("WEFT_ACCESS__MODE", "enforce"),
+        ("WEFT_ACCESS__ADMIN_TOKEN_FILE", &token_file),
+        ("WEFT_API__TLS__CERT", &path("ca/ports.pem")),
+        ("WEFT_API__TLS__KEY", &path("ca/ports.key")),
+        ("WEFT_API__TLS__PLAIN", "true"),
+    ];
+    let cluster = Cluster::start_with(3, &[&variables[..], &SMALL_FOLDERS].concat()).await?;
+
+    let nodes = cluster.addresses();
+    let admin = Client::builder().servers(nodes.iter().rev()).token(Token::read(&token_file)?).connect().await?;
+    let suite = Suite { drivers, nodes, token, token_file, ca_file: path("ca/ca.pem"), admin };
+    frame::on(cluster, args.frame.keep, report, async |cluster, report| check(args, &suite, cluster, report).await)
+        .await;
+    Ok(())
+}
+
+async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    if args.runs(Part::Interop) {
+        producers::interop(suite, report).await?;
+    }
+    if args.runs(Part::Producers) {
+        suite.each("rejected", report, producers::rejected_event).await;
+        suite.each("large", report, producers::large_event).await;
+        suite.each("recreated", report, producers::recreated_topic).await;
+        suite.each("delayed", report, producers::delay_and_deduplication).await;
+    }
+    if args.runs(Part::Consumers) {
+        suite.each("slow", report, consumers::slow_handler).await;
+        suite.each("crashing", report, consumers::crashing_handler).await;
+        suite.each("stale", report, consumers::stale_delivery).await;
+        suite.each("topics", report, consumers::several_topics).await;
+        suite.each("handled", report, consumers::handled_and_request).await;
+    }
+    if args.runs(Part::KeyValue) {
+        suite.each("kv", report, key_value::operations).await;
+    }
+    if args.runs(Part::Services) {
+        suite.each("service", report, services::registration_and_ownership).await;
+    }
+    if args.runs(Part::Access) {
+        suite.each("tls", report, access::tls_and_namespace).await;
+        suite.each("revoked", report, access::revoked_token).await;
+    }
+    let faults = [
+        (Part::LostResponse, Fault::LostResponse),
+        (Part::Kill, Fault::Kill),
+        (Part::Pause, Fault::Pause),
+        (Part::Restart, Fault::RollingRestart),
+    ];
+    for (_, fault) in faults.into_iter().filter(|(part, _)| args.runs(*part)) {
+        failover::check(suite, cluster, fault, report).await.with_context(|| fault.name())?;
+    }
+    Ok(())
+}

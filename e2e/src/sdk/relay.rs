@@ -1,0 +1,77 @@
+//! A TCP relay in front of a node, which can discard the node's responses.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+#[derive(Clone, Copy, Default)]
+struct RelayState {
+    discards: bool,
+    /// Connections of an earlier generation are closed.
+    generation: u32,
+}
+
+pub(super) struct Relay {
+    pub(super) address: String,
+    state: watch::Sender<RelayState>,
+    acceptor: JoinHandle<()>,
+}
+
+impl Relay {
+    pub(super) async fn start(node: String) -> Result<Relay> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?.to_string();
+        let (state, watched) = watch::channel(RelayState::default());
+        let acceptor = tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, node.clone(), watched.clone()));
+            }
+        });
+        Ok(Relay { address, state, acceptor })
+    }
+
+    /// Passes requests but discards responses for `duration`, and then closes all connections.
+    pub(super) async fn lose_responses(&self, duration: Duration) {
+        self.state.send_modify(|state| state.discards = true);
+        tokio::time::sleep(duration).await;
+        self.state.send_modify(|state| *state = RelayState { discards: false, generation: state.generation + 1 });
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.acceptor.abort();
+    }
+}
+
+async fn relay(mut client: TcpStream, node: String, state: watch::Receiver<RelayState>) -> std::io::Result<()> {
+    let generation = state.borrow().generation;
+    let mut node = TcpStream::connect(node).await?;
+    client.set_nodelay(true)?;
+    node.set_nodelay(true)?;
+    let (mut requests, mut to_client) = client.split();
+    let (mut responses, mut to_node) = node.split();
+    let mut changes = state.clone();
+    let respond = async {
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            let read = responses.read(&mut buffer).await?;
+            let current = *state.borrow();
+            if read == 0 || current.generation != generation {
+                return Ok(());
+            }
+            if !current.discards {
+                to_client.write_all(&buffer[..read]).await?;
+            }
+        }
+    };
+    tokio::select! {
+        copied = tokio::io::copy(&mut requests, &mut to_node) => copied.map(drop),
+        responded = respond => responded,
+        _ = changes.wait_for(|state| state.generation != generation) => Ok(()),
+    }
+}
