@@ -56,6 +56,8 @@ enum Bench {
     Backup(backup::Args),
     /// Weft beside NATS, Kafka, nginx, HAProxy and Envoy, each where it is installed.
     Peers(peers::Args),
+    /// The Python, TypeScript, Go and Java SDKs against the NATS client of the same language.
+    Sdk(peers::sdks::Args),
     /// Instructions of the pure hot pieces against their baseline, counted by valgrind.
     Check(check::Args),
     /// So many turns of each piece that is counted.
@@ -79,6 +81,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Growth(args) => growth::run(args).await,
         Bench::Backup(args) => backup::run(args).await,
         Bench::Peers(args) => peers::run(args).await,
+        Bench::Sdk(args) => peers::sdks::run(args).await,
         Bench::Check(args) => return check::run(&args),
         Bench::Pieces { turns } => check::pieces::run(turns),
         Bench::Echo { protocol } => calls::echo(protocol).await,

@@ -3,6 +3,7 @@
 mod kafka;
 mod nats;
 mod nats_client;
+pub(crate) mod sdks;
 
 use std::path::PathBuf;
 use std::time::Duration;
