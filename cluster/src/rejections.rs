@@ -68,6 +68,17 @@ pub fn bad_batch(error: BatchError) -> Error {
     over(ErrorCode::TooLarge, limit, max, error.to_string())
 }
 
+/// Returns the error for a `deliver_at_ms` that is too far ahead.
+pub fn delay_too_long(due_ms: i64) -> Error {
+    let days = crate::shard::DELAY_MS_MAX / (24 * 3_600_000);
+    invalid(format!("deliver_at_ms is {due_ms}: use milliseconds since 1970, at most {days} days ahead"))
+}
+
+/// Returns the error for a delayed event that is published with HANDLED.
+pub fn delay_with_handled() -> Error {
+    invalid("a publish with HANDLED cannot have deliver_at_ms in the future: publish it with COMMITTED")
+}
+
 /// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.
 pub fn corrupt(message: impl Into<String>) -> Error {
     error(ErrorCode::Corrupt, message)

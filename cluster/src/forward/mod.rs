@@ -13,6 +13,7 @@ mod window;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_batch::Producer;
 use weft_proto::v1::{Ack, Error, Receipt};
 
 pub use window::Window;
@@ -40,6 +41,8 @@ pub const BACKOFF: Backoff = Backoff {
 pub struct Batch<T> {
     /// As it is stored.
     pub packed: Bytes,
+    /// The producer and the number of sequence numbers, if the batch skips events. Otherwise the header of `packed` has them.
+    pub span: Option<(Producer, u32)>,
     /// What its publisher waits for.
     pub ack: Ack,
     /// It is tried until then.

@@ -151,7 +151,7 @@ impl World {
         let (packed, tag) = (packed(self.numbered.then_some(number)), self.publishes.len());
         self.publishes.push((packed.clone(), number, Fate::Open));
         let deadline = self.now + Duration::from_secs(30);
-        self.input(Input::Publish(Batch { packed, ack: Ack::Committed, deadline, tag }));
+        self.input(Input::Publish(Batch { packed, span: None, ack: Ack::Committed, deadline, tag }));
     }
 
     /// Once all is answered, a client that numbers its batches goes on with what is missing.

@@ -41,7 +41,7 @@ impl Bench {
     /// A batch with its tag for a sequence, if it has one.
     fn publish(&mut self, tag: u32, idempotent: bool) {
         let packed = packed(idempotent.then_some(u64::from(tag)));
-        let batch = Batch { packed, ack: Ack::Committed, deadline: self.now + MS(10_000), tag };
+        let batch = Batch { packed, span: None, ack: Ack::Committed, deadline: self.now + MS(10_000), tag };
         assert!(self.input(Input::Publish(batch)).is_empty());
     }
 

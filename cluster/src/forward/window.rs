@@ -123,8 +123,8 @@ impl<T> Window<T> {
     }
 
     /// The tag of the batch that an attempt is for.
-    pub fn tag(&self, attempt: u64) -> Option<&T> {
-        self.slots.iter().find(|slot| slot.is(attempt)).map(|slot| &slot.batch.tag)
+    pub fn tag_mut(&mut self, attempt: u64) -> Option<&mut T> {
+        self.slots.iter_mut().find(|slot| slot.is(attempt)).map(|slot| &mut slot.batch.tag)
     }
 
     /// Batches without an answer.
@@ -138,7 +138,7 @@ impl<T> Window<T> {
     }
 
     fn publish(&mut self, batch: Batch<T>) {
-        let numbers = Numbers::of(&batch.packed);
+        let numbers = batch.span.map(Numbers::spanning).or_else(|| Numbers::of(&batch.packed));
         let last = self.slots.back().and_then(|slot| slot.numbers);
         self.slots.push_back(Slot {
             numbers,
@@ -284,8 +284,11 @@ impl<T> Window<T> {
 impl Numbers {
     fn of(packed: &[u8]) -> Option<Numbers> {
         let header = Header::read(packed).ok()?;
-        let Producer { id, epoch, first_sequence: first } = header.producer?;
-        Some(Numbers { session: (id, epoch), first, next: first.saturating_add(header.count.into()) })
+        Some(Numbers::spanning((header.producer?, header.count)))
+    }
+
+    fn spanning((Producer { id, epoch, first_sequence: first }, count): (Producer, u32)) -> Numbers {
+        Numbers { session: (id, epoch), first, next: first.saturating_add(count.into()) }
     }
 
     fn follows(self, before: Numbers) -> bool {

@@ -1,13 +1,16 @@
 //! Appends: a batch is checked, then it gets its offsets.
 
 use bytes::Bytes;
-use weft_batch::{Batch, BatchError, Stamp};
-use weft_proto::internal::v1::Append;
+use weft_batch::{Batch, BatchError, Producer, Stamp};
+use weft_proto::internal::v1::{Append, ConditionVerdict, Skipped};
 use weft_proto::v1::ErrorCode;
 
 use super::outbox::is_shard;
+use super::producers::KeptBatch;
+use super::skipped::{SkippedEvents, detached};
 use super::{AppendResult, Refusal, State, Stored, seen};
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, TopicId};
+use crate::key_index::CONDITION_FAILED_MESSAGE;
 
 /// A committed entry holds bytes that are no batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +27,11 @@ pub struct ApplyError {
 /// An append whose batch is sound.
 pub(super) struct Checked {
     partition: PartitionId,
-    batch: Batch,
+    /// The events to store; `None` if all are skipped.
+    batch: Option<Batch>,
+    skipped: Option<Box<Skipped>>,
+    /// The leader's evaluation of a conditional publish.
+    verdict: Option<ConditionVerdict>,
     /// Published with ACCEPTED.
     accepted: bool,
     /// Published with HANDLED: whose work is waited for; empty: that of all.
@@ -33,12 +40,36 @@ pub(super) struct Checked {
     dedup_delayed: bool,
 }
 
+impl Checked {
+    /// Returns the producer, if there is one, and the number of sequence numbers that the append uses.
+    fn span(&self) -> Option<(Producer, u32)> {
+        if let Some(skipped) = &self.skipped {
+            return Some((skipped.producer(), skipped.span));
+        }
+        let header = self.batch.as_ref()?.header();
+        Some((header.producer?, header.count))
+    }
+}
+
 pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<Checked>, ApplyError> {
     let read = |(index, append): (usize, Append)| {
         let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
-        let batch = read(append.packed).map_err(|error| ApplyError { index, partition, error })?;
+        let skipped = append.skipped.as_ref().map(detached);
+        let batch = (skipped.is_none() || !append.packed.is_empty()).then(|| read(append.packed)).transpose();
+        let batch = batch.map_err(|error| ApplyError { index, partition, error })?;
+        if skipped.as_ref().is_some_and(|skipped| !skipped.describes(batch.as_ref().map(Batch::header))) {
+            return Err(ApplyError { index, partition, error: BatchError::Range("skipped") });
+        }
         let awaited = append.awaited.map(|awaited| awaited.groups.into_iter().map(GroupId).collect());
-        Ok(Checked { partition, batch, accepted: append.accepted, awaited, dedup_delayed: append.dedup_delayed })
+        Ok(Checked {
+            partition,
+            batch,
+            skipped,
+            verdict: append.verdict,
+            accepted: append.accepted,
+            awaited,
+            dedup_delayed: append.dedup_delayed,
+        })
     };
     appends.into_iter().enumerate().map(read).collect()
 }
@@ -72,21 +103,27 @@ impl State {
     }
 
     fn try_append(&mut self, at: LogPosition, append: &Checked) -> Result<AppendResult, Refusal> {
-        let (id, batch) = (append.partition, &append.batch);
-        let duplicate = |(base_offset, count, epoch), ticket| AppendResult::Duplicate {
-            partition: id,
-            base_offset,
-            count,
-            epoch,
-            ticket,
-        };
-        self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        let producer = batch.header().producer;
-        if let Some(producer) = producer
-            && let Some(first) = self.partition_mut(id).producers.find(producer, batch.count(), append.accepted)?
+        let id = append.partition;
+        let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
+        let end = partition.end();
+        let epoch = Epoch(at.term);
+        if let Some((producer, span)) = append.span()
+            && let Some(original) = partition.producers.find(producer, span, append.accepted)?
         {
-            return Ok(duplicate(first, self.partition_mut(id).producers.ticket(producer)));
+            return Ok(AppendResult::Duplicate {
+                partition: id,
+                base_offset: original.base_offset,
+                count: original.skipped.as_ref().map_or(original.count, |skipped| skipped.stored_count()),
+                epoch: original.epoch,
+                ticket: original.ticket,
+                skipped: original.skipped.clone(),
+            });
         }
+        let Some(batch) = &append.batch else {
+            let skipped = append.skipped.clone().expect("an append without a batch skips its events");
+            return Ok(self.skip_all(id, epoch, skipped));
+        };
+        let producer = batch.header().producer;
         self.admit(id, batch)?;
         // A batch that names a log time waits until then.
         let due = Millis(batch.header().log_time_ms);
@@ -97,27 +134,36 @@ impl State {
         let deduplicates = window_ms > 0 && !producer.is_some_and(is_shard) && (!is_delayed || append.dedup_delayed);
         let key = deduplicates.then(|| seen::key_of(batch)).flatten();
         if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
-            if let Some(producer) = producer {
-                // Its number is taken: the producer goes on behind it, and gets the same answer if it asks again.
-                let producers = &mut self.partition_mut(id).producers;
-                producers.stored(producer, 1, first.offset, first.epoch, log_time);
-                if let Some(ticket) = first.ticket {
-                    producers.delayed(producer, ticket);
-                }
+            self.use_sequences(append, first.offset, first.epoch, first.ticket);
+            return Ok(AppendResult::Duplicate {
+                partition: id,
+                base_offset: first.offset,
+                count: 1,
+                epoch: first.epoch,
+                ticket: first.ticket,
+                skipped: append.skipped.clone(),
+            });
+        }
+        if let Some(verdict) = append.verdict {
+            if verdict.log_index != at.index {
+                let message = "the shard changed while the condition was evaluated";
+                return Err(Refusal::new(ErrorCode::NotReady, message.into()));
             }
-            return Ok(duplicate((first.offset, 1, first.epoch), first.ticket));
+            if !verdict.holds {
+                let failed = || Refusal::new(ErrorCode::ConditionFailed, CONDITION_FAILED_MESSAGE.into());
+                let (producer, span) = append.span().ok_or_else(failed)?;
+                let skipped = Skipped { condition_failed: true, ..Skipped::new(producer, span, 0..span) };
+                return Ok(self.skip_all(id, epoch, Box::new(skipped)));
+            }
         }
         if is_delayed {
-            return self.delay(at, id, batch, due, key);
+            return self.delay(at, append, batch, due, key);
         }
         let awaited = append.awaited.as_ref().map(|groups| self.awaited_groups(id, groups)).transpose()?;
         if let Some(groups) = &awaited {
             self.awaited.make_room(log_time, batch.count(), groups.len())?;
         }
-        let partition = self.partition_mut(id);
-        if let Some(producer) = producer {
-            partition.producers.stored(producer, batch.count(), partition.end(), Epoch(at.term), log_time);
-        }
+        self.use_sequences(append, end, epoch, None);
         let stored = self.store(at, id, batch).expect("there is room for it, as was just seen");
         if let Some(key) = key {
             self.seen.note(id, key, stored.base_offset, stored.epoch, log_time);
@@ -126,6 +172,31 @@ impl State {
             self.awaited.add(id, stored.base_offset.0, stored.count, &groups, log_time);
         }
         Ok(AppendResult::Stored(stored))
+    }
+
+    /// Advances a producer's session past a batch that stores nothing.
+    fn skip_all(&mut self, id: PartitionId, epoch: Epoch, skipped: Box<Skipped>) -> AppendResult {
+        let log_time = self.log_time;
+        let partition = self.partition_mut(id);
+        let kept = KeptBatch {
+            first_sequence: skipped.first_sequence,
+            count: skipped.span,
+            base_offset: partition.end(),
+            epoch,
+            ticket: None,
+            skipped: Some(skipped.clone()),
+        };
+        partition.producers.stored(skipped.producer(), kept, log_time);
+        AppendResult::Skipped { partition: id, epoch, skipped }
+    }
+
+    /// Advances the session of an append's producer, if it has one, and records the outcome for resends.
+    fn use_sequences(&mut self, append: &Checked, base_offset: Offset, epoch: Epoch, ticket: Option<u64>) {
+        let Some((producer, count)) = append.span() else { return };
+        let skipped = append.skipped.clone();
+        let kept = KeptBatch { first_sequence: producer.first_sequence, count, base_offset, epoch, ticket, skipped };
+        let log_time = self.log_time;
+        self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
     }
 
     /// Gives a batch the next offsets of a partition. `None` if that is not here, or has none left.
@@ -150,21 +221,18 @@ impl State {
     fn delay(
         &mut self,
         at: LogPosition,
-        id: PartitionId,
+        append: &Checked,
         batch: &Batch,
         due: Millis,
         key: Option<u128>,
     ) -> Result<AppendResult, Refusal> {
+        let id = append.partition;
         self.delayed.check(batch.count())?;
         let (ticket, bucket) = self.delayed.add(id, batch, due);
         let log_time = self.log_time;
-        if let Some(producer) = batch.header().producer {
-            let partition = self.partition_mut(id);
-            partition.producers.stored(producer, batch.count(), partition.end(), Epoch(at.term), log_time);
-            partition.producers.delayed(producer, ticket);
-        }
+        let offset = self.partition_mut(id).end();
+        self.use_sequences(append, offset, Epoch(at.term), Some(ticket));
         if let Some(key) = key {
-            let offset = self.partition_mut(id).end();
             self.seen.remember(
                 id,
                 key,

@@ -16,6 +16,7 @@ mod redrive;
 mod restore;
 mod schedules;
 mod seen;
+mod skipped;
 mod snapshot;
 mod timed;
 mod trim;
@@ -41,6 +42,7 @@ pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
 pub use seen::SEEN_IDS_MAX;
+pub use skipped::{Appended, FRAME_BATCHES_MAX, SKIPPED_LEVEL, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 pub use snapshot::StateError;
 
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, TopicId};

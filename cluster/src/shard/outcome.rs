@@ -1,6 +1,7 @@
 //! What an entry did, as its proposer and the segments are told.
 
 use bytes::Bytes;
+use weft_proto::internal::v1::Skipped;
 use weft_proto::v1::ErrorCode;
 
 use super::RestoreOutcome;
@@ -49,12 +50,23 @@ pub enum AppendResult {
         partition: PartitionId,
         /// Offset of its first event.
         base_offset: Offset,
-        /// Its events.
+        /// Number of its events that were stored.
         count: u32,
         /// The epoch that stored it.
         epoch: Epoch,
         /// It was delayed: the ticket of its first event.
         ticket: Option<u64>,
+        /// The events that it skipped.
+        skipped: Option<Box<Skipped>>,
+    },
+    /// All of its events were skipped: it used its sequence numbers and stored nothing.
+    Skipped {
+        /// The partition of the producer session.
+        partition: PartitionId,
+        /// The epoch that applied it.
+        epoch: Epoch,
+        /// The events, and why they were skipped.
+        skipped: Box<Skipped>,
     },
     /// It waits for its time.
     Delayed {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use weft_batch::Producer;
+use weft_proto::internal::v1::Skipped;
 use weft_proto::v1::ErrorCode;
 
 use super::Refusal;
@@ -35,15 +36,17 @@ pub(super) struct Session {
     pub(super) last: Millis,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct KeptBatch {
     pub(super) first_sequence: u64,
+    /// Number of sequence numbers that it used, including those of skipped events.
     pub(super) count: u32,
     /// Of a delayed batch, the partition's end when it came.
     pub(super) base_offset: Offset,
     pub(super) epoch: Epoch,
     /// It was delayed: the ticket of its first event.
     pub(super) ticket: Option<u64>,
+    pub(super) skipped: Option<Box<Skipped>>,
 }
 
 impl Session {
@@ -57,7 +60,7 @@ impl Session {
 }
 
 impl Producers {
-    /// Whether a batch is the next of its session (`None`), or was stored before: its offset, count and epoch.
+    /// Returns the original of a resent batch, or `None` if the batch is the next of its session.
     ///
     /// `gaps`: one after the next is as good (ACCEPTED). Its producer is never told of a batch that was lost, and all
     /// that came later would be lost with it, untold as well.
@@ -65,12 +68,7 @@ impl Producers {
     /// # Errors
     /// `PRODUCER_FENCED`; `SEQUENCE_GAP` if it is after the next; `FAILED_PRECONDITION` if its numbers are taken and
     /// the receipt is forgotten or another batch's.
-    pub(super) fn find(
-        &self,
-        batch: Producer,
-        count: u32,
-        gaps: bool,
-    ) -> Result<Option<(Offset, u32, Epoch)>, Refusal> {
+    pub(super) fn find(&self, batch: Producer, count: u32, gaps: bool) -> Result<Option<&KeptBatch>, Refusal> {
         let id = ProducerId(batch.id);
         let first = batch.first_sequence;
         let session = self.sessions.get(&id);
@@ -99,16 +97,15 @@ impl Producers {
             let message = format!("sequence {first} of producer {id} was stored with {before} events, now {count}");
             return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
         }
-        Ok(Some((kept.base_offset, kept.count, kept.epoch)))
+        Ok(Some(kept))
     }
 
-    /// Notes a stored batch, and makes room for its producer.
-    pub(super) fn stored(&mut self, batch: Producer, count: u32, base_offset: Offset, epoch: Epoch, now: Millis) {
+    /// Records an applied batch, evicting another producer if necessary.
+    pub(super) fn stored(&mut self, batch: Producer, kept: KeptBatch, now: Millis) {
         let id = ProducerId(batch.id);
-        let kept = KeptBatch { first_sequence: batch.first_sequence, count, base_offset, epoch, ticket: None };
         if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.epoch == batch.epoch) {
             self.by_age.remove(&(session.newest(), id));
-            self.by_age.insert((base_offset, id));
+            self.by_age.insert((kept.base_offset, id));
             if session.batches.len() == PRODUCER_BATCHES_KEPT {
                 session.batches.pop_front();
             }
@@ -120,18 +117,6 @@ impl Producers {
             self.put(id, Session { epoch: batch.epoch, batches: [kept].into(), last: now });
         }
         assert_eq!(self.sessions.len(), self.by_age.len(), "each session has one age");
-    }
-
-    /// Notes that a producer's newest batch is delayed.
-    pub(super) fn delayed(&mut self, batch: Producer, ticket: u64) {
-        let newest = self.sessions.get_mut(&ProducerId(batch.id)).and_then(|session| session.batches.back_mut());
-        newest.expect("it was just stored").ticket = Some(ticket);
-    }
-
-    /// The ticket of a batch that was stored before, if it was delayed.
-    pub(super) fn ticket(&self, batch: Producer) -> Option<u64> {
-        let mut kept = self.sessions.get(&ProducerId(batch.id))?.batches.iter();
-        kept.find(|kept| kept.first_sequence == batch.first_sequence)?.ticket
     }
 
     pub(super) fn knows(&self, id: ProducerId) -> bool {

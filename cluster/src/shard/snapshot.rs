@@ -9,6 +9,7 @@ use weft_proto::internal::v1::{
 use super::partition::{Compaction, Failed, Group, boxed};
 use super::producers::{KeptBatch, Producers, Session};
 use super::seen::SeenIds;
+use super::skipped::detached;
 use super::{Awaited, Cursor, Delayed, Outbox, Partition, Redrives, Schedules, State};
 use crate::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, ProducerId, TopicId};
 use crate::registry::{effective_ack_deadline_ms, stored_group_settings};
@@ -125,6 +126,7 @@ fn batch_to_proto(batch: &KeptBatch) -> ProducerBatch {
         base_offset: batch.base_offset.0,
         term: batch.epoch.0,
         ticket: batch.ticket,
+        skipped: batch.skipped.as_deref().cloned(),
     }
 }
 
@@ -173,6 +175,7 @@ fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Session), &'s
             base_offset: Offset(batch.base_offset),
             epoch: Epoch(batch.term),
             ticket: batch.ticket,
+            skipped: batch.skipped.as_ref().map(detached),
         })
     });
     let batches = batches.collect::<Result<_, &'static str>>()?;

@@ -21,6 +21,7 @@ mod producers;
 mod redrive;
 mod restore;
 mod retries;
+mod skipped;
 mod timed;
 mod trim;
 mod work;
@@ -93,7 +94,7 @@ impl Bench {
             AppendResult::Stored(stored) => Ok((true, stored.base_offset.0, stored.epoch.0)),
             AppendResult::Duplicate { base_offset, epoch, .. } => Ok((false, base_offset.0, epoch.0)),
             AppendResult::Refused(refusal) => Err(refusal.code),
-            AppendResult::Delayed { .. } => panic!("it is to be stored at once"),
+            AppendResult::Delayed { .. } | AppendResult::Skipped { .. } => panic!("it is to be stored at once"),
         }
     }
 

@@ -21,6 +21,8 @@ use super::visit::{Outcome, Visit, check_status, check_text};
 pub(super) const TOPICS: [&str; 2] = [WRITTEN, READ];
 const WRITTEN: &str = "vault-in";
 const READ: &str = "vault-out";
+/// A compacted topic in which the key `k` has a value.
+pub(super) const KEYED: &str = "vault-keys";
 /// Between two requests of a visit.
 const EVERY: Duration = Duration::from_millis(250);
 
@@ -40,11 +42,12 @@ const fn door(name: &'static str, needs: Permission, visit: Visiting) -> Door {
 }
 
 /// Those of the client port and of the Thrift port.
-pub(super) const FOR_CLIENTS: [Door; 24] = [
+pub(super) const FOR_CLIENTS: [Door; 26] = [
     door("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
     door("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
     door("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
     door("gRPC consumer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, "grpc"))),
+    door("gRPC get key", Subscribe, |visit| Box::pin(grpc_get_key(visit))),
     door("gRPC register, renew", Register, |visit| Box::pin(grpc_register(visit))),
     door("gRPC watch members", Unspecified, |visit| Box::pin(grpc_watch(visit))),
     door("gRPC watch slots", Register, |visit| Box::pin(grpc_watch_slots(visit))),
@@ -54,6 +57,7 @@ pub(super) const FOR_CLIENTS: [Door; 24] = [
     door("JSON call", Call, |visit| Box::pin(json_call(visit))),
     door("HTTP publish", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/events", "x"))),
     door("HTTP upload", Publish, |visit| Box::pin(http_again(visit, "POST", "/v1/topics/vault-in/files?name=x", "x"))),
+    door("HTTP get key", Subscribe, |visit| Box::pin(http_again(visit, "GET", "/v1/topics/vault-keys/keys/k", ""))),
     door("HTTP list tokens", Admin, |visit| Box::pin(http_again(visit, "GET", "/v1/tokens", ""))),
     door("HTTP page that waits", Subscribe, |visit| Box::pin(http_poll(visit, "events"))),
     door("HTTP consumer", Subscribe, |visit| Box::pin(http_poll(visit, "groups/http/next"))),
@@ -100,7 +104,7 @@ async fn grpc_publish_stream(visit: Visit) -> Result<()> {
     let open = frame(Frame::Open(v1::PublishOpen { topic: WRITTEN.into(), ..Default::default() }));
     let mut call = visit.grpc().await?.begin("weft.v1.Events/PublishStream", &[open, events(1)], false).await?;
     let mut sent = 1;
-    while let Some(v1::PublishStreamResponse { answers }) = call.next().await? {
+    while let Some(v1::PublishStreamResponse { answers, .. }) = call.next().await? {
         for answer in answers {
             if let Some(publish_answer::Result::Error(error)) = answer.result {
                 bail!(Outcome::Refused(error.code()));
@@ -112,6 +116,17 @@ async fn grpc_publish_stream(visit: Visit) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn grpc_get_key(visit: Visit) -> Result<()> {
+    let grpc = visit.grpc().await?;
+    loop {
+        let request = v1::GetKeyRequest { topic: KEYED.into(), key: "k".into(), ..Default::default() };
+        let response: v1::GetKeyResponse = grpc.unary("weft.v1.Events/GetKey", request).await?;
+        response.latest.context("the key's value")?;
+        visit.is_in();
+        sleep(EVERY).await;
+    }
 }
 
 async fn grpc_subscribe(visit: Visit, group: &str) -> Result<()> {

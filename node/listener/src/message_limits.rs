@@ -8,6 +8,7 @@ use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
 use weft_batch::{HEADERS_MAX, RESTORE_BATCHES_MAX};
 use weft_cluster::registry::limits::GROUPS_PER_TOPIC_MAX;
+use weft_cluster::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
 use weft_net::budget::{MemoryBudget, MemoryGrant};
 use weft_proto::v1::ErrorCode;
 
@@ -32,18 +33,28 @@ const fn rule(fields: &'static [u32], limit: &'static str, max: usize) -> Rule {
 }
 
 const HEADERS_TOTAL_MAX: usize = PUBLISH_EVENTS_MAX * HEADERS_MAX;
+/// Maximum number of rules for one method.
+const RULES_MAX: usize = 8;
 const PUBLISH: &[Rule] = &[
     rule(&[4], "publish_events_max", PUBLISH_EVENTS_MAX),
     rule(&[4, 9], "headers_max", HEADERS_TOTAL_MAX),
+    rule(&[4, 132], "headers_max", HEADERS_TOTAL_MAX),
     rule(&[50], "groups_per_topic_max", GROUPS_PER_TOPIC_MAX),
 ];
 const PUBLISH_STREAM: &[Rule] = &[
     rule(&[3, 2], "publish_events_max", PUBLISH_EVENTS_MAX),
     rule(&[3, 2, 9], "headers_max", HEADERS_TOTAL_MAX),
+    rule(&[3, 2, 132], "headers_max", HEADERS_TOTAL_MAX),
+    rule(&[4, 1], "sequenced_batches_max", FRAME_BATCHES_MAX),
+    rule(&[4, 1, 4], "sequenced_events_max", SPAN_EVENTS_MAX),
+    rule(&[4, 1, 4, 9], "headers_max", SPAN_EVENTS_MAX * HEADERS_MAX),
+    rule(&[4, 1, 4, 132], "headers_max", SPAN_EVENTS_MAX * HEADERS_MAX),
     rule(&[1, 50], "groups_per_topic_max", GROUPS_PER_TOPIC_MAX),
 ];
-const REQUEST: &[Rule] = &[rule(&[3, 9], "headers_max", HEADERS_TOTAL_MAX)];
-const REPLY: &[Rule] = &[rule(&[2, 9], "headers_max", HEADERS_TOTAL_MAX)];
+const REQUEST: &[Rule] =
+    &[rule(&[3, 9], "headers_max", HEADERS_TOTAL_MAX), rule(&[3, 132], "headers_max", HEADERS_TOTAL_MAX)];
+const REPLY: &[Rule] =
+    &[rule(&[2, 9], "headers_max", HEADERS_TOTAL_MAX), rule(&[2, 132], "headers_max", HEADERS_TOTAL_MAX)];
 const RESTORE: &[Rule] = &[
     rule(&[4, 3], "restore_batches_max", RESTORE_BATCHES_MAX),
     rule(&[4, 4], "restore_batches_max", RESTORE_BATCHES_MAX),
@@ -174,7 +185,7 @@ fn too_many_entries(Rule { limit, max, .. }: &Rule) -> Status {
 struct Entries {
     rules: &'static [Rule],
     /// Of each rule.
-    counts: [usize; 3],
+    counts: [usize; RULES_MAX],
     /// The fields that it is inside of, and where their messages end.
     fields: Vec<u32>,
     ends: Vec<usize>,
@@ -200,7 +211,8 @@ enum Awaits {
 impl Entries {
     fn new(rules: &'static [Rule]) -> Entries {
         let (fields, ends, awaits) = (Vec::new(), Vec::new(), Awaits::Key);
-        Entries { rules, counts: [0; 3], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
+        assert!(rules.len() <= RULES_MAX, "each rule has a count");
+        Entries { rules, counts: [0; RULES_MAX], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
     }
 
     /// Takes the bytes that come next; the rule that they break, if any. What is no message is left to its decoder.
@@ -243,9 +255,13 @@ impl Entries {
     /// A field with a value of so many bytes: counted if there is a rule for it, looked into if there is one for what it may
     /// hold.
     fn enter(&mut self, field: u32, length: usize) -> Result<(), &'static Rule> {
+        let depth = self.fields.len();
         self.fields.push(field);
         let mut holds = false;
         for (rule, count) in self.rules.iter().zip(&mut self.counts) {
+            if rule.fields.get(depth) != Some(&field) {
+                continue;
+            }
             if rule.fields == self.fields {
                 *count += 1;
                 if *count > rule.max {

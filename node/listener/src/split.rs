@@ -7,6 +7,7 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};
 use tonic::Status;
 use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX};
+use weft_cluster::shard::{FRAME_BATCHES_MAX, SPAN_EVENTS_MAX};
 use weft_proto::v1::{AckFrame, NackFrame, PublishEvents};
 
 use super::message_limits::{HEAD_BYTES, Messages};
@@ -23,17 +24,23 @@ struct FrameKind {
     frame_field: u32,
     /// Number of the repeated field in the frame.
     entry_field: u32,
+    /// Maximum total weight of the entries of one piece.
     entries_max: usize,
     /// Decodes the frame's other fields.
     header: fn(&[u8]) -> Option<FrameHeader>,
 }
 
-const PUBLISH_STREAM_FRAMES: &[FrameKind] = &[FrameKind {
-    frame_field: 3,
-    entry_field: 2,
-    entries_max: PUBLISH_EVENTS_MAX,
-    header: |bytes| PublishEvents::decode(bytes).ok().map(FrameHeader::Events),
-}];
+const PUBLISH_STREAM_FRAMES: &[FrameKind] = &[
+    FrameKind {
+        frame_field: 3,
+        entry_field: 2,
+        entries_max: PUBLISH_EVENTS_MAX,
+        header: |bytes| PublishEvents::decode(bytes).ok().map(FrameHeader::Events),
+    },
+    FrameKind { frame_field: 4, entry_field: 1, entries_max: SPAN_EVENTS_MAX, header: |_| Some(FrameHeader::Batches) },
+];
+/// Number of the `events` field in `EventBatch`.
+const BATCH_EVENTS_FIELD: u32 = 4;
 const SUBSCRIBE_FRAMES: &[FrameKind] = &[
     FrameKind {
         frame_field: 3,
@@ -48,9 +55,24 @@ const SUBSCRIBE_FRAMES: &[FrameKind] = &[
 /// A frame without its entries.
 enum FrameHeader {
     Events(PublishEvents),
+    Batches,
     Ack(AckFrame),
     Nack(NackFrame),
     Extend,
+}
+
+impl FrameHeader {
+    /// Returns the weight of an encoded entry, including its key. A batch weighs as much as its events, and at least
+    /// enough to keep a piece within [`FRAME_BATCHES_MAX`].
+    fn weight(&self, entry: &[u8]) -> usize {
+        let FrameHeader::Batches = self else { return 1 };
+        let mut batch = entry;
+        if decode_key(&mut batch).is_err() || decode_varint(&mut batch).is_err() {
+            batch = &[];
+        }
+        let fields = std::iter::from_fn(|| next_field(&mut batch));
+        fields.filter(|(number, _)| *number == BATCH_EVENTS_FIELD).count().max(SPAN_EVENTS_MAX / FRAME_BATCHES_MAX)
+    }
 }
 
 fn nack_header(bytes: &[u8]) -> Option<FrameHeader> {
@@ -226,14 +248,31 @@ impl Pieces {
                 (_, field) => others.extend_from_slice(field),
             }
         }
-        if entries <= kind.entries_max {
+        let header = (kind.header)(&others)?;
+        let pieces = Pieces { kind, header, fields, entries_left: entries };
+        if pieces.next_count() == entries {
             return None;
         }
-        let header = (kind.header)(&others)?;
-        if let FrameHeader::Events(events) = &header {
+        if let FrameHeader::Events(events) = &pieces.header {
             events.first_request_id.checked_add(entries as u64 - 1)?;
         }
-        Some(Pieces { kind, header, fields, entries_left: entries })
+        Some(pieces)
+    }
+
+    /// Returns the number of entries in the next piece: as many as fit, and at least one if any is left.
+    fn next_count(&self) -> usize {
+        if !matches!(self.header, FrameHeader::Batches) || self.entries_left <= 1 {
+            return self.entries_left.min(self.kind.entries_max);
+        }
+        let mut rest = &self.fields[..];
+        let mut weight = 0;
+        let entries =
+            std::iter::from_fn(|| next_field(&mut rest)).filter(|(number, _)| *number == self.kind.entry_field);
+        let fitting = entries.take_while(|(_, entry)| {
+            weight += self.header.weight(entry);
+            weight <= self.kind.entries_max
+        });
+        fitting.count().max(1)
     }
 }
 
@@ -241,7 +280,7 @@ impl Iterator for Pieces {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let count = self.entries_left.min(self.kind.entries_max);
+        let count = self.next_count();
         if count == 0 {
             return None;
         }
@@ -256,7 +295,7 @@ impl Iterator for Pieces {
                 AckFrame { continued: ack.continued || self.entries_left > 0, ..ack.clone() }.encode_to_vec()
             }
             FrameHeader::Nack(nack) => nack.encode_to_vec(),
-            FrameHeader::Extend => Vec::new(),
+            FrameHeader::Batches | FrameHeader::Extend => Vec::new(),
         };
         let mut rest = &self.fields[..];
         let entries =

@@ -8,8 +8,10 @@ use weft_batch::{Batch, Compression};
 use weft_cluster::errors::error;
 use weft_cluster::errors::over;
 use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
-use weft_cluster::rejections::{bad_batch, disk_full, invalid, keyless, outcome_unknown, overloaded};
-use weft_cluster::shard::{DELAY_MS_MAX, is_shard};
+use weft_cluster::rejections::{
+    bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, outcome_unknown, overloaded,
+};
+use weft_cluster::shard::{Appended, DELAY_MS_MAX, SKIPPED_LEVEL, SkippedEvents, is_shard};
 use weft_cluster::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, TopicRecord};
@@ -27,7 +29,7 @@ const DEDUP_DELAYED_SINCE: u32 = 3;
 pub(super) fn append(
     replica: &Arc<ShardReplica>,
     append: ForwardAppend,
-) -> Result<BoxFuture<'static, Result<Receipt, Error>>, Error> {
+) -> Result<BoxFuture<'static, Result<Appended, Error>>, Error> {
     let leadership = replica.acting()?;
     let metrics = &replica.shared.metrics;
     let view = replica.shared.view();
@@ -41,22 +43,38 @@ pub(super) fn append(
     let awaited = (append.ack() == Ack::Handled).then_some(Awaited { groups: append.groups });
     let receipt = Receipt {
         partition: partition.index,
-        count: batch.count(),
+        count: batch.as_ref().map_or(0, Batch::count),
         epoch: leadership.epoch.0,
         ack: Ack::Accepted.into(),
         ..Receipt::default()
     };
+    let condition = append.condition.zip(batch.as_ref());
+    let admit = |(condition, batch)| super::conditions::admit(replica, partition, batch, accepted, condition);
+    let condition = condition.map(admit).transpose()?;
+    let skipped = append.skipped.map(Box::new);
+    let queued = accepted.then(|| Appended { receipt, skipped: skipped.clone() });
     let (reply, outcome) = oneshot::channel();
     let reply = (!accepted).then_some(reply);
-    let plain_bytes = batch.plain_len() as u64;
-    let dedup_delayed = batch.header().log_time_ms != 0 && view.registry.level() >= DEDUP_DELAYED_SINCE;
+    let plain_bytes = batch.as_ref().map_or(0, Batch::plain_len) as u64;
+    let is_timed = batch.is_some_and(|batch| batch.header().log_time_ms != 0);
+    let dedup_delayed = is_timed && view.registry.level() >= DEDUP_DELAYED_SINCE;
     let packed = append.packed;
-    let work = Work::Append(Append { partition, packed, plain_bytes, awaited, dedup_delayed, reply, permit: None });
+    let work = Work::Append(Append {
+        partition,
+        packed,
+        plain_bytes,
+        awaited,
+        dedup_delayed,
+        skipped,
+        condition,
+        reply,
+        permit: None,
+    });
     // Its place is that of this call, whoever is polled first; the room is waited for there.
     let place = replica.queue.enter(work);
     let stored = async move {
-        if accepted {
-            return Ok(receipt);
+        if let Some(queued) = queued {
+            return Ok(queued);
         }
         outcome.await.unwrap_or_else(|_| Err(outcome_unknown("the shard leader is shutting down")))
     };
@@ -78,8 +96,12 @@ pub(super) fn append(
     }))
 }
 
-/// The partition of a batch that may be proposed, and the batch.
-fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> Result<(PartitionId, Batch), Error> {
+/// Validates an append. Returns its partition and the events to store, which are absent if all are skipped.
+fn check(
+    view: &ClusterView,
+    replica: &ShardReplica,
+    append: &ForwardAppend,
+) -> Result<(PartitionId, Option<Batch>), Error> {
     let id = TopicId(append.topic);
     let Some(topic) = view.registry.topic_by_id(id) else { return Err(unknown_topic(view, id)) };
     if append.partition >= topic.partitions {
@@ -97,7 +119,11 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     if view.shard_of(partition) != Some(replica.shard) {
         return Err(invalid(format!("partition {partition} does not belong to shard {}", replica.shard)));
     }
+    if append.packed.is_empty() && append.skipped.is_some() {
+        return check_skipped(view, append, None).map(|()| (partition, None));
+    }
     let batch = Batch::parse(append.packed.clone()).map_err(bad_batch)?;
+    check_skipped(view, append, Some(&batch))?;
     batch.check_body().map_err(bad_batch)?;
     // Release 1 has no allowance for the timestamp: its replicas would reject a batch that the others store.
     let too_large_for_release_1 =
@@ -105,7 +131,8 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     if too_large_for_release_1 || !batch.fits(topic.event_bytes_max) {
         let (bytes, max) = (batch.record_bytes_max(), topic.event_bytes_max);
         let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
-        return Err(over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
+        let index = batch.envelopes().position(|envelope| envelope.len == bytes).unwrap_or_default();
+        return Err(caused_by(index as u32, over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message)));
     }
     // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
     if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
@@ -119,7 +146,19 @@ fn check(view: &ClusterView, replica: &ShardReplica, append: &ForwardAppend) -> 
     check_ids(topic, &batch)?;
     check_keys(topic, &batch)?;
     check_delay(view, replica, topic, append, &batch)?;
-    Ok((partition, batch))
+    Ok((partition, Some(batch)))
+}
+
+fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batch>) -> Result<(), Error> {
+    let Some(skipped) = &append.skipped else { return Ok(()) };
+    if view.registry.level() < SKIPPED_LEVEL {
+        // The sender checked the level, so its copy of the registry is ahead of this one.
+        return Err(error(ErrorCode::NotReady, format!("this node does not know feature level {SKIPPED_LEVEL} yet")));
+    }
+    if !skipped.describes(batch.map(Batch::header)) {
+        return Err(invalid("the list of skipped events does not match the batch"));
+    }
+    Ok(())
 }
 
 /// Delays and times to live are of feature level 2: older nodes would store such a batch at once, and for ever.
@@ -129,8 +168,7 @@ fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Res
         view.registry.knows(2)?;
     }
     if due != 0 && due > replica.log_time(Millis(0)).0.saturating_add(DELAY_MS_MAX) {
-        let days = DELAY_MS_MAX / (24 * 3_600_000);
-        return Err(invalid(format!("deliver_at_ms is {due}: use milliseconds since 1970, at most {days} days ahead")));
+        return Err(delay_too_long(due));
     }
     Ok(())
 }
@@ -148,9 +186,7 @@ fn check_delay(
         return Ok(());
     }
     if append.ack() == Ack::Handled {
-        return Err(invalid(
-            "a publish with HANDLED cannot have deliver_at_ms in the future: publish it with COMMITTED",
-        ));
+        return Err(delay_with_handled());
     }
     if topic.dedup_window_ms > 0 && first_named(batch)?.is_some() {
         view.registry.knows(DEDUP_DELAYED_SINCE)?;
@@ -166,12 +202,15 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     }
     match first_named(batch)? {
         None => Ok(()),
-        Some(index) => Err(invalid(format!(
-            "event {index} of {} in the batch has an ID, and topic {} deduplicates events; send each such event in its own \
+        Some(index) => Err(caused_by(
+            index,
+            invalid(format!(
+                "event {index} of {} in the batch has an ID, and topic {} deduplicates events; send each such event in its own \
              uncompressed batch",
-            batch.count(),
-            topic.name
-        ))),
+                batch.count(),
+                topic.name
+            )),
+        )),
     }
 }
 
@@ -185,11 +224,18 @@ fn first_named(batch: &Batch) -> Result<Option<u32>, Error> {
 /// Where each key's newest event stays, one without a key would stay for ever. Parked events are stored as they were.
 fn check_keys(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_compacted = topic.retention.is_some_and(|retention| retention.compacted());
-    let has_no_key = || batch.envelopes().any(|envelope| envelope.key_hash == 0);
-    if is_compacted && !batch.header().producer.is_some_and(is_shard) && has_no_key() {
-        return Err(keyless(&topic.name));
+    if is_compacted
+        && !batch.header().producer.is_some_and(is_shard)
+        && let Some(index) = batch.envelopes().position(|envelope| envelope.key_hash == 0)
+    {
+        return Err(caused_by(index as u32, keyless(&topic.name)));
     }
     Ok(())
+}
+
+/// Names the event for which a whole batch is rejected.
+fn caused_by(index: u32, error: Error) -> Error {
+    Error { event_index: Some(index), ..error }
 }
 
 fn known_group(view: &ClusterView, id: GroupId) -> Result<(), Error> {

@@ -65,12 +65,19 @@ impl PeerDispatcher {
         let outcomes = futures::future::join_all(std::iter::once(append).chain(more).map(admit));
         Box::pin(async move {
             let mut results = outcomes.await.into_iter().map(|outcome| match outcome {
-                Ok(receipt) => forward_answer::Result::Receipt(receipt),
-                Err(error) => forward_answer::Result::Error(error),
+                Ok(appended) => ForwardAnswer {
+                    result: Some(forward_answer::Result::Receipt(appended.receipt)),
+                    more: Vec::new(),
+                    skipped: appended.skipped.map(|skipped| *skipped),
+                },
+                Err(error) => ForwardAnswer {
+                    result: Some(forward_answer::Result::Error(error)),
+                    more: Vec::new(),
+                    skipped: None,
+                },
             });
-            let result = results.next();
-            let more = results.map(|result| ForwardAnswer { result: Some(result), more: Vec::new() }).collect();
-            Ok(vec![ForwardAnswer { result, more }.encode_to_vec().into()])
+            let first = results.next().unwrap_or_default();
+            Ok(vec![ForwardAnswer { more: results.collect(), ..first }.encode_to_vec().into()])
         })
     }
 }
@@ -84,6 +91,11 @@ impl PeerDispatcher {
             let answer = self.shards.handled(&caller, asked).await;
             let response =
                 answer.map_or_else(control_response::Response::Error, control_response::Response::AwaitHandled);
+            return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
+        }
+        if let Some(query) = reply.key {
+            let response = self.shards.get_key(query).await;
+            let response = response.map_or_else(control_response::Response::Error, control_response::Response::Key);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
         if let Some(response) = self.shards.serve_backup(reply.restore, reply.export).await {

@@ -23,7 +23,7 @@ fn publish(bench: &mut Bench, append: Append) -> (bool, Option<u64>) {
         AppendResult::Stored(_) => (false, None),
         AppendResult::Delayed { ticket, .. } => (false, Some(ticket)),
         AppendResult::Duplicate { ticket, .. } => (true, ticket),
-        AppendResult::Refused(refusal) => panic!("it is rejected: {refusal:?}"),
+        other @ (AppendResult::Refused(_) | AppendResult::Skipped { .. }) => panic!("it is rejected: {other:?}"),
     }
 }
 

@@ -89,7 +89,7 @@ proptest! {
                     known.push(Known { by, first, count, offset: stored.base_offset.0 });
                     log.extend(events);
                 }
-                AppendResult::Delayed { .. } => panic!("nothing is delayed"),
+                AppendResult::Delayed { .. } | AppendResult::Skipped { .. } => panic!("nothing is delayed or skipped"),
                 AppendResult::Duplicate { base_offset, count, .. } => {
                     let place = usize::try_from(base_offset.0).unwrap();
                     prop_assert_eq!(&log[place..][..*count as usize], &events[..], "the receipt is another's");

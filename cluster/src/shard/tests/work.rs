@@ -27,7 +27,9 @@ impl Bench {
     fn publish(&mut self, append: Append) -> Result<u64, ErrorCode> {
         match self.apply(ShardEntry { appends: vec![append], ..ShardEntry::default() }).appends.remove(0) {
             AppendResult::Stored(stored) => Ok(stored.base_offset.0),
-            AppendResult::Duplicate { .. } | AppendResult::Delayed { .. } => panic!("it is new, and due"),
+            AppendResult::Duplicate { .. } | AppendResult::Delayed { .. } | AppendResult::Skipped { .. } => {
+                panic!("it is new, and due")
+            }
             AppendResult::Refused(refusal) => Err(refusal.code),
         }
     }
@@ -208,7 +210,9 @@ proptest! {
                             let open = |groups| all(groups).into_iter().map(|group| (group, None)).collect();
                             events.push((id, now, awaited.map(open)));
                         }
-                        AppendResult::Delayed { .. } => prop_assert!(false, "it is due at once"),
+                        AppendResult::Delayed { .. } | AppendResult::Skipped { .. } => {
+                            prop_assert!(false, "it is due at once");
+                        }
                         AppendResult::Refused(refusal) => prop_assert!(false, "{}", refusal),
                     }
                 }

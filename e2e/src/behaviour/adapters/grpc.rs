@@ -86,7 +86,7 @@ impl Frontend for GrpcPublishStream {
         let _ = call.send(&request(Frame::Events(events))).and_then(|()| call.close_requests());
 
         let mut results = BTreeMap::new();
-        while let Some(PublishStreamResponse { answers }) = call.receive().await? {
+        while let Some(PublishStreamResponse { answers, .. }) = call.receive().await? {
             for answer in answers {
                 let result = match answer.result.context("a result")? {
                     publish_answer::Result::Receipt(receipt) => Ok(stored(&receipt)),

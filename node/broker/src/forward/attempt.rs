@@ -8,12 +8,13 @@ use weft_cluster::caller::Caller;
 use weft_cluster::forward::Redirect;
 use weft_cluster::ids::{Millis, NodeId, PartitionId};
 use weft_cluster::rejections;
+use weft_cluster::shard::Appended;
 use weft_cluster::view::Owner;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
-    ForwardAppend, PartitionRef, PartitionStat, PartitionStats, control_request, control_response,
+    ForwardAppend, PartitionRef, PartitionStat, PartitionStats, Skipped, control_request, control_response,
 };
-use weft_proto::v1::{Ack, Error, Receipt};
+use weft_proto::v1::{Ack, Condition, Error};
 
 use super::Forwarder;
 
@@ -24,13 +25,22 @@ pub(super) struct Origin {
     pub(super) groups: Vec<u32>,
 }
 
+/// The optional parts of an append, which require feature level 3.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AppendOptions {
+    /// The events that use a sequence number but are not stored. A receipt replaces this with the shard's record, which
+    /// differs if a condition failed or if the batch was validated differently when it was first sent.
+    pub(crate) skipped: Option<Box<Skipped>>,
+    pub(crate) condition: Option<Condition>,
+}
+
 /// A batch on its way to a node.
 pub(super) struct Attempt {
     /// The node asked; `None`: there was no one to ask.
     pub(super) node: Option<NodeId>,
     /// The owner that the view shows.
     pub(super) owner: Option<Owner>,
-    pub(super) answer: BoxFuture<'static, Result<Receipt, Error>>,
+    pub(super) answer: BoxFuture<'static, Result<Appended, Error>>,
 }
 
 impl Forwarder {
@@ -41,7 +51,7 @@ impl Forwarder {
         &self,
         origin: &Origin,
         partition: PartitionId,
-        packed: Bytes,
+        (packed, options): (Bytes, AppendOptions),
         ack: Ack,
         timeout: Duration,
         redirect: Option<Redirect>,
@@ -74,6 +84,8 @@ impl Forwarder {
             caller: None,
             groups: origin.groups.clone(),
             more: Vec::new(),
+            skipped: options.skipped.map(|skipped| *skipped),
+            condition: options.condition,
         };
         if node == view.me {
             self.inner.metrics.local.inc();

@@ -13,11 +13,12 @@ use tokio::task::coop::unconstrained;
 use weft_cluster::errors;
 use weft_cluster::ids::NodeId;
 use weft_cluster::rejections;
+use weft_cluster::shard::Appended;
 use weft_cluster::view::ClusterView;
 use weft_host::{Stage, Tasks, Unordered};
 use weft_link::{Lane, LinkError, Links, Parts};
 use weft_proto::internal::v1::{ForwardAnswer, ForwardAppend, forward_answer};
-use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
+use weft_proto::v1::{Ack, Error, ErrorCode};
 
 /// The link protocol from which on a frame may have several batches.
 const SEVERAL_SINCE: u32 = 2;
@@ -28,7 +29,7 @@ const BATCHES_PER_TURN: usize = 1_024;
 /// Field number of `packed` in `ForwardAppend`.
 const PACKED_FIELD: u32 = 6;
 
-type Outcome = Result<Receipt, Error>;
+type Outcome = Result<Appended, Error>;
 
 /// The way to owners on other nodes.
 pub(super) struct Frames {
@@ -165,13 +166,14 @@ impl Sender {
 fn outcomes(answer: Result<Bytes, Error>, name: impl Fn() -> String) -> impl Iterator<Item = Outcome> {
     let unknown = move |what: &str| rejections::outcome_unknown(&format!("the response from {} is {what}", name()));
     let read = |answer| ForwardAnswer::decode(answer).map_err(|error| unknown(&format!("invalid: {error}")));
-    let (ForwardAnswer { result, more }, failure) = match answer.and_then(read) {
+    let (ForwardAnswer { result, more, skipped }, failure) = match answer.and_then(read) {
         Ok(answer) => (answer, None),
         Err(failure) => (ForwardAnswer::default(), Some(failure)),
     };
-    let results = std::iter::once(result).chain(more.into_iter().map(|answer| answer.result));
-    results.chain(std::iter::repeat(None)).map(move |result| match result {
-        Some(forward_answer::Result::Receipt(receipt)) => Ok(receipt),
+    let results =
+        std::iter::once((result, skipped)).chain(more.into_iter().map(|answer| (answer.result, answer.skipped)));
+    results.chain(std::iter::repeat((None, None))).map(move |(result, skipped)| match result {
+        Some(forward_answer::Result::Receipt(receipt)) => Ok(Appended { receipt, skipped: skipped.map(Box::new) }),
         Some(forward_answer::Result::Error(error)) => Err(error),
         None => Err(failure.clone().unwrap_or_else(|| unknown("empty"))),
     })
@@ -201,6 +203,7 @@ fn failed(error: LinkError, node: NodeId, name: &str, alive: bool) -> Error {
 #[cfg(test)]
 mod tests {
     use weft_cluster::caller::Caller;
+    use weft_proto::v1::Receipt;
 
     use super::*;
 
@@ -241,12 +244,15 @@ mod tests {
     fn each_batch_has_its_own_outcome_or_that_of_its_frame() {
         let three = |answer| {
             let outcomes = outcomes(answer, || "n2".into()).take(3);
-            outcomes.map(|it| it.map(|receipt| receipt.count).map_err(|error| error.code())).collect::<Vec<_>>()
+            outcomes
+                .map(|it| it.map(|appended| appended.receipt.count).map_err(|error| error.code()))
+                .collect::<Vec<_>>()
         };
         let refusal = errors::error(ErrorCode::TooLarge, "too large");
-        let refused = ForwardAnswer { result: Some(forward_answer::Result::Error(refusal.clone())), more: Vec::new() };
+        let refused =
+            ForwardAnswer { result: Some(forward_answer::Result::Error(refusal.clone())), ..ForwardAnswer::default() };
         let stored = forward_answer::Result::Receipt(Receipt { count: 5, ..Receipt::default() });
-        let two = ForwardAnswer { result: Some(stored), more: vec![refused] }.encode_to_vec();
+        let two = ForwardAnswer { result: Some(stored), more: vec![refused], skipped: None }.encode_to_vec();
         assert_eq!(three(Ok(two.into())), [Ok(5), Err(ErrorCode::TooLarge), Err(ErrorCode::OutcomeUnknown)]);
         assert_eq!(three(Ok(Bytes::from_static(b"\xff"))), [Err(ErrorCode::OutcomeUnknown); 3]);
         assert_eq!(three(Err(refusal)), [Err(ErrorCode::TooLarge); 3]);

@@ -13,24 +13,25 @@ use tokio_stream::wrappers::WatchStream;
 use weft_cluster::caller::{Caller, Trace};
 use weft_cluster::forward::{Batch, Effect, Input, Window};
 use weft_cluster::ids::PartitionId;
+use weft_cluster::shard::{Appended, SkippedEvents};
 use weft_cluster::view::ClusterView;
 use weft_host::Unordered;
-use weft_proto::v1::{Ack, Error, Receipt};
+use weft_proto::v1::{Ack, Condition, Error, Receipt};
 
 use super::Forwarder;
-use super::attempt::Origin;
+use super::attempt::{AppendOptions, Origin};
 
 /// The answer of a batch, for whoever published it.
 type Answer<T> = (T, Result<Receipt, Error>);
 
 /// How an attempt has ended.
-type Ended = (PartitionId, u64, Result<Receipt, Error>);
+type Ended = (PartitionId, u64, Result<Appended, Error>);
 
 /// An attempt that has not ended.
 struct UnderWay {
     partition: PartitionId,
     attempt: u64,
-    answer: BoxFuture<'static, Result<Receipt, Error>>,
+    answer: BoxFuture<'static, Result<Appended, Error>>,
 }
 
 impl Future for UnderWay {
@@ -44,12 +45,18 @@ impl Future for UnderWay {
 /// Finds the trace of a batch in what its answer is recognised by.
 type TraceOf<T> = fn(&T) -> Option<&Trace>;
 
+/// Finds the options of a batch in its tag.
+type OptionsOf<T> = fn(&mut T) -> Option<&mut AppendOptions>;
+
 /// Publishes one stream's batches in order per partition, and retries them through failovers.
 ///
 /// `T` is the caller's tag for matching results. The publisher makes progress only while [`BatchPublisher::answers`] is awaited.
 pub struct BatchPublisher<T> {
     origin: Origin,
     trace_of: Option<TraceOf<T>>,
+    options_of: Option<OptionsOf<T>>,
+    /// The condition of batches without options.
+    condition: Option<Condition>,
     forward: Forwarder,
     /// Those that have come since it was made.
     views: WatchStream<Arc<ClusterView>>,
@@ -71,6 +78,8 @@ impl Forwarder {
         BatchPublisher {
             origin: Origin { caller, groups: Vec::new() },
             trace_of: None,
+            options_of: None,
+            condition: None,
             forward: self.clone(),
             views: WatchStream::from_changes(view),
             windows: BTreeMap::new(),
@@ -99,9 +108,21 @@ impl<T> BatchPublisher<T> {
         BatchPublisher { trace_of: self.forward.tracer().is_on().then_some(trace_of), ..self }
     }
 
+    /// Sends each batch with the options that `options_of` finds in its tag, and updates them from its receipt.
+    pub(crate) fn with_options(self, options_of: OptionsOf<T>) -> BatchPublisher<T> {
+        BatchPublisher { options_of: Some(options_of), ..self }
+    }
+
+    /// Sends every batch with this condition.
+    pub(crate) fn conditional(self, condition: Option<Condition>) -> BatchPublisher<T> {
+        BatchPublisher { condition, ..self }
+    }
+
     /// Queues a packed batch, which is retried until `deadline`. The caller must limit how many it queues.
-    pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, tag: T) {
-        let batch = Batch { packed, ack, deadline: deadline.into_std(), tag };
+    pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, mut tag: T) {
+        let skipped = self.options_of.and_then(|options_of| options_of(&mut tag)?.skipped.as_deref());
+        let span = skipped.map(|skipped| (skipped.producer(), skipped.span));
+        let batch = Batch { packed, span, ack, deadline: deadline.into_std(), tag };
         let window = self.windows.entry(partition).or_default();
         window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);
         self.touched.push(partition);
@@ -176,12 +197,14 @@ impl<T> BatchPublisher<T> {
             };
             let timeout = self.forward.inner.config.attempt_timeout;
             let timeout = timeout.min(deadline.saturating_duration_since(now));
-            let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag(attempt)?)).map(|trace| Origin {
+            let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag_mut(attempt)?)).map(|trace| Origin {
                 caller: self.origin.caller.traced(trace.clone()),
                 groups: self.origin.groups.clone(),
             });
             let origin = traced.as_ref().unwrap_or(&self.origin);
-            let made = self.forward.attempt(origin, partition, packed, ack, timeout, redirect);
+            let options = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?).cloned());
+            let options = options.unwrap_or(AppendOptions { skipped: None, condition: self.condition });
+            let made = self.forward.attempt(origin, partition, (packed, options), ack, timeout, redirect);
             window.sent(attempt, made.node, made.owner);
             self.attempts.push(UnderWay { partition, attempt, answer: made.answer });
         }
@@ -195,6 +218,12 @@ impl<T> BatchPublisher<T> {
 
     fn ended(&mut self, (partition, attempt, outcome): Ended) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
+        let outcome = outcome.map(|appended| {
+            if let Some(options) = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?)) {
+                options.skipped = appended.skipped;
+            }
+            appended.receipt
+        });
         let roll = if outcome.is_err() { self.forward.roll() } else { 0.0 };
         if outcome.is_err() {
             self.forward.inner.metrics.retries.inc();

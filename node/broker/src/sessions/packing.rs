@@ -5,11 +5,26 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::hashing::required_partition;
-use weft_batch::{BatchError, Compression, Limits, Packer};
+use weft_batch::{BatchError, Compression, Limits, Packer, has_extended_fields};
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
+use weft_cluster::registry::{EXTENDED_EVENTS, State as Registry};
 use weft_cluster::rejections::{bad_batch, keyless};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
+
+/// Checks an event against its topic's settings. The shard leader would reject the whole batch that holds an invalid one.
+pub(super) fn check_event(topic: &TopicRecord, event: &Event) -> Result<(), Error> {
+    checks::event(event, topic.event_bytes_max)?;
+    if event.key.is_empty() && topic.retention.is_some_and(|retention| retention.compacted()) {
+        return Err(keyless(&topic.name));
+    }
+    Ok(())
+}
+
+/// Checks that every node of the cluster understands the event's fields.
+pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Error> {
+    if has_extended_fields(event) { registry.knows(EXTENDED_EVENTS) } else { Ok(()) }
+}
 
 /// A batch and the names of its events, in order.
 pub(super) struct Packed<T> {
@@ -37,12 +52,8 @@ impl<T> Packing<T> {
     /// Adds an event; returns the batch that was full before it. An event that cannot be packed is given back
     /// with the reason.
     pub(super) fn push(&mut self, event: &Event, now: Millis, name: T) -> Result<Option<Packed<T>>, (T, Error)> {
-        if let Err(error) = checks::event(event, self.topic.event_bytes_max) {
+        if let Err(error) = check_event(&self.topic, event) {
             return Err((name, error));
-        }
-        // Here, too: the owner would refuse all that is packed with it.
-        if event.key.is_empty() && self.topic.retention.is_some_and(|retention| retention.compacted()) {
-            return Err((name, keyless(&self.topic.name)));
         }
         let index = self.partition(event);
         let limits = self.limits;
@@ -88,7 +99,9 @@ impl<T> Packing<T> {
     }
 
     fn partition(&mut self, event: &Event) -> u32 {
-        if let Some(partition) = required_partition(event, self.topic.partitions, self.limits.ids_alone) {
+        let required =
+            required_partition(event, self.topic.partitioner(), self.topic.partitions, self.limits.ids_alone);
+        if let Some(partition) = required {
             return partition;
         }
         self.turn = self.turn.wrapping_add(1);

@@ -115,6 +115,17 @@ impl SessionManager {
         caller: Caller,
         namespace: String,
         bytes: usize,
+        quota: Result<Duration, Error>,
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        self.capacity(caller, namespace, (bytes, bytes), quota).await
+    }
+
+    /// Like [`SessionManager::room`], but the bytes charged to the quota can differ from those reserved in the budget.
+    pub(super) async fn capacity(
+        self,
+        caller: Caller,
+        namespace: String,
+        (charged, reserved): (usize, usize),
         mut quota: Result<Duration, Error>,
     ) -> Result<OwnedSemaphorePermit, Error> {
         let (metrics, wait_max) = (&self.inner.metrics, self.inner.config.publish_timeout);
@@ -133,12 +144,12 @@ impl SessionManager {
                     sleep(AGAIN_AFTER).await;
                 }
             }
-            quota = self.quota(&caller, &namespace, bytes, || false);
+            quota = self.quota(&caller, &namespace, charged, || false);
         };
         if !pause.is_zero() {
             sleep(pause).await;
         }
-        Ok(self.inner.budget.clone().wait(bytes).await)
+        Ok(self.inner.budget.clone().wait(reserved).await)
     }
 }
 
@@ -159,8 +170,8 @@ mod tests {
     use weft_proto::internal::v1::{DeleteTopic, SetQuota};
     use weft_proto::v1::publish_stream_request::Frame;
     use weft_proto::v1::{
-        ErrorCode, Permission, PublishAnswer, PublishBatch, PublishEvents, PublishOpen, PublishRequest,
-        PublishStreamRequest, Quota, ReplyEvent, Retention, publish_answer,
+        ErrorCode, EventBatch, Permission, PublishAnswer, PublishBatch, PublishBatches, PublishEvents, PublishOpen,
+        PublishRequest, PublishStreamRequest, Quota, ReplyEvent, Retention, publish_answer,
     };
 
     use super::*;
@@ -243,24 +254,33 @@ mod tests {
             let packed = packer.finish(None, Some(Producer { id: 7, epoch: 1, first_sequence })).expect("it has one");
             Frame::Batch(PublishBatch { request_id, partition: 0, packed })
         };
-        let open = Frame::Open(PublishOpen { topic: "t".into(), ..PublishOpen::default() });
+        let sequenced = |sequences: &[u64]| {
+            let batch = |sequence: &u64| EventBatch {
+                request_id: 10 + sequence,
+                first_sequence: *sequence,
+                events: vec![Event::default()],
+                ..EventBatch::default()
+            };
+            Frame::Batches(PublishBatches { batches: sequences.iter().map(batch).collect() })
+        };
+        let open = Frame::Open(PublishOpen { topic: "t".into(), producer_id: 8, ..PublishOpen::default() });
         let events = Frame::Events(PublishEvents { first_request_id: 0, events: vec![Event::default(); 2] });
-        let frames = [open, events, batch(7, 0), batch(8, 1)];
+        let frames = [open, events, batch(7, 0), batch(8, 1), sequenced(&[0, 1]), sequenced(&[2])];
         let frames = frames.map(|frame| Ok::<_, Error>(PublishStreamRequest { frame: Some(frame) }));
         let (responses, mut answers) = mpsc::channel(8);
         sessions.publish_stream(caller, stream::iter(frames), &responses).await.expect("it goes on to its end");
         drop(responses);
         let mut refused = Vec::new();
         while let Some(response) = answers.recv().await {
-            for PublishAnswer { request_id, result } in response.expect("each is answered").answers {
+            for PublishAnswer { request_id, result, .. } in response.expect("each is answered").answers {
                 let Some(publish_answer::Result::Error(refusal)) = result else { panic!("{request_id} has a receipt") };
                 check(&refusal);
                 refused.push(request_id);
             }
         }
-        assert_eq!(refused, [0, 1, 7, 8]);
-        // The last one does not ask: without the one before it no shard would take it.
-        assert_eq!((sessions.metrics().over_quota.get(), sessions.metrics().overloaded.get()), (3, 3));
+        assert_eq!(refused, [0, 1, 7, 8, 10, 11, 12]);
+        // A frame behind a rejected batch is not charged, because no shard would accept it.
+        assert_eq!((sessions.metrics().over_quota.get(), sessions.metrics().overloaded.get()), (4, 4));
         node.stop().await;
     }
 

@@ -40,5 +40,6 @@ fn check_record(record: &[u8]) -> Result<(), Error> {
 
 /// Adds an event's position in its batch to its error.
 pub(super) fn in_batch(index: usize, error: Error) -> Error {
-    Error { message: format!("event {index} of the batch (counting from 0): {}", error.message), ..error }
+    let message = format!("event {index} of the batch (counting from 0): {}", error.message);
+    Error { message, event_index: u32::try_from(index).ok(), ..error }
 }

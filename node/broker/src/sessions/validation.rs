@@ -86,9 +86,13 @@ impl SessionManager {
     }
 
     /// Validates each event against the topic's schema, if it has one.
-    pub(super) fn validate_events(&self, topic: TopicId, events: &[Event]) -> Validation {
+    pub(super) fn validate_events<'a>(
+        &self,
+        topic: TopicId,
+        events: impl IntoIterator<Item = &'a Event>,
+    ) -> Validation {
         let Some(schema) = self.schema_of(topic) else { return Validation::of(Violations::new()) };
-        self.validate(schema, events.iter(), false)
+        self.validate(schema, events.into_iter(), false)
     }
 
     /// Validates the events of a batch that has passed [`super::records::check`], up to the first invalid one.

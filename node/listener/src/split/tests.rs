@@ -4,7 +4,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use weft_net::budget::MemoryBudget;
 use weft_proto::v1::publish_stream_request::Frame as PublishFrame;
 use weft_proto::v1::subscribe_request::Frame as SubscribeFrame;
-use weft_proto::v1::{Event, ExtendFrame, OffsetRange, PublishStreamRequest, SubscribeRequest};
+use weft_proto::v1::{
+    Event, EventBatch, ExtendFrame, OffsetRange, PublishBatches, PublishStreamRequest, SubscribeRequest,
+};
 
 use super::*;
 
@@ -59,6 +61,29 @@ fn splits_events_and_keeps_their_request_ids() {
     let pieces = [events(7, 0..1_000), events(1_007, 1_000..2_000), events(2_007, 2_000..2_001)];
     let expected = [&sent[..2], &pieces[..], &sent[3..]].concat();
     assert!(decoded(PUBLISH_STREAM_PATH, &sent) == expected);
+}
+
+#[test]
+fn splits_a_frame_of_batches_between_its_batches() {
+    let frame = |sizes: &[usize]| {
+        let batch = |size: &usize| EventBatch { events: vec![Event::default(); *size], ..EventBatch::default() };
+        let batches = sizes.iter().map(batch).collect();
+        PublishStreamRequest { frame: Some(PublishFrame::Batches(PublishBatches { batches })) }
+    };
+    let sent = [frame(&[4_000, 96]), frame(&[4_096, 1, 3_000, 2_000]), frame(&[2; 1_500])];
+    let expected = [
+        frame(&[4_000, 96]),
+        frame(&[4_096]),
+        frame(&[1, 3_000]),
+        frame(&[2_000]),
+        frame(&[2; 1_024]),
+        frame(&[2; 476]),
+    ];
+    assert!(decoded(PUBLISH_STREAM_PATH, &sent) == expected);
+    for sizes in [&[4_097][..], &[1, 4_097]] {
+        let result = output(PUBLISH_STREAM_PATH, &framed(&frame(sizes)), 1_000);
+        assert!(result.is_err_and(|message| message.contains("sequenced_events_max")), "{sizes:?}");
+    }
 }
 
 #[test]
