@@ -1,0 +1,306 @@
+package weft.conformance;
+
+import com.google.gson.JsonParser;
+import io.grpc.Server;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
+import java.util.function.Consumer;
+import weft.AckLevel;
+import weft.ClientBuilder;
+import weft.ConsumerBuilder;
+import weft.EpochFence;
+import weft.EventStream;
+import weft.GroupConsumer;
+import weft.KeyValueStore;
+import weft.ObservedEvent;
+import weft.ObserverBuilder;
+import weft.ReceivedEvent;
+import weft.ServiceRegistration;
+import weft.SlotChange;
+import weft.WeftClient;
+import weft.WeftEvent;
+import weft.v1.CreateTopicRequest;
+import weft.v1.GroupSettings;
+import weft.v1.Partitioner;
+import weft.v1.SlotEpoch;
+
+/** Runs the conformance suite's commands, read as JSON lines, through the SDK's public API. */
+public final class Driver {
+  private static final Map<String, Object> OK = Map.of();
+
+  private final Map<String, WeftClient> clients = new ConcurrentHashMap<>();
+
+  /** One thread per client submits its events, which keeps them in command order. */
+  private final Map<String, Executor> publishers = new HashMap<>();
+
+  private final Map<Long, CompletableFuture<Void>> stopSignals = new ConcurrentHashMap<>();
+  private final Executor threads = Executors.newCachedThreadPool();
+
+  private Driver() {}
+
+  /** Serves commands until the input ends. */
+  public static void main(String[] arguments) throws IOException {
+    Driver driver = new Driver();
+    BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+    print(Map.of("ready", true));
+    for (String line = input.readLine(); line != null; line = input.readLine()) {
+      driver.accept(new Json(JsonParser.parseString(line).getAsJsonObject()));
+    }
+    System.exit(0);
+  }
+
+  private static void print(Map<String, Object> message) {
+    byte[] line = (Json.GSON.toJson(message) + "\n").getBytes(StandardCharsets.UTF_8);
+    System.out.write(line, 0, line.length);
+    System.out.flush();
+  }
+
+  private static void emit(Json command, String kind, Object value) {
+    print(Map.of("id", command.number("id"), kind, value));
+  }
+
+  private void accept(Json command) {
+    CompletableFuture<Map<String, Object>> result;
+    if (command.text("op").equals("publish")) {
+      Executor publisher =
+          publishers.computeIfAbsent(command.text("client"), name -> Executors.newSingleThreadExecutor());
+      result = CompletableFuture.supplyAsync(() -> publish(command), publisher).thenCompose(all -> all);
+    } else {
+      result = CompletableFuture.supplyAsync(() -> run(command), threads);
+    }
+    result.whenCompleteAsync(
+        (ok, error) -> emit(command, error == null ? "ok" : "error", error == null ? ok : Codec.error(error)),
+        threads);
+  }
+
+  private Map<String, Object> run(Json command) {
+    WeftClient client = clients.get(command.text("client"));
+    String topic = command.text("topic");
+    String group = command.text("group");
+    switch (command.text("op")) {
+      case "connect" -> connect(command);
+      case "close" -> client.close();
+      case "stop" -> stopSignal(command.number("target")).complete(null);
+      case "create_topic" -> client.topics().create(topic, request -> configure(command, request));
+      case "create_group" ->
+          client.topics().createGroup(topic, group, request -> configure(command, request.getSettingsBuilder()));
+      case "consume" -> consume(client, command);
+      case "observe" -> observe(client, command);
+      case "kv_watch" -> watch(client.keyValue(topic), command);
+      case "serve" -> serve(client, command);
+      default -> {
+        return query(client, command);
+      }
+    }
+    return OK;
+  }
+
+  private static Map<String, Object> query(WeftClient client, Json command) {
+    String topic = command.text("topic");
+    return switch (command.text("op")) {
+      case "describe_topic" ->
+          Map.of("partitions", client.topics().describe(topic).getTopic().getPartitions());
+      case "describe_group" ->
+          Map.of(
+              "ack_deadline_ms",
+              client.topics().describeGroup(topic, command.text("group")).getGroup().getAckDeadlineMs());
+      case "request" ->
+          Map.of("event", Codec.event(client.request(topic, Codec.event(command.child("event"))).join(), OK));
+      case "kv_get" ->
+          client.keyValue(topic).get(command.bytes("key")).join().map(Driver::entry).orElse(Map.of("found", false));
+      case "kv_put" -> Map.of("offset", put(client.keyValue(topic), command).join());
+      case "kv_delete" -> Map.of("offset", client.keyValue(topic).delete(command.bytes("key")).join());
+      case "call" -> {
+        EchoService service = new EchoService(command.text("service"));
+        byte[] response = service.call(client.channel(), command.bytes("data"), command.text("key"));
+        yield Map.of("data", Json.base64(response));
+      }
+      default -> throw new IllegalArgumentException("unknown op " + command.text("op"));
+    };
+  }
+
+  private CompletableFuture<Void> stopSignal(long id) {
+    return stopSignals.computeIfAbsent(id, key -> new CompletableFuture<>());
+  }
+
+  private void connect(Json command) {
+    ClientBuilder builder =
+        WeftClient.builder()
+            .servers(command.texts("servers"))
+            .seedsOnly(command.flag("seeds_only"))
+            .namespace(command.text("namespace"));
+    if (command.has("token")) {
+      builder.token(command.text("token"));
+    }
+    if (command.has("tls_ca")) {
+      builder.tlsCa(Path.of(command.text("tls_ca")));
+    }
+    clients.put(command.text("client"), builder.connect());
+  }
+
+  private static void configure(Json command, CreateTopicRequest.Builder request) {
+    request
+        .setPartitions(command.integer("partitions"))
+        .setEventBytesMax(command.integer("event_bytes_max"))
+        .setDedupWindowMs(command.integer("dedup_window_ms"));
+    if (command.flag("compacted")) {
+      request.getRetentionBuilder().setCompacted(true);
+    }
+    if (command.text("partitioner").equals("murmur2")) {
+      request.setPartitioner(Partitioner.PARTITIONER_MURMUR2);
+    }
+  }
+
+  private static void configure(Json command, GroupSettings.Builder settings) {
+    if (command.has("ack_deadline_ms")) {
+      settings.setAckDeadlineMs(command.integer("ack_deadline_ms"));
+    }
+    if (command.has("max_deliveries")) {
+      settings.setMaxDeliveries(command.integer("max_deliveries"));
+    }
+  }
+
+  private CompletableFuture<Map<String, Object>> publish(Json command) {
+    WeftClient client = clients.get(command.text("client"));
+    AckLevel ack = command.text("ack").equals("handled") ? AckLevel.HANDLED : AckLevel.COMMITTED;
+    List<CompletableFuture<Map<String, Object>>> results =
+        command.children("events").stream()
+            .map(event -> client.publish(command.text("topic"), Codec.event(event), ack).handle(Codec::result))
+            .toList();
+    return CompletableFuture.allOf(results.toArray(CompletableFuture<?>[]::new))
+        .thenApply(done -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
+  }
+
+  private void consume(WeftClient client, Json command) {
+    ConsumerBuilder builder =
+        client
+            .consumer(command.texts("topics"), command.text("group"))
+            .concurrency(Math.max(1, command.integer("concurrency")));
+    if (command.text("mode").equals("iterator")) {
+      read(
+          command,
+          builder.open(),
+          delivery -> {
+            emitStarted(command, delivery);
+            delivery.ack();
+            emit(command, "finished", position(delivery));
+          });
+      return;
+    }
+    try (GroupConsumer consumer = builder.start(delivery -> handle(client, command, delivery))) {
+      stopSignal(command.number("id")).thenRunAsync(consumer::close, threads);
+      consumer.await();
+    }
+  }
+
+  private static void handle(WeftClient client, Json command, ReceivedEvent delivery)
+      throws InterruptedException {
+    emitStarted(command, delivery);
+    Map<String, String> headers = delivery.event().headers();
+    if (headers.containsKey("sleep-ms") && delivery.attempt() == 1) {
+      try {
+        Thread.sleep(Long.parseLong(headers.get("sleep-ms")));
+      } catch (InterruptedException cancelled) {
+        emit(command, "cancelled", position(delivery));
+        throw cancelled;
+      }
+    }
+    if (delivery.attempt() <= Integer.parseInt(headers.getOrDefault("fail-attempts", "0"))) {
+      throw new IllegalStateException("attempt " + delivery.attempt() + " fails as requested");
+    }
+    if (headers.containsKey("weft-reply-to")) {
+      client.reply(delivery.event(), WeftEvent.of("", delivery.event().data())).join();
+    }
+    emit(command, "finished", position(delivery));
+    if (headers.containsKey("result")) {
+      delivery.ack(headers.get("result").getBytes(StandardCharsets.UTF_8));
+    }
+  }
+
+  private static void emitStarted(Json command, ReceivedEvent delivery) {
+    Map<String, Object> event = Codec.event(delivery.event(), position(delivery));
+    event.put("attempt", delivery.attempt());
+    emit(command, "started", event);
+  }
+
+  private static Map<String, Object> position(ReceivedEvent delivery) {
+    return Codec.position(delivery.topic(), delivery.partition(), delivery.offset());
+  }
+
+  private <T> void read(Json command, EventStream<T> stream, Consumer<T> action) {
+    try (stream) {
+      stopSignal(command.number("id")).thenRunAsync(stream::close, threads);
+      stream.forEach(action);
+    }
+  }
+
+  private void observe(WeftClient client, Json command) {
+    ObserverBuilder builder = client.observer(command.text("topic"));
+    if (command.text("start").equals("earliest")) {
+      builder.fromEarliest();
+    }
+    if (command.flag("until_end")) {
+      builder.untilEnd();
+    }
+    read(
+        command,
+        builder.open(),
+        stored -> {
+          Map<String, Object> position = Codec.position(stored.topic(), stored.partition(), stored.offset());
+          emit(command, "event", Codec.event(stored.event(), position));
+        });
+  }
+
+  private static CompletableFuture<Long> put(KeyValueStore store, Json command) {
+    byte[] key = command.bytes("key");
+    byte[] data = command.bytes("data");
+    if (command.has("if_offset")) {
+      return store.compareAndSet(key, command.number("if_offset"), data);
+    }
+    return command.flag("if_absent") ? store.create(key, data) : store.put(key, data);
+  }
+
+  private void watch(KeyValueStore store, Json command) {
+    EventStream<ObservedEvent> changes = command.has("key") ? store.watch(command.bytes("key")) : store.watch();
+    read(command, changes, change -> emit(command, "change", entry(change)));
+  }
+
+  private static Map<String, Object> entry(ObservedEvent stored) {
+    return Map.of(
+        "found", true,
+        "key", Json.base64(stored.event().keyBytes()),
+        "data", Json.base64(stored.event().data()),
+        "offset", stored.offset(),
+        "deleted", stored.isDeleted());
+  }
+
+  private void serve(WeftClient client, Json command) {
+    EpochFence fence = new EpochFence();
+    Server server = new EchoService(command.text("service")).serve(fence);
+    Consumer<SlotChange> listener =
+        change -> {
+          fence.apply(change);
+          emit(command, "slots", Map.of("gained", slots(change.gained()), "lost", slots(change.lost())));
+        };
+    ServiceRegistration registration =
+        client.instance(command.text("service"), "127.0.0.1:" + server.getPort()).onSlotChange(listener).register();
+    emit(command, "registered", true);
+    stopSignal(command.number("id")).join();
+    registration.drain(server, Duration.ofSeconds(10));
+  }
+
+  private static List<Integer> slots(List<SlotEpoch> slots) {
+    return slots.stream().map(SlotEpoch::getSlot).toList();
+  }
+}

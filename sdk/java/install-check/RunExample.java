@@ -1,0 +1,22 @@
+import java.io.IOException;
+import java.util.concurrent.TimeUnit;
+import weft.testing.DevCluster;
+
+/** Runs the README's example in a JVM of its own, with WEFT_SERVER naming a temporary cluster. */
+public final class RunExample {
+  private RunExample() {}
+
+  public static void main(String[] arguments) throws IOException, InterruptedException {
+    try (DevCluster cluster = DevCluster.start()) {
+      String classPath = System.getProperty("java.class.path");
+      ProcessBuilder command =
+          new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classPath, "Example");
+      command.environment().put("WEFT_SERVER", String.join(",", cluster.servers()));
+      Process example = command.inheritIO().start();
+      if (!example.waitFor(3, TimeUnit.MINUTES) || example.exitValue() != 0) {
+        example.destroyForcibly();
+        throw new IllegalStateException("the example failed or did not exit");
+      }
+    }
+  }
+}

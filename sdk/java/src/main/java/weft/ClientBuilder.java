@@ -1,0 +1,192 @@
+package weft;
+
+import io.grpc.ChannelCredentials;
+import io.grpc.InsecureChannelCredentials;
+import io.grpc.TlsChannelCredentials;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+
+/** Configures a {@link WeftClient}. Options override the environment variables that they name. */
+public final class ClientBuilder {
+  private final Map<String, String> environment;
+  private List<String> servers = List.of();
+  private boolean seedsOnly;
+  private String namespace = "";
+  private String token;
+  private Path caFile;
+  private Path certificateFile;
+  private Path keyFile;
+  private int requestTimeoutMs = 10_000;
+  private int closeTimeoutMs = 10_000;
+
+  ClientBuilder(Map<String, String> environment) {
+    this.environment = environment;
+    caFile = pathVariable("WEFT_TLS_CA");
+    certificateFile = pathVariable("WEFT_TLS_CERT");
+    keyFile = pathVariable("WEFT_TLS_KEY");
+  }
+
+  /**
+   * Sets the seed nodes as {@code host:port}, in the order to try them. The prefix {@code https://}
+   * selects TLS. Defaults to the comma-separated {@code WEFT_SERVER}, or else 127.0.0.1:7400.
+   */
+  public ClientBuilder servers(String... servers) {
+    return servers(List.of(servers));
+  }
+
+  /** Sets the seed nodes; see {@link #servers(String...)}. */
+  public ClientBuilder servers(Collection<String> servers) {
+    this.servers = List.copyOf(servers);
+    return this;
+  }
+
+  /** Disables member discovery. Use it if the nodes' own addresses are not reachable. */
+  public ClientBuilder seedsOnly(boolean seedsOnly) {
+    this.seedsOnly = seedsOnly;
+    return this;
+  }
+
+  /** Sets the namespace of topics and services. Defaults to "default". */
+  public ClientBuilder namespace(String namespace) {
+    this.namespace = Objects.requireNonNull(namespace, "namespace");
+    return this;
+  }
+
+  /** Sets the token. Defaults to {@code WEFT_TOKEN}, or the content of {@code WEFT_TOKEN_FILE}. */
+  public ClientBuilder token(String token) {
+    this.token = Objects.requireNonNull(token, "token");
+    return this;
+  }
+
+  /** Enables TLS, and trusts the CAs in a PEM file, not the JVM's ({@code WEFT_TLS_CA}). */
+  public ClientBuilder tlsCa(Path caFile) {
+    this.caFile = Objects.requireNonNull(caFile, "caFile");
+    return this;
+  }
+
+  /**
+   * Enables TLS with a client certificate and its PKCS #8 key, both in PEM ({@code WEFT_TLS_CERT}
+   * and {@code WEFT_TLS_KEY}).
+   */
+  public ClientBuilder tlsIdentity(Path certificateFile, Path keyFile) {
+    this.certificateFile = Objects.requireNonNull(certificateFile, "certificateFile");
+    this.keyFile = Objects.requireNonNull(keyFile, "keyFile");
+    return this;
+  }
+
+  /** Limits connecting, subscribing and each request, including retries. Defaults to 10 s. */
+  public ClientBuilder requestTimeout(Duration timeout) {
+    requestTimeoutMs = Errors.millis("requestTimeout", timeout, 1, Integer.MAX_VALUE);
+    return this;
+  }
+
+  /** Limits each wait of closing: for handlers, acks and pending events. Defaults to 10 s. */
+  public ClientBuilder closeTimeout(Duration timeout) {
+    closeTimeoutMs = Errors.millis("closeTimeout", timeout, 0, Integer.MAX_VALUE);
+    return this;
+  }
+
+  /**
+   * Connects to the first node that responds.
+   *
+   * @throws WeftException if a setting is invalid, TLS or authentication fails, the nodes are too
+   *     old ({@code FEATURE_LEVEL}), or none responds within the request timeout
+   */
+  public WeftClient connect() {
+    return WeftClient.open(settings());
+  }
+
+  ClientSettings settings() {
+    List<String> lists = servers.isEmpty() ? List.of(variable("WEFT_SERVER")) : servers;
+    List<ServerAddress> seeds =
+        lists.stream()
+            .flatMap(list -> Arrays.stream(list.split(",")))
+            .filter(address -> !address.isBlank())
+            .map(ServerAddress::parse)
+            .toList();
+    if (seeds.isEmpty() && !servers.isEmpty()) {
+      throw Errors.invalid("the server list is blank; write host:port, such as 127.0.0.1:7400");
+    }
+    if (seeds.isEmpty()) {
+      seeds = List.of(ServerAddress.parse("127.0.0.1:7400"));
+    }
+    if (!namespace.matches("[!-~]*")) {
+      throw Errors.invalid("the namespace is invalid; use letters, digits, '.', '_' and '-'");
+    }
+    return new ClientSettings(
+        seeds.stream().map(ServerAddress::withoutScheme).distinct().toList(),
+        seedsOnly,
+        credentials(seeds),
+        resolveToken(),
+        namespace,
+        requestTimeoutMs,
+        closeTimeoutMs);
+  }
+
+  private String resolveToken() {
+    String text = token == null ? variable("WEFT_TOKEN") : token;
+    Path file = pathVariable("WEFT_TOKEN_FILE");
+    if (token == null && text.isEmpty() && file != null) {
+      text = new String(read("token", file), StandardCharsets.UTF_8).replace("\uFEFF", "");
+    } else if (text.isEmpty()) {
+      return "";
+    }
+    if (!text.strip().matches("(weft_|eyJ)[!-~]*")) {
+      throw Errors.invalid("the token is invalid; Weft tokens begin with weft_, and JWTs with eyJ");
+    }
+    return text.strip();
+  }
+
+  private ChannelCredentials credentials(List<ServerAddress> seeds) {
+    boolean hasHttps = seeds.stream().anyMatch(seed -> seed.scheme().equals("https"));
+    boolean hasHttp = seeds.stream().anyMatch(seed -> seed.scheme().equals("http"));
+    if (hasHttps && hasHttp) {
+      throw Errors.invalid("the servers mix https:// and http://; use TLS for all or for none");
+    }
+    if ((certificateFile == null) != (keyFile == null)) {
+      throw Errors.invalid("only one of WEFT_TLS_CERT and WEFT_TLS_KEY is set; set both");
+    }
+    if (hasHttp || !hasHttps && caFile == null && keyFile == null) {
+      return InsecureChannelCredentials.create();
+    }
+    try {
+      TlsChannelCredentials.Builder tls = TlsChannelCredentials.newBuilder();
+      if (caFile != null) {
+        tls.trustManager(new ByteArrayInputStream(read("CA", caFile)));
+      }
+      if (keyFile != null) {
+        tls.keyManager(
+            new ByteArrayInputStream(read("certificate", certificateFile)),
+            new ByteArrayInputStream(read("key", keyFile)));
+      }
+      return tls.build();
+    } catch (IOException error) {
+      throw Errors.invalid("the TLS files cannot be read: " + error);
+    }
+  }
+
+  private static byte[] read(String kind, Path file) {
+    try {
+      return Files.readAllBytes(file);
+    } catch (IOException error) {
+      throw Errors.invalid("the " + kind + " file cannot be read (" + error + "); check its path");
+    }
+  }
+
+  private String variable(String name) {
+    return environment.getOrDefault(name, "");
+  }
+
+  private Path pathVariable(String name) {
+    return variable(name).isEmpty() ? null : Path.of(variable(name));
+  }
+}

@@ -1,0 +1,19 @@
+package weft;
+
+import io.grpc.ChannelCredentials;
+import java.util.List;
+
+/** The validated settings of a client. An empty token means none. */
+record ClientSettings(
+    List<ServerAddress> seeds,
+    boolean seedsOnly,
+    ChannelCredentials credentials,
+    String token,
+    String namespace,
+    int requestTimeoutMs,
+    int closeTimeoutMs) {
+  @Override
+  public String toString() {
+    return "ClientSettings" + seeds;
+  }
+}

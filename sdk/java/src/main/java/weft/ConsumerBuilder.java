@@ -1,0 +1,108 @@
+package weft;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
+import weft.v1.StartAt;
+import weft.v1.SubscribeOpen;
+
+/** Configures a member of a consumer group. Created by {@link WeftClient#consumer}. */
+public final class ConsumerBuilder {
+  private static final int PREFETCH_MAX = 10_000;
+
+  private final WeftClient client;
+  private final List<String> topics;
+  private final SubscribeOpen.Builder open = SubscribeOpen.newBuilder();
+  private int concurrency = 1;
+  private int prefetch = 256;
+  private int holdMsMax = 3_600_000;
+  private Executor executor;
+
+  ConsumerBuilder(WeftClient client, List<String> topics, String group) {
+    if (group.isEmpty() || topics.isEmpty()) {
+      throw Errors.invalid("the group or the topic list is empty; name a group and a topic");
+    }
+    this.client = client;
+    this.topics = topics.stream().distinct().toList();
+    executor = client.connections.loop.workers;
+    open.setGroup(group).setNamespace(client.namespace()).setWatchSettings(true);
+  }
+
+  /** Sets how many handlers may run at once. Each key stays in order. Defaults to 1. */
+  public ConsumerBuilder concurrency(int concurrency) {
+    this.concurrency = Errors.inRange("concurrency", concurrency, 1, PREFETCH_MAX);
+    return this;
+  }
+
+  /**
+   * Sets the maximum number of unsettled deliveries per topic: 1 to 10,000, and at least the
+   * concurrency. They are also limited to 32 MiB. Defaults to 256.
+   */
+  public ConsumerBuilder prefetch(int prefetch) {
+    this.prefetch = Errors.inRange("prefetch", prefetch, 1, PREFETCH_MAX);
+    return this;
+  }
+
+  /** Runs handlers on this executor, which is not shut down. Defaults to a pool of the client. */
+  public ConsumerBuilder executor(Executor executor) {
+    this.executor = Objects.requireNonNull(executor, "executor");
+    return this;
+  }
+
+  /** Sets how long a delivery is extended before it becomes stale. Defaults to 1 h. */
+  public ConsumerBuilder maxExtension(Duration duration) {
+    holdMsMax = Errors.millis("maxExtension", duration, 1, Integer.MAX_VALUE);
+    return this;
+  }
+
+  /** If this consumer creates the group, sets its ack deadline. Defaults to 30 s. */
+  public ConsumerBuilder ackDeadline(Duration deadline) {
+    open.setAckDeadlineMs(Errors.millis("ackDeadline", deadline, 10, 3_600_000));
+    return this;
+  }
+
+  /** If this consumer creates the group, skips the events that are already stored. */
+  public ConsumerBuilder fromNow() {
+    open.setStart(StartAt.START_AT_NOW);
+    return this;
+  }
+
+  /** If this consumer creates the group, sets its filter, such as {@code type = order.placed}. */
+  public ConsumerBuilder filter(String filter) {
+    open.setFilter(filter);
+    return this;
+  }
+
+  /**
+   * Joins the group, creating it if necessary, and runs a handler in the background. The consumer
+   * keeps the JVM alive until it is closed or fails.
+   *
+   * @throws WeftException if the group cannot be joined, for example {@code UNKNOWN_TOPIC}
+   */
+  public GroupConsumer start(DeliveryHandler handler) {
+    Objects.requireNonNull(handler, "handler");
+    GroupConsumer consumer = join();
+    consumer.dispatch(handler, executor, concurrency);
+    return consumer;
+  }
+
+  /**
+   * Joins the group, creating it if necessary, for iteration. Settle each delivery explicitly.
+   *
+   * @throws WeftException if the group cannot be joined, for example {@code UNKNOWN_TOPIC}
+   */
+  public EventStream<ReceivedEvent> open() {
+    return join().asStream();
+  }
+
+  private GroupConsumer join() {
+    open.setPrefetch(Math.max(prefetch, concurrency));
+    List<SubscribeOpen> requests = topics.stream().map(topic -> open.setTopic(topic).build()).toList();
+    GroupConsumer consumer =
+        new GroupConsumer(client, requests, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
+    client.track(client.consumers, consumer).join();
+    return consumer;
+  }
+}

@@ -1,0 +1,138 @@
+package weft;
+
+import com.google.protobuf.ByteString;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import weft.v1.Condition;
+import weft.v1.EventsGrpc;
+import weft.v1.GetKeyRequest;
+import weft.v1.GetKeyResponse;
+import weft.v1.StartAt;
+import weft.v1.StoredEvent;
+import weft.v1.SubscribeOpen;
+
+/**
+ * A compacted topic as a key-value store. Created by {@link WeftClient#keyValue}.
+ *
+ * <p>The offset of a key's latest event is its version, and each write returns the new one. Writes
+ * are applied once, even across a failover. Text keys are encoded as UTF-8.
+ *
+ * <pre>{@code
+ * KeyValueStore flags = client.keyValue("flags");
+ * long version = flags.put("checkout", "off".getBytes(UTF_8)).join();
+ * flags.compareAndSet("checkout", version, "on".getBytes(UTF_8)).join();
+ * }</pre>
+ */
+public final class KeyValueStore {
+  private final WeftClient client;
+  private final String topic;
+
+  KeyValueStore(WeftClient client, String topic) {
+    this.client = client;
+    this.topic = topic;
+  }
+
+  /** Returns the latest event of a key, unless it is absent or deleted. Reads are linearizable. */
+  public CompletableFuture<Optional<ObservedEvent>> get(String key) {
+    return get(utf8(key));
+  }
+
+  /** Like {@link #get(String)}, with a binary key. */
+  public CompletableFuture<Optional<ObservedEvent>> get(byte[] key) {
+    return client.connections.loop.expose(lookUp(key).thenApply(this::latest));
+  }
+
+  /** Sets a key's value. */
+  public CompletableFuture<Long> put(String key, byte[] value) {
+    return put(utf8(key), value);
+  }
+
+  /** Like {@link #put(String, byte[])}, with a binary key. */
+  public CompletableFuture<Long> put(byte[] key, byte[] value) {
+    return write(WeftEvent.builder().key(key).data(value), null);
+  }
+
+  /** Sets a key's value if it has none, and otherwise fails with {@code CONDITION_FAILED}. */
+  public CompletableFuture<Long> create(String key, byte[] value) {
+    return create(utf8(key), value);
+  }
+
+  /** Like {@link #create(String, byte[])}, with a binary key. */
+  public CompletableFuture<Long> create(byte[] key, byte[] value) {
+    Condition absent = Condition.newBuilder().setAbsent(true).build();
+    return write(WeftEvent.builder().key(key).data(value), absent);
+  }
+
+  /** Sets a key's value if it is at this offset, and else fails with {@code CONDITION_FAILED}. */
+  public CompletableFuture<Long> compareAndSet(String key, long offset, byte[] value) {
+    return compareAndSet(utf8(key), offset, value);
+  }
+
+  /** Like {@link #compareAndSet(String, long, byte[])}, with a binary key. */
+  public CompletableFuture<Long> compareAndSet(byte[] key, long offset, byte[] value) {
+    Condition unchanged = Condition.newBuilder().setOffset(offset).build();
+    return write(WeftEvent.builder().key(key).data(value), unchanged);
+  }
+
+  /** Deletes a key by publishing a tombstone. */
+  public CompletableFuture<Long> delete(String key) {
+    return delete(utf8(key));
+  }
+
+  /** Like {@link #delete(String)}, with a binary key. */
+  public CompletableFuture<Long> delete(byte[] key) {
+    return write(WeftEvent.builder().key(key).type(WeftEvent.TOMBSTONE_TYPE), null);
+  }
+
+  /** Streams all retained changes of all keys, and then new ones. */
+  public EventStream<ObservedEvent> watch() {
+    return client.observer(topic).fromEarliest().open();
+  }
+
+  /** Streams a key's value, if any, and then each change. See {@link ObservedEvent#isDeleted}. */
+  public EventStream<ObservedEvent> watch(String key) {
+    return watch(utf8(key));
+  }
+
+  /** Like {@link #watch(String)}, with a binary key. */
+  public EventStream<ObservedEvent> watch(byte[] key) {
+    ByteString watched = ByteString.copyFrom(key);
+    GetKeyResponse current = EventLoop.await(lookUp(key));
+    SubscribeOpen.Builder open =
+        SubscribeOpen.newBuilder()
+            .setTopic(topic)
+            .setTopicId(current.getTopicId())
+            .setStart(StartAt.START_AT_OFFSET)
+            .putOffsets(current.getPartition(), current.getEndOffset());
+    List<StoredEvent> first = current.hasLatest() ? List.of(current.getLatest()) : List.of();
+    return ObserverStream.open(client, open, first, event -> event.getKey().equals(watched));
+  }
+
+  private CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
+    GetKeyRequest request =
+        GetKeyRequest.newBuilder()
+            .setTopic(topic)
+            .setNamespace(client.namespace())
+            .setKey(ByteString.copyFrom(key))
+            .build();
+    return UnaryCall.idempotent(client.connections, EventsGrpc.getGetKeyMethod(), request);
+  }
+
+  private Optional<ObservedEvent> latest(GetKeyResponse response) {
+    return response.hasLatest()
+        ? Optional.of(ObservedEvent.fromProto(topic, response.getLatest()))
+        : Optional.empty();
+  }
+
+  private CompletableFuture<Long> write(WeftEvent.Builder event, Condition condition) {
+    return client
+        .publish(topic, event.build(), AckLevel.COMMITTED, condition)
+        .thenApply(receipt -> receipt.offset().orElseThrow());
+  }
+
+  private static byte[] utf8(String key) {
+    return key.getBytes(StandardCharsets.UTF_8);
+  }
+}

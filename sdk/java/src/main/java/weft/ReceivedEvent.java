@@ -1,0 +1,128 @@
+package weft;
+
+import com.google.protobuf.ByteString;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import weft.v1.Delivery;
+import weft.v1.NackFrame;
+
+/**
+ * One delivery of an event to a consumer group. It is thread-safe.
+ *
+ * <p>Its ack deadline is extended until it is settled by {@link #ack}, {@link #nack} or {@link
+ * #park}. Only the first of these has an effect.
+ */
+public final class ReceivedEvent {
+  private static final int RESULT_BYTES_MAX = 4096;
+  private static final int REASON_CHARS_MAX = 1024;
+
+  enum State {
+    WAITING,
+    TAKEN,
+    SETTLED,
+    STALE
+  }
+
+  final GroupStream stream;
+  final long epoch;
+  final int dispatch;
+  final long receivedNanos;
+
+  // The lock of the DeliveryTable guards changes to these fields.
+  volatile State state = State.WAITING;
+  Thread thread;
+  boolean isHandlerRunning;
+  CompletableFuture<Void> confirmation;
+
+  private final int partition;
+  private final long offset;
+  private final int attempt;
+  private final WeftEvent event;
+
+  ReceivedEvent(GroupStream stream, Delivery delivery, WeftEvent event, long receivedNanos) {
+    this.stream = stream;
+    this.event = event;
+    this.receivedNanos = receivedNanos;
+    partition = delivery.getPartition();
+    offset = delivery.getOffset();
+    epoch = delivery.getEpoch();
+    dispatch = delivery.getDispatch();
+    attempt = delivery.getAttempt();
+  }
+
+  /** Returns the event. */
+  public WeftEvent event() {
+    return event;
+  }
+
+  /** Returns the name of the event's topic. */
+  public String topic() {
+    return stream.topic();
+  }
+
+  /** Returns the event's partition. */
+  public int partition() {
+    return partition;
+  }
+
+  /** Returns the event's offset in its partition. */
+  public long offset() {
+    return offset;
+  }
+
+  /** Returns the number of this delivery, starting at 1. */
+  public int attempt() {
+    return attempt;
+  }
+
+  /** Returns whether the delivery can no longer be settled, so that the event is redelivered. */
+  public boolean isStale() {
+    return state == State.STALE;
+  }
+
+  /**
+   * Acks the event. Waiting for the future is optional: it completes when the ack is committed,
+   * and fails with {@code STALE_EPOCH} if the delivery is stale.
+   */
+  public CompletableFuture<Void> ack() {
+    return ack(new byte[0]);
+  }
+
+  /**
+   * Acks the event with a result for a publisher that waits with {@link AckLevel#HANDLED}.
+   *
+   * @throws WeftException {@code TOO_LARGE} if the result exceeds 4 KiB
+   */
+  public CompletableFuture<Void> ack(byte[] result) {
+    if (result.length > RESULT_BYTES_MAX) {
+      throw Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
+    }
+    return stream.table.ack(this, ByteString.copyFrom(result));
+  }
+
+  /** Has the event redelivered after the group's backoff. */
+  public void nack() {
+    nack(Duration.ZERO);
+  }
+
+  /** Has the event redelivered after a delay. Zero selects the group's backoff. */
+  public void nack(Duration delay) {
+    int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
+    stream.table.nack(this, NackFrame.newBuilder().setDelayMs(delayMs).build());
+  }
+
+  /** Moves the event to the group's dead-letter topic, with a reason. */
+  public void park(String reason) {
+    stream.table.nack(this, nackFrame(reason).setPark(true).build());
+  }
+
+  static NackFrame.Builder nackFrame(String reason) {
+    int length = Math.min(reason.length(), REASON_CHARS_MAX);
+    return NackFrame.newBuilder().setReason(reason.substring(0, length));
+  }
+
+  @Override
+  public String toString() {
+    return topic() + "/" + partition + "/" + offset + " (attempt " + attempt + ")";
+  }
+}

@@ -1,0 +1,163 @@
+package weft;
+
+import io.grpc.CallOptions;
+import io.grpc.ClientCall;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import java.lang.System.Logger.Level;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+
+/** A stream that is opened again after each retryable failure. Confined to the event loop. */
+abstract class ReconnectingStream<Q, R> {
+  final ConnectionManager connections;
+  final EventLoop loop;
+
+  private final MethodDescriptor<Q, R> method;
+  private ClientCall<Q, R> call;
+  private Future<?> pendingOpen;
+  private boolean isReading;
+  private boolean isStopped;
+  private int failures;
+  private WeftException lastError;
+
+  ReconnectingStream(ConnectionManager connections, MethodDescriptor<Q, R> method) {
+    this.connections = connections;
+    this.method = method;
+    loop = connections.loop;
+  }
+
+  /** Returns the first message of each stream. */
+  abstract Q openRequest();
+
+  abstract void onResponse(R response);
+
+  /** Called when a stream has ended. Returns whether to open another. */
+  abstract boolean onLost(WeftException error);
+
+  /** Called once, when no further stream will be opened because of an error. */
+  abstract void onFailed(WeftException error);
+
+  /** Returns false to stop reading until {@link #read()} is called. */
+  boolean wantsMore() {
+    return true;
+  }
+
+  final void start() {
+    if (isStopped) {
+      return;
+    }
+    CompletableFuture<NodeConnection> waiter = connections.connection();
+    pendingOpen = waiter;
+    waiter.whenComplete(
+        (connection, error) -> {
+          if (error == null) {
+            open(connection);
+          } else if (error instanceof WeftException finalError) {
+            fail(finalError);
+          }
+        });
+  }
+
+  final void stop() {
+    isStopped = true;
+    EventLoop.cancel(pendingOpen);
+    cancelCall();
+  }
+
+  final void fail(WeftException error) {
+    if (!isStopped) {
+      stop();
+      onFailed(error);
+    }
+  }
+
+  final boolean isStopped() {
+    return isStopped;
+  }
+
+  final void send(Q request) {
+    call.sendMessage(request);
+  }
+
+  final void halfClose() {
+    call.halfClose();
+  }
+
+  final void read() {
+    if (call != null && !isReading && wantsMore()) {
+      isReading = true;
+      call.request(1);
+    }
+  }
+
+  /** Resets the backoff. */
+  final void markHealthy() {
+    failures = 0;
+    lastError = null;
+  }
+
+  /** Returns the best explanation of why the stream is not open. */
+  final WeftException problem() {
+    if (connections.current() == null) {
+      return connections.unreachable();
+    }
+    return lastError == null ? Errors.unreachable("the node did not respond in time") : lastError;
+  }
+
+  /** Abandons the current stream as if it had ended with this error. */
+  final void restart(WeftException error) {
+    cancelCall();
+    lastError = error;
+    if (!onLost(error)) {
+      fail(error);
+      return;
+    }
+    if (failures % 30 == 5) {
+      String name = method.getBareMethodName();
+      EventLoop.LOG.log(Level.WARNING, name + " keeps failing; retrying: " + error.getMessage());
+    }
+    long delayMs = Math.max(EventLoop.backoffMs(failures++), error.retryAfter().toMillis());
+    pendingOpen = loop.after(delayMs, this::start);
+  }
+
+  private void cancelCall() {
+    if (call != null) {
+      call.cancel("the client closed the stream", null);
+      call = null;
+    }
+  }
+
+  private void open(NodeConnection connection) {
+    ClientCall<Q, R> opened = connection.newCall(method, CallOptions.DEFAULT.withExecutor(loop));
+    call = opened;
+    isReading = false;
+    opened.start(
+        new ClientCall.Listener<>() {
+          @Override
+          public void onMessage(R response) {
+            if (call == opened) {
+              isReading = false;
+              onResponse(response);
+              read();
+            }
+          }
+
+          @Override
+          public void onClose(Status status, Metadata trailers) {
+            if (call == opened) {
+              WeftException error = Errors.fromStatus(status, trailers);
+              connections.report(connection, error);
+              restart(error);
+            }
+          }
+        },
+        new Metadata());
+    opened.sendMessage(openRequest());
+    if (method.getType().clientSendsOneMessage()) {
+      opened.halfClose();
+    }
+    read();
+  }
+}

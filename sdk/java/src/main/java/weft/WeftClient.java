@@ -1,0 +1,268 @@
+package weft;
+
+import io.grpc.Channel;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Function;
+import weft.v1.Condition;
+import weft.v1.Event;
+import weft.v1.EventsGrpc;
+import weft.v1.ReplyEvent;
+import weft.v1.RequestEvent;
+
+/**
+ * A connection to a Weft cluster that fails over between its nodes. It is thread-safe, so one
+ * client per process is enough.
+ *
+ * <pre>{@code
+ * try (WeftClient client = WeftClient.connect()) {
+ *   client.publish("orders", WeftEvent.of("customer-7", "one espresso")).join();
+ *   client.consumer("orders", "billing").start(order -> bill(order.event().text())).await();
+ * }
+ * }</pre>
+ */
+public final class WeftClient implements AutoCloseable {
+  private static final String REPLY_TO = "weft-reply-to";
+  private static final String CORRELATION_ID = "weft-correlation-id";
+
+  /** The node reports a request's timeout, so the client waits this much longer. */
+  private static final int REPLY_MARGIN_MS = 2000;
+
+  private record ProducerKey(String topic, AckLevel ack) {}
+
+  final ConnectionManager connections;
+  final Set<WeftProducer> producers = ConcurrentHashMap.newKeySet();
+  final Set<GroupConsumer> consumers = ConcurrentHashMap.newKeySet();
+  final Set<ObserverStream> observers = ConcurrentHashMap.newKeySet();
+  final Set<ServiceRegistration> registrations = ConcurrentHashMap.newKeySet();
+
+  private final Map<ProducerKey, WeftProducer> sharedProducers = new ConcurrentHashMap<>();
+  private final Object lifecycle = new Object();
+  private CompletableFuture<Void> closed;
+  private boolean isClosed;
+
+  private WeftClient(ClientSettings settings) {
+    connections = new ConnectionManager(settings);
+  }
+
+  /**
+   * Connects to the given nodes, or else to those in {@code WEFT_SERVER}, or to 127.0.0.1:7400.
+   *
+   * @throws WeftException see {@link ClientBuilder#connect}
+   */
+  public static WeftClient connect(String... servers) {
+    return builder().servers(servers).connect();
+  }
+
+  /** Returns a builder for a client with a token, TLS, a namespace or other options. */
+  public static ClientBuilder builder() {
+    return new ClientBuilder(System.getenv());
+  }
+
+  static WeftClient open(ClientSettings settings) {
+    WeftClient client = new WeftClient(settings);
+    ConnectionManager connections = client.connections;
+    try {
+      EventLoop.await(
+          CompletableFuture.supplyAsync(
+                  () -> connections.connection(settings.requestTimeoutMs()), connections.loop)
+              .thenCompose(waiter -> waiter));
+    } catch (WeftException error) {
+      connections.loop.execute(connections::close);
+      throw error;
+    }
+    return client;
+  }
+
+  /** Publishes an event through the topic's shared producer; see {@link WeftProducer#publish}. */
+  public CompletableFuture<PublishReceipt> publish(String topic, WeftEvent event) {
+    return publish(topic, event, AckLevel.COMMITTED);
+  }
+
+  /** Publishes an event with an acknowledgement level. Each level has its own event order. */
+  public CompletableFuture<PublishReceipt> publish(String topic, WeftEvent event, AckLevel ack) {
+    return publish(topic, event, ack, null);
+  }
+
+  CompletableFuture<PublishReceipt> publish(
+      String topic, WeftEvent event, AckLevel ack, Condition condition) {
+    ProducerKey key = new ProducerKey(topic, ack);
+    WeftProducer producer = sharedProducers.get(key);
+    if (producer == null) {
+      try {
+        producer = sharedProducers.computeIfAbsent(key, absent -> producer(topic).ack(ack).build());
+      } catch (WeftException error) {
+        return CompletableFuture.failedFuture(error);
+      }
+    }
+    return producer.publish(event, condition);
+  }
+
+  /** Returns a future that completes when all earlier events have a receipt or an error. */
+  public CompletableFuture<Void> flush() {
+    return all(producers, WeftProducer::flush);
+  }
+
+  /** Returns a builder for a producer with its own settings. */
+  public ProducerBuilder producer(String topic) {
+    return new ProducerBuilder(this, topic);
+  }
+
+  /** Returns a builder for a member of a consumer group. */
+  public ConsumerBuilder consumer(String topic, String group) {
+    return consumer(List.of(topic), group);
+  }
+
+  /** Returns a builder for a consumer that joins the same group on several topics. */
+  public ConsumerBuilder consumer(Collection<String> topics, String group) {
+    return new ConsumerBuilder(this, List.copyOf(topics), group);
+  }
+
+  /** Returns a builder for an observer, which reads a topic without a group or acks. */
+  public ObserverBuilder observer(String topic) {
+    return new ObserverBuilder(this, topic);
+  }
+
+  /** Returns a compacted topic as a key-value store. */
+  public KeyValueStore keyValue(String topic) {
+    return new KeyValueStore(this, topic);
+  }
+
+  /** Returns the operations on topics and consumer groups. */
+  public TopicAdmin topics() {
+    return new TopicAdmin(connections);
+  }
+
+  /** Publishes a request, and returns the first reply within the client's request timeout. */
+  public CompletableFuture<WeftEvent> request(String topic, WeftEvent event) {
+    int timeoutMs = Math.min(connections.settings.requestTimeoutMs(), 600_000);
+    return request(topic, event, Duration.ofMillis(timeoutMs));
+  }
+
+  /**
+   * Publishes a request, and returns the first reply. The future fails with {@code NO_RESPONDER}
+   * if the topic has no subscriber, and with {@code DEADLINE} after the timeout of up to 10
+   * minutes. The request is retried only if no subscriber can have received it.
+   */
+  public CompletableFuture<WeftEvent> request(String topic, WeftEvent event, Duration timeout) {
+    int timeoutMs = Errors.millis("timeout", timeout, 1, 600_000);
+    RequestEvent request =
+        RequestEvent.newBuilder()
+            .setTopic(topic)
+            .setNamespace(namespace())
+            .setEvent(Tracing.inject(event.proto()))
+            .setTimeoutMs(timeoutMs)
+            .build();
+    return connections.loop.expose(
+        new UnaryCall<>(
+                connections, EventsGrpc.getRequestMethod(), request, false, timeoutMs + REPLY_MARGIN_MS)
+            .start()
+            .thenApply(response -> new WeftEvent(response.getReplies(0))));
+  }
+
+  /**
+   * Replies to a request. The future fails with {@code NOT_FOUND} if the requester no longer waits,
+   * and with {@code INVALID_ARGUMENT} if the event is not a request.
+   */
+  public CompletableFuture<Void> reply(WeftEvent request, WeftEvent reply) {
+    String replyTo = request.headers().get(REPLY_TO);
+    if (replyTo == null) {
+      return CompletableFuture.failedFuture(
+          Errors.invalid("the event has no " + REPLY_TO + " header; reply only to requests"));
+    }
+    Event.Builder event = Tracing.inject(reply.proto()).toBuilder();
+    if (!request.id().isEmpty() && !event.containsHeaders(CORRELATION_ID)) {
+      event.putHeaders(CORRELATION_ID, request.id());
+    }
+    ReplyEvent message = ReplyEvent.newBuilder().setReplyTo(replyTo).setEvent(event).build();
+    return connections.loop.expose(
+        UnaryCall.atMostOnce(connections, EventsGrpc.getReplyMethod(), message).thenRun(() -> {}));
+  }
+
+  /**
+   * Returns a builder for registering a service instance.
+   *
+   * @param service a full gRPC service name, {@code thrift:NAME} or {@code http:NAME}
+   * @param address the instance's {@code host:port}, as reachable from the nodes
+   */
+  public InstanceBuilder instance(String service, String address) {
+    return new InstanceBuilder(this, service, address);
+  }
+
+  /**
+   * Returns a channel for generated stubs, which adds the token and namespace to each call. New
+   * calls follow a failover. Calls in flight on a failed node fail, and are not retried.
+   */
+  public Channel channel() {
+    return new FailoverChannel(connections);
+  }
+
+  /**
+   * Deregisters instances, closes consumers and observers, flushes producers and disconnects. If a
+   * handler calls this method, it returns at once, and closing continues in the background.
+   */
+  @Override
+  public void close() {
+    CompletionTask.detachCurrent();
+    boolean isHandlerThread = consumers.stream().anyMatch(GroupConsumer::isHandlerThread);
+    CompletableFuture<Void> done;
+    synchronized (lifecycle) {
+      closed = closed == null ? shutDown(Thread.currentThread()) : closed;
+      done = closed;
+    }
+    if (!isHandlerThread) {
+      done.join();
+    }
+  }
+
+  private CompletableFuture<Void> shutDown(Thread closer) {
+    // Running handlers may still publish, so producers close after consumers.
+    return closeSubscribers(closer)
+        .thenComposeAsync(
+            first -> {
+              synchronized (lifecycle) {
+                isClosed = true;
+              }
+              return CompletableFuture.allOf(
+                  closeSubscribers(closer), all(producers, WeftProducer::closeAsync));
+            },
+            connections.loop)
+        .thenRunAsync(connections::close, connections.loop);
+  }
+
+  private CompletableFuture<Void> closeSubscribers(Thread closer) {
+    observers.forEach(ObserverStream::close);
+    return CompletableFuture.allOf(
+        all(registrations, ServiceRegistration::closeAsync),
+        all(consumers, consumer -> consumer.closeAsync(closer)));
+  }
+
+  private static <T> CompletableFuture<Void> all(
+      Set<T> resources, Function<T, CompletableFuture<Void>> step) {
+    return CompletableFuture.allOf(resources.stream().map(step).toArray(CompletableFuture<?>[]::new));
+  }
+
+  /** Adds a resource to those that the client closes. */
+  <T> T track(Set<T> resources, T resource) {
+    synchronized (lifecycle) {
+      if (isClosed) {
+        throw Errors.closed("client");
+      }
+      resources.add(resource);
+    }
+    return resource;
+  }
+
+  CompletableFuture<Void> withinCloseTimeout(CompletableFuture<?> step) {
+    return connections.loop.within(step, connections.settings.closeTimeoutMs());
+  }
+
+  String namespace() {
+    return connections.settings.namespace();
+  }
+}

@@ -1,0 +1,202 @@
+package weft;
+
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
+import weft.WeftException.Code;
+import weft.WeftException.RetryClass;
+import weft.v1.Condition;
+
+/**
+ * An idempotent, batching producer for one topic. It is thread-safe.
+ *
+ * <p>Events with the same key are stored in the order of submission, and once each, even across a
+ * failover. After an error that it cannot retry, the producer fails its pending events and remains
+ * usable, unless the error is {@code PRODUCER_FENCED}.
+ */
+public final class WeftProducer implements AutoCloseable {
+  /** The events between two flushes. The initial count is held until the second flush. */
+  static final class FlushGroup {
+    private final AtomicInteger remaining = new AtomicInteger(1);
+    private final CompletableFuture<Void> done = new CompletableFuture<>();
+
+    void release() {
+      if (remaining.decrementAndGet() == 0) {
+        done.complete(null);
+      }
+    }
+  }
+
+  private final WeftClient client;
+  private final EventLoop loop;
+  private final ProducerSettings settings;
+  private final Semaphore freeBytes;
+  private final Queue<PendingEvent> inbox = new ConcurrentLinkedQueue<>();
+  private final AtomicBoolean isDrainScheduled = new AtomicBoolean();
+  private volatile boolean isClosing;
+
+  // The remaining fields are confined to the event loop.
+  private final List<PendingEvent> awaitingSession = new ArrayList<>();
+  private FlushGroup flushGroup = new FlushGroup();
+  private CompletableFuture<Void> lastFlush = CompletableFuture.completedFuture(null);
+  private ProducerSession session;
+  private WeftException finalError;
+
+  WeftProducer(WeftClient client, ProducerSettings settings) {
+    this.client = client;
+    this.settings = settings;
+    loop = client.connections.loop;
+    freeBytes = new Semaphore(settings.bufferBytes(), true);
+  }
+
+  /**
+   * Submits an event. Blocks only while the buffer is full.
+   *
+   * <p>The future fails with a {@link WeftException}, whose code is {@code OUTCOME_UNKNOWN} if the
+   * event may have been stored. Cancelling the future does not withdraw the event. Its callbacks
+   * run on a pool of the client, and delay the other receipts of the same response.
+   */
+  public CompletableFuture<PublishReceipt> publish(WeftEvent event) {
+    return publish(event, null);
+  }
+
+  CompletableFuture<PublishReceipt> publish(WeftEvent event, Condition condition) {
+    if (isClosing) {
+      return CompletableFuture.failedFuture(Errors.closed("producer"));
+    }
+    PendingEvent pending = new PendingEvent(Tracing.inject(event.proto()), condition);
+    try {
+      reserve(pending.cost(settings.bufferBytes()));
+    } catch (InterruptedException interrupted) {
+      return CompletableFuture.failedFuture(Errors.interrupted(RetryClass.SAME));
+    }
+    inbox.add(pending);
+    if (!isDrainScheduled.get() && isDrainScheduled.compareAndSet(false, true)) {
+      loop.execute(this::drainInbox);
+    }
+    return pending.future;
+  }
+
+  /** Returns a future that completes when all earlier events have a receipt or an error. */
+  public CompletableFuture<Void> flush() {
+    CompletionTask.detachCurrent();
+    return loop.expose(flushOnLoop());
+  }
+
+  /** Waits up to the client's close timeout for pending events, and fails those that remain. */
+  @Override
+  public void close() {
+    CompletionTask.detachCurrent();
+    closeAsync().join();
+  }
+
+  CompletableFuture<Void> closeAsync() {
+    isClosing = true;
+    return client
+        .withinCloseTimeout(flushOnLoop())
+        .thenRunAsync(this::abort, loop)
+        .thenCompose(aborted -> loop.within(flushOnLoop(), 1000));
+  }
+
+  private void abort() {
+    client.producers.remove(this);
+    finalError = finalError == null ? Errors.closed("producer") : finalError;
+    if (session != null) {
+      session.fail(finalError);
+    }
+  }
+
+  private void reserve(int bytes) throws InterruptedException {
+    if (!freeBytes.hasQueuedThreads() && freeBytes.tryAcquire(bytes)) {
+      return;
+    }
+    // If a callback publishes, its pool needs another thread to free the buffer.
+    ForkJoinPool.managedBlock(
+        new ForkJoinPool.ManagedBlocker() {
+          @Override
+          public boolean block() throws InterruptedException {
+            freeBytes.acquire(bytes);
+            return true;
+          }
+
+          @Override
+          public boolean isReleasable() {
+            return false;
+          }
+        });
+  }
+
+  private CompletableFuture<Void> flushOnLoop() {
+    return CompletableFuture.supplyAsync(this::endFlushGroup, loop).thenCompose(flush -> flush);
+  }
+
+  private CompletableFuture<Void> endFlushGroup() {
+    drainInbox();
+    lastFlush = CompletableFuture.allOf(lastFlush, flushGroup.done);
+    flushGroup.release();
+    flushGroup = new FlushGroup();
+    return lastFlush;
+  }
+
+  private void drainInbox() {
+    isDrainScheduled.set(false);
+    int count = 0;
+    for (PendingEvent pending = inbox.poll(); pending != null; pending = inbox.poll()) {
+      pending.flushGroup = flushGroup;
+      awaitingSession.add(pending);
+      count++;
+    }
+    flushGroup.remaining.addAndGet(count);
+    if (awaitingSession.isEmpty() || session != null && !session.acceptsEvents()) {
+      return;
+    }
+
+    List<PendingEvent> events = List.copyOf(awaitingSession);
+    awaitingSession.clear();
+    if (finalError != null) {
+      events.forEach(pending -> pending.error = finalError);
+      complete(events);
+      return;
+    }
+    if (session == null) {
+      session = new ProducerSession(client.connections, settings, this::complete, this::onEnded);
+      session.begin();
+    }
+    session.submit(events);
+  }
+
+  private void onEnded(WeftException error) {
+    session = null;
+    if (error.code() == Code.PRODUCER_FENCED && !settings.name().isEmpty()) {
+      finalError = error;
+    }
+    if (error.code() != Code.CLOSED) {
+      String topic = settings.open().getTopic();
+      EventLoop.LOG.log(Level.WARNING, "publishing to " + topic + " failed: " + error.getMessage());
+    }
+    drainInbox();
+  }
+
+  private void complete(List<PendingEvent> events) {
+    if (!events.isEmpty()) {
+      loop.callbacks.execute(() -> runCallbacks(events));
+    }
+  }
+
+  private void runCallbacks(List<PendingEvent> events) {
+    // Freeing the buffer here, and not on the loop, lets slow callbacks apply backpressure.
+    int bytes = 0;
+    for (PendingEvent pending : events) {
+      bytes += pending.cost(settings.bufferBytes());
+    }
+    freeBytes.release(bytes);
+    new CompletionTask(events, loop.callbacks).run();
+  }
+}

@@ -1,0 +1,107 @@
+package weft;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
+import static weft.ScriptedNode.failure;
+
+import io.opentelemetry.api.trace.Span;
+import java.time.Duration;
+import java.util.Iterator;
+import java.util.Optional;
+import org.junit.AfterClass;
+import org.junit.BeforeClass;
+import org.junit.Rule;
+import org.junit.Test;
+import org.junit.rules.Timeout;
+import weft.WeftException.Code;
+import weft.testing.DevCluster;
+import weft.v1.ListTopicsRequest;
+import weft.v1.TopicsGrpc;
+
+/** Runs against {@code weft dev}, so it needs WEFT_BIN or the binary on the PATH. */
+public class DevClusterTest {
+  private static DevCluster cluster;
+  private static WeftClient client;
+
+  @Rule public final Timeout timeout = Timeout.seconds(180);
+
+  @BeforeClass
+  public static void start() {
+    cluster = DevCluster.start();
+    client = cluster.connect();
+  }
+
+  @AfterClass
+  public static void stop() {
+    if (cluster != null) {
+      client.close();
+      cluster.close();
+    }
+  }
+
+  @Test
+  public void aHandledPublishReturnsTheResult() {
+    client.topics().create("orders", topic -> topic.setPartitions(2));
+    client.consumer("orders", "billing").start(order -> order.ack(order.event().data()));
+    WeftProducer producer = client.producer("orders").handledBy("billing").handledTimeout(Duration.ofMinutes(2)).build();
+    PublishReceipt receipt = producer.publish(WeftEvent.of("key", "espresso")).join();
+    assertEquals("espresso", receipt.handled().get(0).getResult().toStringUtf8());
+  }
+
+  @Test
+  public void aReplyContinuesTheTraceOfItsRequest() {
+    String traceId = "0123456789abcdef0123456789abcdef";
+    client.topics().create("prices", topic -> topic.setPartitions(1));
+    client
+        .consumer("prices", "pricing")
+        .start(
+            request -> {
+              if (!request.event().id().isEmpty()) {
+                client.reply(request.event(), WeftEvent.of("", Span.current().getSpanContext().getTraceId()));
+              }
+            });
+    // A handled event shows that the partition's leader knows the consumer.
+    client.publish("prices", WeftEvent.of("", ""), AckLevel.HANDLED).join();
+
+    WeftEvent request = WeftEvent.builder().id("7").traceparent("00-" + traceId + "-0123456789abcdef-01").build();
+    WeftEvent reply = client.request("prices", request, Duration.ofMinutes(2)).join();
+    assertEquals(traceId, reply.text());
+    assertEquals("7", reply.headers().get("weft-correlation-id"));
+    assertTrue(reply.traceparent().orElseThrow().contains(traceId));
+  }
+
+  @Test
+  public void aCompactedTopicIsAKeyValueStore() {
+    client.topics().create("flags", topic -> topic.getRetentionBuilder().setCompacted(true));
+    KeyValueStore flags = client.keyValue("flags");
+    long version = flags.create("checkout", "off".getBytes(UTF_8)).join();
+    Iterator<ObservedEvent> changes = flags.watch("checkout").iterator();
+    flags.compareAndSet("checkout", version, "on".getBytes(UTF_8)).join();
+    assertEquals(Code.CONDITION_FAILED, failure(flags.compareAndSet("checkout", version, new byte[0])).code());
+    assertEquals("on", flags.get("checkout").join().orElseThrow().event().text());
+    flags.delete("checkout").join();
+
+    assertEquals(Optional.empty(), flags.get("checkout").join());
+    assertEquals("off", changes.next().event().text());
+    assertEquals("on", changes.next().event().text());
+    assertTrue(changes.next().isDeleted());
+  }
+
+  @Test
+  public void anUnknownTopicIsATypedError() {
+    assertEquals(Code.UNKNOWN_TOPIC, failure(client.publish("missing", WeftEvent.of("", ""))).code());
+    assertEquals(Code.UNKNOWN_TOPIC, assertThrows(WeftException.class, client.consumer("missing", "g")::open).code());
+  }
+
+  @Test
+  public void generatedStubsUseTheChannel() {
+    client.topics().ensure("listed");
+    assertTrue(
+        TopicsGrpc.newBlockingStub(client.channel())
+            .listTopics(ListTopicsRequest.getDefaultInstance())
+            .getTopicsList()
+            .contains(client.topics().ensure("listed")));
+  }
+}

@@ -1,0 +1,194 @@
+package weft;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
+import static org.junit.Assert.assertNotEquals;
+import static org.junit.Assert.assertThrows;
+import static weft.ScriptedNode.failure;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.After;
+import org.junit.Before;
+import org.junit.Rule;
+import org.junit.Test;
+import org.junit.rules.Timeout;
+import weft.WeftException.Code;
+import weft.v1.ErrorCode;
+import weft.v1.EventBatch;
+import weft.v1.Handled;
+import weft.v1.PublishAnswer;
+import weft.v1.PublishOpen;
+import weft.v1.PublishStreamRequest;
+import weft.v1.PublishStreamResponse;
+
+public class ProducerTest {
+  private static final WeftEvent EVENT = WeftEvent.of("key", "data");
+
+  @Rule public final Timeout timeout = Timeout.seconds(180);
+
+  private ScriptedNode node;
+  private WeftClient client;
+  private ScriptedNode.Stream<PublishStreamRequest, PublishStreamResponse> stream;
+
+  @Before
+  public void connect() throws IOException {
+    node = new ScriptedNode();
+    client = node.client().connect();
+  }
+
+  @After
+  public void disconnect() {
+    client.close();
+    node.close();
+  }
+
+  private PublishOpen accept(ScriptedNode from) {
+    stream = ScriptedNode.take(from.publishers);
+    PublishOpen open = stream.next().getOpen();
+    PublishStreamResponse.Builder response = PublishStreamResponse.newBuilder();
+    response.getOpenedBuilder().getTopicBuilder().setId(7).setPartitions(1).setEventBytesMax(100);
+    stream.send(response.build());
+    return open;
+  }
+
+  private EventBatch nextBatch() {
+    return stream.next().getBatches().getBatches(0);
+  }
+
+  private static PublishAnswer.Builder receipt(long offset) {
+    PublishAnswer.Builder answer = PublishAnswer.newBuilder();
+    answer.getReceiptBuilder().setOffset(offset);
+    return answer;
+  }
+
+  private static PublishAnswer.Builder error(ErrorCode code) {
+    return PublishAnswer.newBuilder().setError(weft.v1.Error.newBuilder().setCode(code));
+  }
+
+  private void answer(EventBatch batch, PublishAnswer.Builder answer) {
+    stream.send(PublishStreamResponse.newBuilder().addAnswers(answer.setRequestId(batch.getRequestId())).build());
+  }
+
+  @Test
+  public void rejectedEventsDoNotAffectTheirNeighbors() {
+    List<CompletableFuture<PublishReceipt>> results = new ArrayList<>();
+    for (WeftEvent event : List.of(EVENT, EVENT, WeftEvent.of("key", new byte[101]), EVENT)) {
+      results.add(client.publish("orders", event));
+    }
+    accept(node);
+    PublishAnswer.Builder answer = receipt(40);
+    answer.addRejectedBuilder().setIndex(1).getErrorBuilder().setCode(ErrorCode.ERROR_CODE_SCHEMA_MISMATCH);
+    Handled outcome = answer.getReceiptBuilder().addHandledBuilder().setEvent(1).setGroup("billing").build();
+    answer(nextBatch(), answer);
+
+    assertEquals(40, results.get(0).join().offset().orElseThrow());
+    assertEquals(List.of(), results.get(0).join().handled());
+    assertEquals(Code.SCHEMA_MISMATCH, failure(results.get(1)).code());
+    assertEquals(Code.TOO_LARGE, failure(results.get(2)).code());
+    assertEquals(41, results.get(3).join().offset().orElseThrow());
+    assertEquals(List.of(outcome), results.get(3).join().handled());
+  }
+
+  @Test
+  public void resendsOnTheNextSeedWhenANodeIsSilent() throws IOException {
+    try (ScriptedNode second = new ScriptedNode();
+        WeftClient both = node.client().servers(node.address(), second.address()).connect()) {
+      CompletableFuture<PublishReceipt> result = both.publish("orders", EVENT);
+      PublishOpen open = accept(node);
+      EventBatch batch = nextBatch();
+      node.isSilent = true;
+
+      assertEquals(open.toBuilder().setTopicId(7).build(), accept(second));
+      EventBatch again = nextBatch();
+      assertEquals(batch, again.toBuilder().setRequestId(batch.getRequestId()).build());
+      answer(again, receipt(3));
+      assertEquals(3, result.join().offset().orElseThrow());
+    }
+  }
+
+  @Test
+  public void aFinalErrorEndsOnlyTheSession() {
+    CompletableFuture<PublishReceipt> first = client.publish("orders", EVENT);
+    PublishOpen open = accept(node);
+    answer(nextBatch(), error(ErrorCode.ERROR_CODE_UNKNOWN_TOPIC));
+    assertEquals(Code.UNKNOWN_TOPIC, failure(first).code());
+
+    CompletableFuture<PublishReceipt> second = client.publish("orders", EVENT);
+    PublishOpen reopened = accept(node);
+    assertNotEquals(open.getProducerId(), reopened.getProducerId());
+    assertEquals(0, reopened.getTopicId());
+    answer(nextBatch(), receipt(0));
+    assertEquals(0, second.join().offset().orElseThrow());
+  }
+
+  @Test
+  public void fencingEndsANamedProducer() {
+    WeftProducer producer = client.producer("orders").name("till").build();
+    CompletableFuture<PublishReceipt> first = producer.publish(EVENT);
+    accept(node);
+    answer(nextBatch(), error(ErrorCode.ERROR_CODE_PRODUCER_FENCED));
+    assertEquals(Code.PRODUCER_FENCED, failure(first).code());
+    assertEquals(Code.PRODUCER_FENCED, failure(producer.publish(EVENT)).code());
+  }
+
+  @Test
+  public void aCallbackCanFlushAndRunsOffTheEventLoop() {
+    CompletableFuture<String> thread =
+        client
+            .publish("orders", EVENT)
+            .thenRun(() -> client.flush().join())
+            .thenApply(flushed -> Thread.currentThread().getName());
+    accept(node);
+    answer(nextBatch(), receipt(0));
+    assertFalse(thread.join(), thread.join().matches("weft-event-loop|grpc-.*"));
+  }
+
+  @Test
+  public void blocksAtTheBufferLimitWhileTheClusterIsDown() throws InterruptedException {
+    WeftClient impatient = node.client().closeTimeout(Duration.ZERO).connect();
+    WeftProducer producer = impatient.producer("orders").bufferBytes(10 * 1260).build();
+    node.close();
+    AtomicInteger accepted = new AtomicInteger();
+    Thread publisher =
+        new Thread(
+            () -> {
+              while (!producer.publish(WeftEvent.of("", new byte[1000])).isDone()) {
+                accepted.incrementAndGet();
+              }
+            });
+    publisher.start();
+    while (accepted.get() < 10 || publisher.getState() != Thread.State.WAITING) {
+      Thread.sleep(5);
+    }
+    assertEquals(10, accepted.get());
+    impatient.close();
+    publisher.join();
+  }
+
+  @Test
+  public void failsAfterTheDeliveryTimeout() {
+    WeftProducer producer = client.producer("orders").deliveryTimeout(Duration.ofMillis(100)).build();
+    node.close();
+    assertEquals(WeftException.RetryClass.SAME, failure(producer.publish(EVENT)).retry());
+  }
+
+  @Test
+  public void aRevokedTokenFailsLaterOperations() {
+    node.isTokenRevoked = true;
+    while (client.connections.current() != null) {
+      Thread.yield();
+    }
+    assertEquals(Code.UNAUTHENTICATED, failure(client.publish("orders", EVENT)).code());
+  }
+
+  @Test
+  public void rejectsNodesOfAnEarlierRelease() {
+    node.heartbeatMs = 0;
+    assertEquals(Code.FEATURE_LEVEL, assertThrows(WeftException.class, node.client()::connect).code());
+  }
+}

@@ -1,0 +1,170 @@
+package weft;
+
+import static org.junit.Assert.assertNotNull;
+import static org.junit.Assert.assertThrows;
+
+import io.grpc.Metadata;
+import io.grpc.Server;
+import io.grpc.Status;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.StreamObserver;
+import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
+import weft.v1.ClusterGrpc;
+import weft.v1.EventsGrpc;
+import weft.v1.OpenProducerRequest;
+import weft.v1.OpenProducerResponse;
+import weft.v1.PublishStreamRequest;
+import weft.v1.PublishStreamResponse;
+import weft.v1.SubscribeRequest;
+import weft.v1.SubscribeResponse;
+import weft.v1.WatchMembersRequest;
+import weft.v1.WatchMembersResponse;
+
+/** A node on loopback whose event streams are driven by the test. */
+final class ScriptedNode implements AutoCloseable {
+  /** The node's end of a stream. */
+  static final class Stream<Q, R> implements StreamObserver<Q> {
+    private final BlockingQueue<Q> requests = new LinkedBlockingQueue<>();
+    private final StreamObserver<R> responses;
+    private final CompletableFuture<Void> halfClosed = new CompletableFuture<>();
+
+    Stream(StreamObserver<R> responses) {
+      this.responses = responses;
+    }
+
+    Q next() {
+      return take(requests);
+    }
+
+    synchronized void send(R response) {
+      responses.onNext(response);
+    }
+
+    /** Ends the stream as soon as the client half-closes it. */
+    void endAfterHalfClose() {
+      halfClosed.thenRun(responses::onCompleted);
+    }
+
+    synchronized void fail(String code, String retry) {
+      responses.onError(status(code, retry));
+    }
+
+    @Override
+    public void onNext(Q request) {
+      requests.add(request);
+    }
+
+    @Override
+    public void onError(Throwable cancelled) {}
+
+    @Override
+    public void onCompleted() {
+      halfClosed.complete(null);
+    }
+  }
+
+  final BlockingQueue<Stream<PublishStreamRequest, PublishStreamResponse>> publishers =
+      new LinkedBlockingQueue<>();
+  final BlockingQueue<Stream<SubscribeRequest, SubscribeResponse>> subscribers =
+      new LinkedBlockingQueue<>();
+  volatile int heartbeatMs = 500;
+  volatile boolean isSilent;
+  volatile boolean isTokenRevoked;
+
+  private final AtomicLong producerIds = new AtomicLong();
+  private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
+  private final Server server;
+
+  ScriptedNode() throws IOException {
+    server =
+        NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+            .addService(new Members())
+            .addService(new Events())
+            .build()
+            .start();
+  }
+
+  String address() {
+    return "127.0.0.1:" + server.getPort();
+  }
+
+  ClientBuilder client() {
+    return new ClientBuilder(Map.of()).servers(address()).requestTimeout(Duration.ofSeconds(60));
+  }
+
+  @Override
+  public void close() {
+    timer.shutdownNow();
+    server.shutdownNow();
+  }
+
+  static <T> T take(BlockingQueue<T> queue) {
+    try {
+      T element = queue.poll(60, TimeUnit.SECONDS);
+      assertNotNull("nothing arrived", element);
+      return element;
+    } catch (InterruptedException interrupted) {
+      throw new AssertionError(interrupted);
+    }
+  }
+
+  static WeftException failure(CompletableFuture<?> future) {
+    return (WeftException) assertThrows(CompletionException.class, future::join).getCause();
+  }
+
+  private static RuntimeException status(String code, String retry) {
+    Metadata trailers = new Metadata();
+    trailers.put(Metadata.Key.of("weft-code", Metadata.ASCII_STRING_MARSHALLER), code);
+    trailers.put(Metadata.Key.of("weft-retry", Metadata.ASCII_STRING_MARSHALLER), retry);
+    return Status.UNKNOWN.withDescription("scripted").asRuntimeException(trailers);
+  }
+
+  private final class Members extends ClusterGrpc.ClusterImplBase {
+    @Override
+    public void watchMembers(WatchMembersRequest request, StreamObserver<WatchMembersResponse> out) {
+      // The task ends when it throws, which it does once the stream is closed.
+      Runnable heartbeat =
+          () -> {
+            if (isTokenRevoked) {
+              out.onError(status("UNAUTHENTICATED", "NEVER"));
+            } else if (!isSilent) {
+              out.onNext(WatchMembersResponse.newBuilder().setHeartbeatMs(heartbeatMs).build());
+            }
+          };
+      timer.scheduleWithFixedDelay(heartbeat, 0, 100, TimeUnit.MILLISECONDS);
+    }
+  }
+
+  private final class Events extends EventsGrpc.EventsImplBase {
+    @Override
+    public void openProducer(OpenProducerRequest request, StreamObserver<OpenProducerResponse> out) {
+      out.onNext(OpenProducerResponse.newBuilder().setProducerId(producerIds.incrementAndGet()).build());
+      out.onCompleted();
+    }
+
+    @Override
+    public StreamObserver<PublishStreamRequest> publishStream(StreamObserver<PublishStreamResponse> out) {
+      Stream<PublishStreamRequest, PublishStreamResponse> stream = new Stream<>(out);
+      publishers.add(stream);
+      return stream;
+    }
+
+    @Override
+    public StreamObserver<SubscribeRequest> subscribe(StreamObserver<SubscribeResponse> out) {
+      Stream<SubscribeRequest, SubscribeResponse> stream = new Stream<>(out);
+      subscribers.add(stream);
+      return stream;
+    }
+  }
+}

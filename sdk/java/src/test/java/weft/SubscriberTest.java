@@ -1,0 +1,202 @@
+package weft;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
+import static org.junit.Assert.assertThrows;
+import static org.junit.Assert.assertTrue;
+import static weft.ScriptedNode.failure;
+import static weft.ScriptedNode.take;
+
+import java.io.IOException;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Supplier;
+import org.junit.After;
+import org.junit.Before;
+import org.junit.Rule;
+import org.junit.Test;
+import org.junit.rules.Timeout;
+import weft.WeftException.Code;
+import weft.v1.AckAnswer;
+import weft.v1.AckFrame;
+import weft.v1.NackFrame;
+import weft.v1.OffsetRange;
+import weft.v1.SubscribeOpen;
+import weft.v1.SubscribeRequest;
+import weft.v1.SubscribeResponse;
+
+public class SubscriberTest {
+  @Rule public final Timeout timeout = Timeout.seconds(180);
+
+  private final BlockingQueue<String> steps = new LinkedBlockingQueue<>();
+  private ScriptedNode node;
+  private WeftClient client;
+  private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
+
+  @Before
+  public void connect() throws IOException {
+    node = new ScriptedNode();
+    client = node.client().connect();
+  }
+
+  @After
+  public void disconnect() {
+    stream.endAfterHalfClose();
+    client.close();
+    node.close();
+  }
+
+  private SubscribeOpen accept() {
+    stream = take(node.subscribers);
+    SubscribeOpen open = stream.next().getOpen();
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response.getOpenedBuilder().setAckDeadlineMs(3_600_000).putOffsets(0, 5).putOffsets(1, 9);
+    response.getOpenedBuilder().getTopicBuilder().setId(7);
+    stream.send(response.build());
+    return open;
+  }
+
+  private <T> T open(Supplier<T> subscription) {
+    CompletableFuture<T> opening = CompletableFuture.supplyAsync(subscription);
+    accept();
+    return opening.join();
+  }
+
+  private ConsumerBuilder consumer() {
+    return client.consumer("orders", "billing");
+  }
+
+  /** Delivers one event per key, with offsets from 0. */
+  private void deliver(long epoch, String... keys) {
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    for (int offset = 0; offset < keys.length; offset++) {
+      response
+          .getDeliveriesBuilder()
+          .addDeliveriesBuilder()
+          .setOffset(offset)
+          .setEpoch(epoch)
+          .setDispatch(2)
+          .setEvent(WeftEvent.of(keys[offset], "epoch " + epoch).proto().toByteString());
+    }
+    stream.send(response.build());
+  }
+
+  private static List<OffsetRange> range(long epoch, long first, long last) {
+    return List.of(OffsetRange.newBuilder().setEpoch(epoch).setDispatch(2).setFirst(first).setLast(last).build());
+  }
+
+  private AckFrame confirmAck() {
+    AckFrame ack = stream.next().getAck();
+    stream.send(SubscribeResponse.newBuilder().setAck(AckAnswer.newBuilder().setRequestId(ack.getRequestId())).build());
+    return ack;
+  }
+
+  @Test
+  public void returningAcksAndThrowingNacks() {
+    DeliveryHandler handler =
+        delivery -> {
+          if (delivery.event().key().equals("bad")) {
+            throw new AssertionError("out of beans");
+          }
+        };
+    open(() -> consumer().start(handler));
+    deliver(1, "bad", "good");
+    NackFrame nack = stream.next().getNack();
+    assertEquals("out of beans", nack.getReason());
+    assertEquals(range(1, 0, 0), nack.getRangesList());
+    assertEquals(range(1, 1, 1), confirmAck().getRangesList());
+  }
+
+  @Test
+  public void aStaleHandlerIsInterruptedAndBlocksItsKey() {
+    CompletableFuture<Void> mayReturn = new CompletableFuture<>();
+    CompletableFuture<Void> isInterrupted = new CompletableFuture<>();
+    DeliveryHandler handler =
+        delivery -> {
+          steps.add(delivery.event().key() + " " + delivery.event().text());
+          try {
+            Thread.sleep(delivery.epoch == 1 ? Long.MAX_VALUE : 0);
+          } catch (InterruptedException stale) {
+            isInterrupted.complete(null);
+            mayReturn.join();
+          }
+        };
+    open(() -> consumer().concurrency(2).start(handler));
+    deliver(1, "a");
+    assertEquals("a epoch 1", take(steps));
+    deliver(2, "a", "b");
+    isInterrupted.join();
+    assertEquals("b epoch 2", take(steps));
+    assertEquals(range(2, 1, 1), confirmAck().getRangesList());
+    assertTrue(steps.isEmpty());
+
+    mayReturn.complete(null);
+    assertEquals("a epoch 2", take(steps));
+    assertEquals(range(2, 0, 0), confirmAck().getRangesList());
+  }
+
+  @Test
+  public void extendsAfterNewSettingsAndReleasesOnClose() {
+    EventStream<ReceivedEvent> deliveries = open(consumer()::open);
+    deliver(1, "a", "b", "c");
+    deliveries.iterator().next();
+    SubscribeResponse.Builder settings = SubscribeResponse.newBuilder();
+    settings.getSettingsBuilder().getGroupBuilder().setAckDeadlineMs(3_000_000);
+    stream.send(settings.build());
+    assertEquals(range(1, 0, 2), stream.next().getExtend().getRangesList());
+
+    stream.endAfterHalfClose();
+    deliveries.close();
+    assertEquals(NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, 1, 2)).build(), stream.next().getNack());
+    assertFalse(deliveries.iterator().hasNext());
+  }
+
+  @Test
+  public void aLostStreamVoidsDeliveriesAndResendsAcks() {
+    Iterator<ReceivedEvent> deliveries = open(consumer()::open).iterator();
+    deliver(1, "a", "b");
+    CompletableFuture<Void> confirmation = deliveries.next().ack();
+    ReceivedEvent unsettled = deliveries.next();
+    AckFrame ack = stream.next().getAck();
+    stream.fail("NO_OWNER", "SAME");
+
+    assertEquals(7, accept().getTopicId());
+    assertEquals(ack, confirmAck());
+    confirmation.join();
+    assertEquals(Code.STALE_EPOCH, failure(unsettled.ack()).code());
+  }
+
+  @Test
+  public void aHandlerCanCloseItsClient() {
+    GroupConsumer consumer = open(() -> consumer().start(delivery -> client.close()));
+    deliver(1, "a");
+    assertEquals(range(1, 0, 0), confirmAck().getRangesList());
+    stream.endAfterHalfClose();
+    consumer.await();
+  }
+
+  @Test
+  public void aDeletedGroupEndsTheConsumer() {
+    GroupConsumer consumer = open(() -> consumer().start(delivery -> {}));
+    stream.fail("UNKNOWN_GROUP", "NEVER");
+    assertEquals(Code.UNKNOWN_GROUP, assertThrows(WeftException.class, consumer::await).code());
+  }
+
+  @Test
+  public void anObserverResumesAfterItsLastOffsets() {
+    Iterator<ObservedEvent> events = open(client.observer("orders")::open).iterator();
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response.getEventsBuilder().addEventsBuilder().setPartition(1).setOffset(12);
+    stream.send(response.build());
+    assertEquals(12, events.next().offset());
+    stream.fail("NO_OWNER", "SAME");
+
+    assertEquals(Map.of(0, 5L, 1, 13L), accept().getOffsetsMap());
+    stream.send(SubscribeResponse.newBuilder().setEnd(true).build());
+    assertFalse(events.hasNext());
+  }
+}
