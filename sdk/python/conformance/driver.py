@@ -1,0 +1,194 @@
+"""Runs the commands of the conformance suite, as JSON lines on stdin and stdout, through the SDK's public API."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import faults
+import grpc
+from wire import Json, decode, emit, encode, format_error, format_event, format_position, format_result, parse_event
+
+import weft
+
+
+def present(command: Json, *names: str) -> Json:
+    return {name: command[name] for name in names if command.get(name)}
+
+
+class Driver:
+    def __init__(self) -> None:
+        self.clients: dict[str, weft.Client] = {}
+        self.submission_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self.stoppers: dict[int, Callable[[], Awaitable[object]]] = {}
+
+    async def execute(self, command: Json) -> None:
+        try:
+            result = await getattr(self, command["op"])(command)
+            emit({"id": command["id"], "ok": result or {}})
+        except Exception as error:
+            if not isinstance(error, weft.WeftError):
+                logging.getLogger("driver").exception("the command %s failed", command["op"])
+            emit({"id": command["id"], **format_error(error)})
+        finally:
+            self.stoppers.pop(command["id"], None)
+
+    def client(self, command: Json) -> weft.Client:
+        return self.clients[command.get("client", "")]
+
+    async def connect(self, command: Json) -> None:
+        options = present(command, "seeds_only", "token", "namespace", "tls_ca")
+        self.clients[command.get("client", "")] = await weft.connect(command.get("servers"), **options)
+
+    async def close(self, command: Json) -> None:
+        await self.client(command).close()
+
+    async def stop(self, command: Json) -> None:
+        if stopper := self.stoppers.get(command["target"]):
+            await stopper()
+
+    async def create_topic(self, command: Json) -> None:
+        options = present(command, "partitions", "compacted", "event_bytes_max", "partitioner")
+        window = command.get("dedup_window_ms", 0) / 1000
+        await self.client(command).create_topic(command["topic"], dedup_window=window, **options)
+
+    async def describe_topic(self, command: Json) -> Json:
+        return {"partitions": (await self.client(command).describe_topic(command["topic"])).topic.partitions}
+
+    async def create_group(self, command: Json) -> None:
+        options = present(command, "max_deliveries")
+        if command.get("ack_deadline_ms"):
+            options["ack_deadline"] = command["ack_deadline_ms"] / 1000
+        await self.client(command).create_group(command["topic"], command["group"], **options)
+
+    async def describe_group(self, command: Json) -> Json:
+        description = await self.client(command).describe_group(command["topic"], command["group"])
+        return {"ack_deadline_ms": description.group.ack_deadline_ms}
+
+    async def publish(self, command: Json) -> Json:
+        client = self.client(command)
+        ack = command.get("ack", "committed")
+        async with self.submission_locks[command.get("client", "")]:
+            receipts = [await client.send(command["topic"], parse_event(each), ack=ack) for each in command["events"]]
+        return {"results": [format_result(each) for each in await asyncio.gather(*receipts, return_exceptions=True)]}
+
+    async def consume(self, command: Json) -> None:
+        client = self.client(command)
+        consumer = client.consume(command["topics"], command["group"], **present(command, "concurrency"))
+        self.stoppers[command["id"]] = consumer.close
+
+        async def handle(delivery: weft.Delivery) -> str | None:
+            emit({"id": command["id"], "started": format_event(delivery)})
+            headers = delivery.headers
+            if "sleep-ms" in headers and delivery.attempt == 1:
+                try:
+                    await asyncio.sleep(int(headers["sleep-ms"]) / 1000)
+                except asyncio.CancelledError:
+                    emit({"id": command["id"], "cancelled": format_position(delivery)})
+                    raise
+            if delivery.attempt <= int(headers.get("fail-attempts", 0)):
+                raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
+            if "weft-reply-to" in headers:
+                await client.reply(delivery, delivery.data)
+            emit({"id": command["id"], "finished": format_position(delivery)})
+            return headers.get("result")
+
+        if command.get("mode") != "iterator":
+            await consumer.run(handle)
+            return
+        async with consumer:
+            async for delivery in consumer:
+                emit({"id": command["id"], "started": format_event(delivery)})
+                delivery.ack()
+                emit({"id": command["id"], "finished": format_position(delivery)})
+
+    async def observe(self, command: Json) -> None:
+        observer = self.client(command).observe(command["topic"], **present(command, "start", "until_end"))
+        self.stoppers[command["id"]] = observer.close
+        async for event in observer:
+            emit({"id": command["id"], "event": format_event(event)})
+
+    async def request(self, command: Json) -> Json:
+        reply = await self.client(command).request(command["topic"], parse_event(command["event"]))
+        return {"event": format_event(reply)}
+
+    def store(self, command: Json) -> weft.KeyValueStore:
+        return self.client(command).key_value(command["topic"])
+
+    async def kv_get(self, command: Json) -> Json:
+        entry = await self.store(command).get(decode(command["key"]))
+        return {"found": True, "data": encode(entry.data), "offset": entry.offset} if entry else {"found": False}
+
+    async def kv_put(self, command: Json) -> Json:
+        store = self.store(command)
+        key = decode(command["key"])
+        data = decode(command.get("data"))
+        if command.get("if_offset") is not None:
+            return {"offset": await store.compare_and_set(key, data, command["if_offset"])}
+        return {"offset": await (store.create if command.get("if_absent") else store.put)(key, data)}
+
+    async def kv_delete(self, command: Json) -> Json:
+        return {"offset": await self.store(command).delete(decode(command["key"]))}
+
+    async def kv_watch(self, command: Json) -> None:
+        watch = self.store(command).watch(decode(command.get("key")) or None)
+        self.stoppers[command["id"]] = watch.close
+        async for event in watch:
+            change = {"key": encode(event.key), "data": encode(event.data), "offset": event.offset}
+            emit({"id": command["id"], "change": {**change, "deleted": event.deleted}})
+
+    async def serve(self, command: Json) -> None:
+        stopping = asyncio.Event()
+
+        async def stop() -> None:
+            stopping.set()
+
+        async def echo(request: bytes, context: object) -> bytes:
+            return request
+
+        def on_slots(change: weft.SlotChange) -> None:
+            emit({"id": command["id"], "slots": {"gained": list(change.gained), "lost": list(change.lost)}})
+
+        self.stoppers[command["id"]] = stop
+        methods: dict[str, Any] = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
+        server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(command["service"], methods)])
+        port = server.add_insecure_port("127.0.0.1:0")
+        await server.start()
+        try:
+            async with self.client(command).register(command["service"], f"127.0.0.1:{port}", on_slots=on_slots):
+                emit({"id": command["id"], "registered": True})
+                await stopping.wait()
+        finally:
+            await server.stop(grace=5)
+
+    async def call(self, command: Json) -> Json:
+        echo: Any = self.client(command).channel().unary_unary(f"/{command['service']}/Echo")
+        metadata = [("weft-key", command["key"])] if command.get("key") else []
+        try:
+            return {"data": encode(await echo(decode(command.get("data")), metadata=metadata))}
+        except grpc.RpcError as error:
+            raise weft.WeftError.from_rpc_error(error) from None
+
+
+async def main() -> None:
+    driver = Driver()
+    running = set()
+    emit({"ready": True})
+    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+        task = asyncio.create_task(driver.execute(json.loads(line)))
+        running.add(task)
+        task.add_done_callback(running.discard)
+    await asyncio.gather(*(client.close(timeout=1) for client in driver.clients.values()))
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
+    if fault := os.environ.get("WEFT_SDK_FAULT"):
+        faults.inject(fault)
+    asyncio.run(main())

@@ -1,0 +1,51 @@
+"""Client for Weft, a service mesh and event bus.
+
+This is the asyncio API. `weft.blocking` offers the same operations without an event loop, `weft.testing` starts a
+cluster for tests, and `weft.v1` has the generated messages and stubs. Durations are in seconds.
+
+    async with weft.connect() as client:
+        await client.publish("orders", "one espresso", key="customer-7")
+        async for order in client.consume("orders", group="billing"):
+            print(order.text)
+            order.ack()
+"""
+
+from ._client import Client, connect
+from ._config import ConnectOptions
+from ._consumer import Consumer, ConsumerOptions
+from ._delivery import Delivery
+from ._errors import ErrorCode, Retry, WeftError
+from ._events import Event, EventOptions, StoredEvent
+from ._key_value import KeyValueStore
+from ._observer import Observer, ObserverOptions
+from ._ownership import EpochFence, SlotChange
+from ._producer import Producer, ProducerOptions
+from ._receipts import AckLevel, HandledResult, Receipt
+from ._registration import Registration, RegistrationOptions
+
+__all__ = [
+    "AckLevel",
+    "Client",
+    "ConnectOptions",
+    "Consumer",
+    "ConsumerOptions",
+    "Delivery",
+    "EpochFence",
+    "ErrorCode",
+    "Event",
+    "EventOptions",
+    "HandledResult",
+    "KeyValueStore",
+    "Observer",
+    "ObserverOptions",
+    "Producer",
+    "ProducerOptions",
+    "Receipt",
+    "Registration",
+    "RegistrationOptions",
+    "Retry",
+    "SlotChange",
+    "StoredEvent",
+    "WeftError",
+    "connect",
+]

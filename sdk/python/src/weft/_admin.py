@@ -1,0 +1,126 @@
+"""Creating and describing topics and consumer groups."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from ._arguments import choose, in_range, to_millis
+from ._connection import Connection
+from ._consumer import START_POSITIONS
+from ._errors import ErrorCode, WeftError
+from .v1 import events_pb2
+
+_PARTITIONERS = {"weft": events_pb2.PARTITIONER_UNSPECIFIED, "murmur2": events_pb2.PARTITIONER_MURMUR2}
+
+
+class TopicAdmin:
+    """The part of `Client` that manages topics and groups. For the rest, use `weft.v1` with `Client.channel`."""
+
+    _connection: Connection
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the client's topics and services."""
+        return self._connection.config.namespace or "default"
+
+    async def create_topic(
+        self,
+        topic: str,
+        *,
+        partitions: int = 8,
+        compacted: bool = False,
+        retention: float = 0,
+        retention_bytes: int = 0,
+        event_bytes_max: int = 1 << 20,
+        dedup_window: float = 0,
+        partitioner: Literal["weft", "murmur2"] = "weft",
+        exist_ok: bool = False,
+    ) -> events_pb2.Topic:
+        """Creates a topic.
+
+        Args:
+            partitions: From 1 to 1,024. It cannot be changed later.
+            compacted: Keeps only the newest event of each key, as `key_value` requires.
+            retention: Seconds after which events are deleted; 0 keeps them.
+            retention_bytes: The size of a partition above which its oldest events are deleted; 0 for no limit.
+            event_bytes_max: The maximum size of an encoded event, at most 8 MiB.
+            dedup_window: Seconds for which an event with the same `source` and `id` is not stored again.
+            partitioner: "murmur2" places keys as Kafka's Java client does.
+            exist_ok: Returns an existing topic unchanged, instead of raising TOPIC_EXISTS.
+        """
+        request = events_pb2.CreateTopicRequest(
+            name=topic,
+            namespace=self.namespace,
+            partitions=in_range("partitions", partitions, 1, 1024),
+            event_bytes_max=in_range("event_bytes_max", event_bytes_max),
+            dedup_window_ms=to_millis("dedup_window", dedup_window),
+            partitioner=choose("partitioner", partitioner, _PARTITIONERS),
+        )
+        if compacted or retention or retention_bytes:
+            request.retention.compacted = compacted
+            request.retention.age_ms = to_millis("retention", retention, 315_360_000_000)
+            request.retention.partition_bytes = in_range("retention_bytes", retention_bytes, 0, 2**63)
+        try:
+            return await self._connection.call("Topics/CreateTopic", request, events_pb2.Topic, idempotent=exist_ok)
+        except WeftError as error:
+            if not (exist_ok and error.code is ErrorCode.TOPIC_EXISTS):
+                raise
+        return (await self.describe_topic(topic)).topic
+
+    async def describe_topic(self, topic: str) -> events_pb2.TopicDescription:
+        """Returns a topic with its partitions, groups and observers. Raises UNKNOWN_TOPIC if it does not exist."""
+        request = events_pb2.DescribeTopicRequest(name=topic, namespace=self.namespace)
+        return await self._connection.call("Topics/DescribeTopic", request, events_pb2.TopicDescription)
+
+    async def delete_topic(self, topic: str) -> None:
+        """Deletes a topic and its events."""
+        request = events_pb2.DeleteTopicRequest(name=topic, namespace=self.namespace)
+        await self._connection.call("Topics/DeleteTopic", request, events_pb2.DeleteTopicResponse, idempotent=False)
+
+    async def create_group(
+        self,
+        topic: str,
+        group: str,
+        *,
+        start: Literal["earliest", "now"] = "earliest",
+        ack_deadline: float = 30,
+        max_deliveries: int = 0,
+        filter: str = "",
+        exist_ok: bool = False,
+    ) -> events_pb2.Group:
+        """Creates a consumer group. The first consumer of a group also creates it, with default settings.
+
+        Args:
+            start: The initial position.
+            ack_deadline: Seconds after which an event is redelivered if its consumer stops extending the deadline.
+            max_deliveries: The number of failed deliveries after which an event is dead-lettered; 0 for no limit.
+            filter: Skips events that do not match, for example `type = order.placed`.
+            exist_ok: Returns an existing group unchanged, instead of raising FAILED_PRECONDITION.
+        """
+        request = events_pb2.CreateGroupRequest(
+            topic=topic,
+            namespace=self.namespace,
+            group=group,
+            start=choose("start", start, START_POSITIONS),
+            settings=events_pb2.GroupSettings(
+                ack_deadline_ms=to_millis("ack_deadline", ack_deadline),
+                max_deliveries=in_range("max_deliveries", max_deliveries),
+                filter=filter or None,
+            ),
+        )
+        try:
+            return await self._connection.call("Topics/CreateGroup", request, events_pb2.Group, idempotent=exist_ok)
+        except WeftError as error:
+            if not (exist_ok and error.code is ErrorCode.FAILED_PRECONDITION):
+                raise
+        return (await self.describe_group(topic, group)).group
+
+    async def describe_group(self, topic: str, group: str) -> events_pb2.GroupDescription:
+        """Returns a group with its progress and members. Raises UNKNOWN_GROUP if it does not exist."""
+        request = events_pb2.DescribeGroupRequest(topic=topic, namespace=self.namespace, group=group)
+        return await self._connection.call("Topics/DescribeGroup", request, events_pb2.GroupDescription)
+
+    async def delete_group(self, topic: str, group: str) -> None:
+        """Deletes a group and its progress."""
+        request = events_pb2.DeleteGroupRequest(topic=topic, namespace=self.namespace, group=group)
+        await self._connection.call("Topics/DeleteGroup", request, events_pb2.DeleteGroupResponse, idempotent=False)

@@ -1,0 +1,238 @@
+"""The asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from weakref import WeakSet
+
+import grpc
+
+from ._admin import TopicAdmin
+from ._arguments import in_range, positive, to_millis
+from ._channel import FailoverChannel
+from ._config import Config, ConnectOptions
+from ._connection import Connection
+from ._consumer import Consumer, ConsumerOptions
+from ._errors import ErrorCode, WeftError, closed, invalid
+from ._events import Event, EventOptions, Payload, build
+from ._key_value import KeyValueStore
+from ._observer import Observer, ObserverOptions
+from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout
+from ._receipts import AckLevel, Receipt
+from ._registration import Registration, RegistrationOptions
+from ._tasks import log, spawn
+from .v1 import events_pb2
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+Resource = TypeVar("Resource", bound=AbstractAsyncContextManager[Any])
+
+IDLE_PRODUCERS_MAX = 1024
+# The node reports the timeout of a request itself. The client waits this much longer for that response.
+REPLY_MARGIN_S = 2.0
+
+
+class Opening(Generic[Resource]):
+    """A resource that is being opened. Await it, or use it in `async with` to close it afterwards."""
+
+    def __init__(self, open_resource: Callable[[], Awaitable[Resource]]) -> None:
+        self._open = open_resource
+
+    def __await__(self) -> Generator[Any, None, Resource]:
+        return self._open().__await__()
+
+    async def __aenter__(self) -> Resource:
+        self._resource = await self._open()
+        return self._resource
+
+    async def __aexit__(
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self._resource.__aexit__(error_type, error, traceback)
+
+
+def connect(servers: str | Iterable[str] | None = None, **options: Unpack[ConnectOptions]) -> Opening[Client]:
+    """Connects to a cluster: `async with weft.connect() as client`, or `client = await weft.connect()`.
+
+    `servers` holds the `host:port` of one or more nodes, and defaults to WEFT_SERVER or 127.0.0.1:7400. The client
+    uses the first node that responds, and discovers the others from it. See `ConnectOptions` for the options.
+    """
+    config = Config(servers, options)
+
+    async def open_client() -> Client:
+        connection = Connection(config)
+        try:
+            await connection.acquire(config.timeout)
+        except BaseException:
+            await connection.close()
+            raise
+        return Client(connection)
+
+    return Opening(open_client)
+
+
+class Client(TopicAdmin):
+    """A connection to a cluster, created by `connect`. Share it between the tasks of one event loop."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._shared_producers: dict[tuple[str, str], Producer] = {}
+        self._producers: WeakSet[Producer] = WeakSet()
+        self._consumers: WeakSet[Consumer] = WeakSet()
+        self._observers: WeakSet[Observer] = WeakSet()
+        self._registrations: set[Registration] = set()
+        self._closing: asyncio.Task[None] | None = None
+        self._accepts_events = True
+
+    async def publish(
+        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+    ) -> Receipt:
+        """Publishes an event and waits for its receipt. See `EventOptions` for `key` and the other attributes.
+
+        The event is retried for up to 120 seconds and stored once. If the wait is cancelled, it may still be stored.
+        """
+        return await self._shared_producer(topic, ack)._publish(build(data, attributes))
+
+    async def send(
+        self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
+    ) -> asyncio.Future[Receipt]:
+        """Like `publish`, but returns the future of the receipt once the event is buffered. Use it for throughput."""
+        return await self._shared_producer(topic, ack).send(data, **attributes)
+
+    async def flush(self) -> None:
+        """Waits until no event of `send` or `publish` is buffered. Failures are reported through the futures."""
+        for producer in list(self._shared_producers.values()):
+            await producer.flush()
+
+    def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
+        """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
+        if not self._accepts_events:
+            raise closed("client")
+        producer = Producer(self._connection, topic, options)
+        self._producers.add(producer)
+        return producer
+
+    def consume(self, topics: str | Iterable[str], group: str, **options: Unpack[ConsumerOptions]) -> Consumer:
+        """Returns a consumer of one or more topics. The group is created if necessary. See `ConsumerOptions`."""
+        consumer = Consumer(self._connection, topics, group, options)
+        self._consumers.add(consumer)
+        return consumer
+
+    def observe(self, topic: str, **options: Unpack[ObserverOptions]) -> Observer:
+        """Returns an observer, which reads a topic without a group and without acks. See `ObserverOptions`."""
+        observer = Observer(self._connection, topic, options)
+        self._observers.add(observer)
+        return observer
+
+    def key_value(self, topic: str) -> KeyValueStore:
+        """Returns the key-value view of a compacted topic."""
+        return KeyValueStore(self, topic)
+
+    async def request(
+        self, topic: str, data: Payload, *, timeout: float = 10, **attributes: Unpack[EventOptions]
+    ) -> Event:
+        """Publishes a request and returns the first reply. It is retried only if no subscriber can have received it.
+
+        Raises NO_RESPONDER if the topic has no subscriber, and DEADLINE if no reply arrives within `timeout` seconds.
+        """
+        return (await self.request_many(topic, data, count=1, timeout=timeout, **attributes))[0]
+
+    async def request_many(
+        self, topic: str, data: Payload, *, count: int, timeout: float = 10, **attributes: Unpack[EventOptions]
+    ) -> list[Event]:
+        """Like `request`, but waits for `count` replies. On timeout, returns those that have arrived."""
+        request = events_pb2.RequestEvent(
+            topic=topic,
+            namespace=self.namespace,
+            event=build(data, attributes),
+            timeout_ms=to_millis("timeout", positive("timeout", timeout), 600_000),
+            replies_max=in_range("count", count, 1, 1000),
+        )
+        response = await self._connection.call(
+            "Events/Request", request, events_pb2.RequestReplies, idempotent=False, timeout=timeout + REPLY_MARGIN_S
+        )
+        return [Event.from_proto(reply) for reply in response.replies]
+
+    async def reply(self, request: Event, data: Payload, **attributes: Unpack[EventOptions]) -> bool:
+        """Replies to a request event. Returns False if the requester is no longer waiting."""
+        reply_to = request.proto.headers.get("weft-reply-to")
+        if not reply_to:
+            raise invalid("the event expects no reply: it was published, not sent as a request")
+        event = build(data, attributes)
+        if request.id and "weft-correlation-id" not in event.headers:
+            event.headers["weft-correlation-id"] = request.id
+        try:
+            message = events_pb2.ReplyEvent(reply_to=reply_to, event=event)
+            await self._connection.call("Events/Reply", message, events_pb2.ReplyAnswer, idempotent=False)
+        except WeftError as error:
+            if error.code is not ErrorCode.NOT_FOUND:
+                raise
+            return False
+        return True
+
+    def register(self, service: str, address: str, **options: Unpack[RegistrationOptions]) -> Opening[Registration]:
+        """Registers the running server at `address` (host:port) as an instance. See `RegistrationOptions`.
+
+        async with client.register("shop.Cart", "10.0.0.7:50051"):
+            await stopping.wait()
+        await server.stop(grace=10)
+        """
+        registration = Registration(self._connection, service, address, options)
+
+        async def start() -> Registration:
+            await registration._start()
+            self._registrations = {each for each in self._registrations if not (each._closing and each._closing.done())}
+            self._registrations.add(registration)
+            return registration
+
+        return Opening(start)
+
+    def channel(self) -> grpc.aio.Channel:
+        """Returns a channel for generated stubs that follows failovers and adds the token and namespace.
+
+        A call whose node fails ends with UNAVAILABLE, and is not retried.
+        """
+        return FailoverChannel(self._connection)
+
+    async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
+        """Drains registrations, closes consumers, flushes producers and disconnects.
+
+        Running handlers, and then buffered events, each get `timeout` seconds to finish.
+        """
+        self._closing = self._closing or spawn(self._close(timeout))
+        await asyncio.wait([self._closing])
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
+        await self.close(close_timeout(error))
+
+    async def _close(self, timeout: float) -> None:
+        try:
+            outcomes = await asyncio.gather(
+                *(registration.close() for registration in self._registrations),
+                *(consumer.close(timeout) for consumer in self._consumers),
+                *(observer.close() for observer in self._observers),
+                return_exceptions=True,
+            )
+            for error in filter(None, outcomes):
+                log.warning("while closing the client: %s", error)
+            # Handlers may publish until they have finished.
+            self._accepts_events = False
+            await asyncio.gather(*(producer.close(timeout) for producer in self._producers))
+        finally:
+            await self._connection.close()
+
+    def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
+        producer = self._shared_producers.get((topic, ack))
+        if producer is None:
+            if len(self._shared_producers) >= IDLE_PRODUCERS_MAX:
+                self._shared_producers = {key: each for key, each in self._shared_producers.items() if each._task}
+            producer = self._shared_producers[topic, ack] = self.producer(topic, ack=ack)
+        return producer

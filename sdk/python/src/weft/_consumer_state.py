@@ -1,0 +1,182 @@
+"""The deliveries, acks and nacks of a consumer on one topic. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from google.protobuf.message import DecodeError
+
+from ._delivery import Delivery
+from ._errors import WeftError, from_proto
+from .v1 import events_pb2
+
+FRAME_RANGES_MAX = 4096
+
+
+def to_ranges(deliveries: Iterable[Delivery]) -> list[events_pb2.OffsetRange]:
+    """Merges deliveries with consecutive offsets."""
+    runs: list[tuple[int, tuple[int, int], list[int]]] = []
+    for partition, generation, offset in sorted((each.partition, each._generation, each.offset) for each in deliveries):
+        if runs:
+            last_partition, last_generation, bounds = runs[-1]
+            if bounds[1] + 1 == offset and last_partition == partition and last_generation == generation:
+                bounds[1] = offset
+                continue
+        runs.append((partition, generation, [offset, offset]))
+    return [
+        events_pb2.OffsetRange(partition=partition, epoch=epoch, dispatch=dispatch, first=first, last=last)
+        for partition, (epoch, dispatch), (first, last) in runs
+    ]
+
+
+def _chunks(deliveries: list[Delivery]) -> Iterator[list[Delivery]]:
+    for start in range(0, len(deliveries), FRAME_RANGES_MAX):
+        yield deliveries[start : start + FRAME_RANGES_MAX]
+
+
+class ConsumerState:
+    """Tracks which deliveries are valid, and decides what to send."""
+
+    def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
+        self.topic = topic
+        self._on_sendable = on_sendable
+        self._on_stale = on_stale
+        # The deliveries that are neither settled nor stale, by partition and offset.
+        self._held: dict[tuple[int, int], Delivery] = {}
+        self._generations: dict[int, tuple[int, int]] = {}
+        self._acks: list[Delivery] = []
+        self._unconfirmed: dict[int, list[Delivery]] = {}
+        # By delay, park, release and reason.
+        self._nacks: dict[tuple[int, bool, bool, str], list[Delivery]] = {}
+        self._is_extension_due = False
+        self._last_request_id = 0
+
+    def has_unconfirmed_acks(self) -> bool:
+        return bool(self._acks or self._unconfirmed)
+
+    def on_deliveries(self, frame: events_pb2.DeliveryFrame, now: float) -> list[Delivery]:
+        """Returns the deliveries of a frame that are valid."""
+        deliveries = []
+        superseded = []
+        for entry in frame.deliveries:
+            partition = entry.partition
+            offset = entry.offset
+            generation = (entry.epoch, entry.dispatch)
+            if generation != self._generations.get(partition) and not self.on_generation(partition, generation):
+                continue
+            try:
+                event = events_pb2.Event.FromString(entry.event)
+            except DecodeError:
+                event = None
+            delivery = Delivery(event or events_pb2.Event(), self, partition, offset, generation, entry.attempt, now)
+            if earlier := self._held.get((partition, offset)):
+                earlier.stale = True
+                superseded.append(earlier)
+            self._held[partition, offset] = delivery
+            if event is None:
+                self.nack(delivery, 0, False, "the stored record is not an event")
+            else:
+                deliveries.append(delivery)
+        if superseded:
+            self._on_stale(superseded)
+        return [delivery for delivery in deliveries if not delivery.stale]
+
+    def on_generation(self, partition: int, generation: tuple[int, int]) -> bool:
+        """Applies a partition's epoch and dispatch number. Returns False if newer ones are known."""
+        if generation < self._generations.get(partition, (0, 0)):
+            return False
+        self._generations[partition] = generation
+        self._invalidate(lambda held: held.partition == partition and held._generation < generation)
+        return True
+
+    def on_ack_answer(self, answer: events_pb2.AckAnswer) -> None:
+        refusals = list(answer.refused)
+        for delivery in self._unconfirmed.pop(answer.request_id, ()):
+            error = None
+            for refusal in refusals:
+                span = refusal.range
+                is_covered = span.partition == delivery.partition and span.first <= delivery.offset <= span.last
+                if is_covered or not refusal.HasField("range"):
+                    error = from_proto(refusal.error)
+                    break
+            if delivery._confirmation:
+                delivery._confirmation.complete(error)
+
+    def on_stream_lost(self) -> None:
+        self._acks = [delivery for sent in self._unconfirmed.values() for delivery in sent] + self._acks
+        self._unconfirmed.clear()
+        self._nacks.clear()
+        self._generations.clear()
+        self._invalidate(lambda _: True)
+
+    def fail_acks(self, error: WeftError) -> None:
+        self.on_stream_lost()
+        for delivery in self._acks:
+            if delivery._confirmation:
+                delivery._confirmation.complete(error)
+        self._acks = []
+
+    def ack(self, delivery: Delivery) -> bool:
+        if not self._settle(delivery):
+            return False
+        self._acks.append(delivery)
+        return True
+
+    def nack(self, delivery: Delivery, delay_ms: int, park: bool, reason: str) -> None:
+        if self._settle(delivery):
+            self._nacks.setdefault((delay_ms, park, False, reason), []).append(delivery)
+
+    def release_unstarted(self) -> None:
+        """Returns the deliveries that the application has not seen, without counting a failure."""
+        for delivery in [held for held in self._held.values() if not held._is_started]:
+            self._settle(delivery)
+            self._nacks.setdefault((0, False, True, ""), []).append(delivery)
+
+    def extend(self, received_after: float) -> None:
+        """Extends the deadlines of the deliveries received after a time. Earlier ones become stale."""
+        self._invalidate(lambda held: held._received_at <= received_after)
+        self._is_extension_due = True
+        self._on_sendable()
+
+    def take_frames(self) -> list[events_pb2.SubscribeRequest]:
+        frames = []
+        if self._is_extension_due:
+            self._is_extension_due = False
+            for chunk in _chunks(list(self._held.values())):
+                frames.append(events_pb2.SubscribeRequest(extend=events_pb2.ExtendFrame(ranges=to_ranges(chunk))))
+
+        by_result: dict[bytes, list[Delivery]] = {}
+        for delivery in self._acks:
+            by_result.setdefault(delivery._result, []).append(delivery)
+        self._acks = []
+        for result, deliveries in by_result.items():
+            for chunk in _chunks(deliveries):
+                self._last_request_id += 1
+                self._unconfirmed[self._last_request_id] = chunk
+                ack = events_pb2.AckFrame(request_id=self._last_request_id, ranges=to_ranges(chunk), result=result)
+                frames.append(events_pb2.SubscribeRequest(ack=ack))
+
+        for (delay_ms, park, release, reason), deliveries in self._nacks.items():
+            for chunk in _chunks(deliveries):
+                nack = events_pb2.NackFrame(
+                    ranges=to_ranges(chunk), delay_ms=delay_ms, park=park, release=release, reason=reason
+                )
+                frames.append(events_pb2.SubscribeRequest(nack=nack))
+        self._nacks.clear()
+        return frames
+
+    def _settle(self, delivery: Delivery) -> bool:
+        if delivery.stale or delivery._is_settled:
+            return False
+        delivery._is_settled = True
+        del self._held[delivery.partition, delivery.offset]
+        self._on_sendable()
+        return True
+
+    def _invalidate(self, is_stale: Callable[[Delivery], bool]) -> None:
+        stale = [delivery for delivery in self._held.values() if is_stale(delivery)]
+        for delivery in stale:
+            delivery.stale = True
+            del self._held[delivery.partition, delivery.offset]
+        if stale:
+            self._on_stale(stale)

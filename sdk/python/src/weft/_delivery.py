@@ -1,0 +1,132 @@
+"""An event that was delivered to a consumer, and its settlement."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Generator
+from typing import TYPE_CHECKING, Any
+
+from ._arguments import to_bytes, to_millis
+from ._errors import ErrorCode, Retry, WeftError
+from ._events import StoredEvent
+from ._tasks import resolve
+from .v1 import events_pb2
+
+if TYPE_CHECKING:
+    from ._consumer_state import ConsumerState
+
+RESULT_BYTES_MAX = 4096
+REASON_CHARACTERS_MAX = 1024
+
+
+def check_result(result: bytes | str) -> bytes:
+    encoded = to_bytes("result", result)
+    if len(encoded) > RESULT_BYTES_MAX:
+        message = f"the result has {len(encoded)} bytes, but at most {RESULT_BYTES_MAX} are allowed"
+        raise WeftError(ErrorCode.TOO_LARGE, message, Retry.NEVER, None, RESULT_BYTES_MAX)
+    return encoded
+
+
+def clean_reason(reason: object) -> str:
+    return str(reason)[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
+
+
+class Delivery(StoredEvent):
+    """An event for a consumer to process. Its ack deadline is extended until it is settled.
+
+    Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
+
+    Attributes:
+        attempt: The delivery count, starting at 1.
+        stale: Whether the delivery has become invalid, for example by a failover. The event is then delivered again.
+    """
+
+    __slots__ = (
+        "_confirmation",
+        "_generation",
+        "_is_settled",
+        "_is_started",
+        "_received_at",
+        "_result",
+        "_state",
+        "_worker",
+        "attempt",
+        "stale",
+    )
+
+    def __init__(
+        self,
+        proto: events_pb2.Event,
+        state: ConsumerState,
+        partition: int,
+        offset: int,
+        generation: tuple[int, int],
+        attempt: int,
+        now: float,
+    ) -> None:
+        self.proto = proto
+        self.topic = state.topic
+        self.partition = partition
+        self.offset = offset
+        self.attempt = attempt
+        self.stale = False
+        self._state = state
+        # The epoch and the dispatch number.
+        self._generation = generation
+        self._received_at = now
+        self._is_started = False
+        self._is_settled = False
+        self._result = b""
+        self._confirmation: Confirmation | None = None
+        self._worker: asyncio.Task[Any] | None = None
+
+    def ack(self, result: bytes | str = b"") -> Awaitable[None]:
+        """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.
+
+        Awaiting the return value is optional. It waits until the ack is committed, and raises WeftError if it is not.
+        """
+        if self._confirmation is None:
+            self._result = check_result(result) if result else b""
+            self._confirmation = Confirmation()
+            if not self._state.ack(self):
+                message = "the delivery is stale or already settled, so the ack has no effect"
+                self._confirmation.complete(WeftError(ErrorCode.STALE_EPOCH, message))
+        return self._confirmation
+
+    def nack(self, delay: float = 0, reason: str = "") -> Awaitable[None]:
+        """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited."""
+        self._state.nack(self, to_millis("delay", delay), False, clean_reason(reason))
+        return _NO_CONFIRMATION
+
+    def park(self, reason: str = "") -> Awaitable[None]:
+        """Moves the event to the group's dead-letter topic. Need not be awaited."""
+        self._state.nack(self, 0, True, clean_reason(reason))
+        return _NO_CONFIRMATION
+
+
+class Confirmation:
+    """The outcome of an ack. Unlike a future, it is cheap and silent if nobody awaits it."""
+
+    __slots__ = ("_error", "_is_complete", "_waiter")
+
+    def __init__(self) -> None:
+        self._is_complete = False
+        self._error: WeftError | None = None
+        self._waiter: asyncio.Future[None] | None = None
+
+    def complete(self, error: WeftError | None) -> None:
+        self._is_complete = True
+        self._error = error
+        if self._waiter:
+            resolve(self._waiter)
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if not self._is_complete:
+            self._waiter = self._waiter or asyncio.get_running_loop().create_future()
+            yield from asyncio.shield(self._waiter).__await__()
+        if self._error:
+            raise self._error
+
+
+_NO_CONFIRMATION = Confirmation()
+_NO_CONFIRMATION.complete(None)

@@ -1,0 +1,106 @@
+"""A compacted topic as a key-value store."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ._arguments import in_range, to_bytes
+from ._connection import Connection
+from ._errors import ErrorCode, WeftError, invalid
+from ._events import TOMBSTONE, EventOptions, Payload, StoredEvent, build
+from ._observer import Observer
+from .v1 import events_pb2
+
+if TYPE_CHECKING:
+    from ._client import Client
+
+
+def _check_key(key: bytes | str) -> bytes:
+    encoded = to_bytes("key", key)
+    if not encoded:
+        raise invalid("key must not be empty")
+    return encoded
+
+
+async def _get_key(connection: Connection, topic: str, key: bytes) -> events_pb2.GetKeyResponse:
+    request = events_pb2.GetKeyRequest(topic=topic, namespace=connection.config.namespace, key=key)
+    return await connection.call("Events/GetKey", request, events_pb2.GetKeyResponse)
+
+
+def _latest(topic: str, response: events_pb2.GetKeyResponse) -> StoredEvent | None:
+    latest = response.latest
+    return StoredEvent(latest.event, topic, latest.partition, latest.offset) if response.HasField("latest") else None
+
+
+def _at_offset(offset: int) -> events_pb2.Condition:
+    return events_pb2.Condition(offset=in_range("offset", offset, 0, 2**64 - 1))
+
+
+class KeyValueStore:
+    """Reads and writes the keys of a compacted topic. The offset of a key's latest event is its version.
+
+    Writes take effect exactly once, also across a failover, and return the new offset.
+    """
+
+    def __init__(self, client: Client, topic: str) -> None:
+        self._client = client
+        self.topic = topic
+
+    async def get(self, key: bytes | str) -> StoredEvent | None:
+        """Returns the key's latest event, or None if it has no value. The read is linearizable."""
+        return _latest(self.topic, await _get_key(self._client._connection, self.topic, _check_key(key)))
+
+    async def put(self, key: bytes | str, value: Payload) -> int:
+        """Sets the key's value."""
+        return await self._write(key, value, {}, None)
+
+    async def create(self, key: bytes | str, value: Payload) -> int:
+        """Sets the key's value if it has none. Otherwise raises CONDITION_FAILED."""
+        return await self._write(key, value, {}, events_pb2.Condition(absent=True))
+
+    async def compare_and_set(self, key: bytes | str, value: Payload, offset: int) -> int:
+        """Sets the key's value if its latest event has this offset. Otherwise raises CONDITION_FAILED."""
+        return await self._write(key, value, {}, _at_offset(offset))
+
+    async def delete(self, key: bytes | str, offset: int | None = None) -> int:
+        """Deletes the key. With `offset`, raises CONDITION_FAILED unless its latest event has that offset."""
+        return await self._write(key, b"", {"type": TOMBSTONE}, None if offset is None else _at_offset(offset))
+
+    def watch(self, key: bytes | str | None = None) -> Observer:
+        """Yields the key's current value, if any, and then each change. `event.deleted` marks a deletion.
+
+        Without a key, yields all retained events of the topic, and then each change.
+        """
+        if key is None:
+            return self._client.observe(self.topic, start="earliest")
+        observer = _KeyObserver(self._client._connection, self.topic, _check_key(key))
+        self._client._observers.add(observer)
+        return observer
+
+    async def _write(
+        self, key: bytes | str, value: Payload, attributes: EventOptions, condition: events_pb2.Condition | None
+    ) -> int:
+        event = build(value, {**attributes, "key": _check_key(key)})
+        receipt = await self._client._shared_producer(self.topic, "committed")._publish(event, condition)
+        if receipt.offset is None:
+            raise WeftError(ErrorCode.INVALID_ARGUMENT, "the value was stored as a delayed event, which has no offset")
+        return receipt.offset
+
+
+class _KeyObserver(Observer):
+    def __init__(self, connection: Connection, topic: str, key: bytes) -> None:
+        super().__init__(connection, topic, {})
+        self._key = key
+
+    async def _open(self) -> None:
+        if not self._request.offsets:
+            response = await _get_key(self._connection, self._request.topic, self._key)
+            self._request.start = events_pb2.START_AT_OFFSET
+            self._request.offsets[response.partition] = response.end_offset
+            self._request.topic_id = response.topic_id
+            if latest := _latest(self._request.topic, response):
+                self._buffer.append(latest)
+        await super()._open()
+
+    def _select(self, events: list[StoredEvent]) -> list[StoredEvent]:
+        return [event for event in events if event.key == self._key]

@@ -1,0 +1,77 @@
+"""Background tasks, waiting and backoff."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import random
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from ._errors import WeftError
+
+T = TypeVar("T")
+
+log = logging.getLogger("weft")
+
+# The event loop keeps only weak references to tasks.
+_running: set[asyncio.Task[Any]] = set()
+
+
+def spawn(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Starts a background task that does not inherit the caller's context variables."""
+    task = contextvars.Context().run(asyncio.Task, coroutine)
+    _running.add(task)
+    task.add_done_callback(_finished)
+    return task
+
+
+def _finished(task: asyncio.Task[Any]) -> None:
+    _running.discard(task)
+    error = None if task.cancelled() else task.exception()
+    if isinstance(error, Exception) and not isinstance(error, WeftError):
+        log.error("a background task failed", exc_info=error)
+
+
+def backoff(failures: int, error: WeftError | None = None) -> float:
+    """Returns the seconds to wait after consecutive failures: 50 ms, doubling to 1 s, with jitter."""
+    delay = min(0.025 * (1 << min(failures, 6)), 1.0) * random.uniform(0.5, 1.0)
+    return max(delay, error.retry_after or 0.0) if error else delay
+
+
+class Signal:
+    """Wakes the tasks that wait for a change of state. They must check the state again."""
+
+    def __init__(self) -> None:
+        self._waiters: dict[asyncio.Future[None], None] = {}
+
+    def notify(self, count: int | None = None) -> None:
+        """Wakes `count` waiters, or all of them."""
+        if self._waiters:
+            for waiter in list(self._waiters)[:count]:
+                del self._waiters[waiter]
+                resolve(waiter)
+
+    async def wait(self, timeout: float | None = None) -> None:
+        """Returns after the next notification, or after `timeout` seconds."""
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[None] = loop.create_future()
+        self._waiters[waiter] = None
+        timer = None if timeout is None else loop.call_later(timeout, resolve, waiter)
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            # Pass on a notification that this task can no longer use.
+            if waiter not in self._waiters:
+                self.notify(1)
+            raise
+        finally:
+            self._waiters.pop(waiter, None)
+            if timer:
+                timer.cancel()
+
+
+def resolve(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)

@@ -1,0 +1,17 @@
+"""The blocking API, for programs without an event loop. All of its objects are thread-safe.
+
+It has the operations of the asyncio API, and runs them on one background thread. Ctrl-C interrupts any wait. In a
+server that forks workers, connect after the fork.
+
+    with weft.blocking.connect() as client:
+        client.publish("orders", "one espresso", key="customer-7")
+        for order in client.consume("orders", group="billing"):
+            print(order.text)
+            order.ack()
+"""
+
+from ._client import Client, KeyValueStore, Registration, connect
+from ._producer import Producer
+from ._subscribers import Consumer, Delivery, Observer
+
+__all__ = ["Client", "Consumer", "Delivery", "KeyValueStore", "Observer", "Producer", "Registration", "connect"]

@@ -1,0 +1,102 @@
+"""A `grpc.Channel` that sends each call to the client's current node."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from .._channel import call_metadata, to_rpc_error
+from .._connection import Connection
+from .._errors import WeftError
+from .._node import Node
+from ._loop_thread import LoopThread
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class FailoverChannel(grpc.Channel):
+    """Calls wait for a connected node. They are never retried: a call whose node fails ends with an error."""
+
+    def __init__(self, thread: LoopThread, connection: Connection) -> None:
+        self.config = connection.config
+        self._thread = thread
+        self._connection = connection
+        self._channels: dict[Node, grpc.Channel] = {}
+
+    def unary_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
+        return _MultiCallable(self, lambda channel: channel.unary_unary(method, *arguments, **options))
+
+    def unary_stream(self, method: str, *arguments: Any, **options: Any) -> Any:
+        return _MultiCallable(self, lambda channel: channel.unary_stream(method, *arguments, **options))
+
+    def stream_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
+        return _MultiCallable(self, lambda channel: channel.stream_unary(method, *arguments, **options))
+
+    def stream_stream(self, method: str, *arguments: Any, **options: Any) -> Any:
+        return _MultiCallable(self, lambda channel: channel.stream_stream(method, *arguments, **options))
+
+    def subscribe(self, callback: Callable[[grpc.ChannelConnectivity], None], try_to_connect: bool = False) -> None:
+        """Reports READY once, because calls wait for a node by themselves."""
+        threading.Thread(target=callback, args=[grpc.ChannelConnectivity.READY], daemon=True).start()
+
+    def unsubscribe(self, callback: Callable[[grpc.ChannelConnectivity], None]) -> None:
+        """Does nothing: `subscribe` keeps no callback."""
+
+    def close(self) -> None:
+        """Does nothing: the client owns the connection."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, error: object, traceback: object) -> None:
+        self.close()
+
+    def current(self, timeout: float) -> grpc.Channel:
+        node = self._connection.node
+        channel = self._channels.get(node) if node else None
+        try:
+            return channel or self._thread.run(lambda: self._open(timeout))
+        except WeftError as error:
+            raise to_rpc_error(error) from None
+
+    async def _open(self, timeout: float) -> grpc.Channel:
+        node = await self._connection.acquire(timeout)
+        if node not in self._channels:
+            options = self.config.channel_options(node.address)
+            if self.config.credentials:
+                self._channels[node] = grpc.secure_channel(node.target, self.config.credentials, options)
+            else:
+                self._channels[node] = grpc.insecure_channel(node.target, options)
+            # Closing waits for the channel's calls to end, which must not block the event loop.
+            node.on_close.append(lambda: threading.Thread(target=self._channels.pop(node).close, daemon=True).start())
+        return self._channels[node]
+
+
+class _MultiCallable:
+    def __init__(self, channel: FailoverChannel, select_method: Callable[[Any], Any]) -> None:
+        self._channel = channel
+        self._select_method = select_method
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        return self._invoke("__call__", *arguments, **options)
+
+    def with_call(self, *arguments: Any, **options: Any) -> Any:
+        return self._invoke("with_call", *arguments, **options)
+
+    def future(self, *arguments: Any, **options: Any) -> Any:
+        return self._invoke("future", *arguments, **options)
+
+    def _invoke(
+        self, style: str, request: Any, timeout: float | None = None, metadata: Any = None, **options: Any
+    ) -> Any:
+        config = self._channel.config
+        started_at = time.monotonic()
+        method = self._select_method(self._channel.current(config.timeout if timeout is None else timeout))
+        if timeout is not None:
+            timeout -= time.monotonic() - started_at
+        return getattr(method, style)(request, timeout=timeout, metadata=call_metadata(config, metadata), **options)

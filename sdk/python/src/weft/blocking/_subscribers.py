@@ -1,0 +1,249 @@
+"""Blocking consumers and observers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from queue import SimpleQueue
+from typing import TYPE_CHECKING
+
+from .. import _consumer, _delivery, _observer
+from .._arguments import to_millis
+from .._errors import closed
+from .._events import StoredEvent
+from .._producer import CLOSE_TIMEOUT_S, close_timeout
+from ._loop_thread import LoopThread, blocking
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+STALE_POLL_INTERVAL_S = 0.02
+
+
+def _remaining(deadline: float | None) -> float | None:
+    return None if deadline is None else max(deadline - time.monotonic(), 0.0)
+
+
+class Delivery(StoredEvent):
+    """An event for a consumer to process. Its ack deadline is extended until it is settled.
+
+    Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
+    """
+
+    __slots__ = ("_inner", "_thread")
+
+    def __init__(self, thread: LoopThread, inner: _delivery.Delivery) -> None:
+        super().__init__(inner.proto, inner.topic, inner.partition, inner.offset)
+        self._thread = thread
+        self._inner = inner
+
+    @property
+    def attempt(self) -> int:
+        """The delivery count, starting at 1."""
+        return self._inner.attempt
+
+    @property
+    def stale(self) -> bool:
+        """Whether the delivery has become invalid. A thread cannot be cancelled, so long handlers should check this."""
+        return self._inner.stale
+
+    def wait_stale(self, timeout: float) -> bool:
+        """Sleeps for `timeout` seconds, or until the delivery is stale. Returns `stale`."""
+        deadline = time.monotonic() + timeout
+        while not self.stale and (remaining := _remaining(deadline)):
+            time.sleep(min(remaining, STALE_POLL_INTERVAL_S))
+        return self.stale
+
+    def ack(self, result: bytes | str = b"", *, wait: bool = False) -> None:
+        """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.
+
+        With `wait`, blocks until the ack is committed, and raises WeftError if it is not.
+        """
+        action = partial(self._inner.ack, _delivery.check_result(result))
+        if wait:
+            self._thread.run(action)
+        else:
+            self._thread.post(action)
+
+    def nack(self, delay: float = 0, reason: str = "") -> None:
+        """Has the event delivered again after `delay` seconds; 0 selects the group's backoff."""
+        to_millis("delay", delay)
+        self._thread.post(partial(self._inner.nack, delay, reason))
+
+    def park(self, reason: str = "") -> None:
+        """Moves the event to the group's dead-letter topic."""
+        self._thread.post(partial(self._inner.park, reason))
+
+
+Handler = Callable[[Delivery], object]
+_Job = tuple[contextvars.Context, Delivery, asyncio.Future[object]]
+
+
+class _HandlerThreads:
+    """A pool of daemon threads, so that a stuck handler does not keep the process from exiting."""
+
+    def __init__(self, thread: LoopThread, handler: Handler, size: int) -> None:
+        self._thread = thread
+        self._handler = handler
+        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self.threads = {threading.Thread(target=self._work, name="weft-handler", daemon=True) for _ in range(size)}
+        for worker in self.threads:
+            worker.start()
+
+    async def handle(self, delivery: _delivery.Delivery) -> object:
+        outcome: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        self._jobs.put((contextvars.copy_context(), Delivery(self._thread, delivery), outcome))
+        try:
+            return await asyncio.shield(outcome)
+        except asyncio.CancelledError:
+            # The thread still runs, so its key and its place in the pool stay occupied.
+            with suppress(Exception):
+                await outcome
+            raise
+
+    def stop(self) -> None:
+        for _ in self.threads:
+            self._jobs.put(None)
+
+    def _work(self) -> None:
+        while job := self._jobs.get():
+            context, delivery, outcome = job
+            try:
+                self._thread.post(partial(_complete, outcome, context.run(self._handler, delivery), None))
+            except BaseException as error:  # noqa: BLE001
+                # Futures reject StopIteration, and SystemExit would stop the event loop.
+                if isinstance(error, StopIteration) or not isinstance(error, Exception):
+                    error = RuntimeError(f"the handler raised {error!r}")
+                self._thread.post(partial(_complete, outcome, None, error))
+
+
+def _complete(outcome: asyncio.Future[object], result: object, error: BaseException | None) -> None:
+    if outcome.done():
+        return
+    if error is None:
+        outcome.set_result(result)
+    else:
+        outcome.set_exception(error)
+
+
+class Consumer:
+    """A member of a consumer group. It joins when it is first used, and reconnects after transient failures.
+
+    Iterate over it and settle each delivery, or pass a handler to `run`. Leaving a `for` loop closes the consumer,
+    unless it is in a `with` block. Errors such as UNKNOWN_TOPIC end it, and are raised.
+    """
+
+    def __init__(self, thread: LoopThread, inner: _consumer.Consumer) -> None:
+        self._thread = thread
+        self._inner = inner
+        self._pool: _HandlerThreads | None = None
+
+    def run(self, handler: Handler) -> None:
+        """Calls `handler(delivery)` for each event, on `concurrency` threads, until `close` or Ctrl-C.
+
+        Returning acks the event; returned bytes or text become the result for publishers that wait with
+        `ack="handled"`. Raising nacks it.
+        """
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("the handler must not be an `async def` function; for those, use weft.connect")
+        pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
+        self._pool = self._pool or pool
+        try:
+            self._thread.run(lambda: self._inner.run(pool.handle))
+        except (KeyboardInterrupt, SystemExit) as error:
+            self.close(close_timeout(error))
+            raise
+        finally:
+            pool.stop()
+
+    def receive(self, timeout: float | None = None) -> Delivery:
+        """Waits for the next delivery. Raises TimeoutError after `timeout` seconds."""
+        delivery = self._next(None if timeout is None else time.monotonic() + timeout)
+        if delivery is None:
+            raise closed("consumer")
+        return delivery
+
+    def __iter__(self) -> Iterator[Delivery]:
+        try:
+            while delivery := self._next(None):
+                yield delivery
+        finally:
+            # The garbage collector can run this on any thread, so it must not block.
+            if not self._inner._is_managed:
+                self._thread.post(partial(self._inner._begin_close, CLOSE_TIMEOUT_S))
+
+    def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
+        """Leaves the group: returns prefetched events, gives handlers `timeout` seconds, and flushes the acks.
+
+        In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left.
+        """
+        if self._pool and threading.current_thread() in self._pool.threads:
+            self._thread.post(partial(self._inner._begin_close, timeout))
+        else:
+            self._thread.run(lambda: self._inner.close(timeout))
+
+    def __enter__(self) -> Self:
+        self._thread.run(self._inner.__aenter__)
+        return self
+
+    def __exit__(self, error_type: object, error: object, traceback: object) -> None:
+        self.close(close_timeout(error))
+
+    def _next(self, deadline: float | None) -> Delivery | None:
+        queue = self._inner._queue
+        while (delivery := queue.take()) is None:
+            if queue.is_stopped:
+                self._inner._raise_failure()
+                return None
+            self._thread.post(self._inner._start)
+            self._thread.run(queue.wait, _remaining(deadline))
+        return Delivery(self._thread, delivery)
+
+
+class Observer:
+    """Reads a topic as fast as the application iterates, and resumes after a failover without gaps or repeats.
+
+    The start position is fixed on entering `with`, or else by the first read. Leaving a `for` loop closes the observer,
+    unless it is in a `with` block.
+    """
+
+    def __init__(self, thread: LoopThread, inner: _observer.Observer) -> None:
+        self._thread = thread
+        self._inner = inner
+
+    def receive(self, timeout: float | None = None) -> StoredEvent:
+        """Waits for the next event. Raises TimeoutError after `timeout` seconds."""
+        event = self._next(None if timeout is None else time.monotonic() + timeout)
+        if event is None:
+            raise closed("observer")
+        return event
+
+    def __iter__(self) -> Iterator[StoredEvent]:
+        try:
+            while event := self._next(None):
+                yield event
+        finally:
+            if not self._inner._is_managed:
+                self._thread.post(self._inner._end)
+
+    close = blocking(_observer.Observer.close)
+
+    def __enter__(self) -> Self:
+        self._thread.run(self._inner.__aenter__)
+        return self
+
+    def __exit__(self, error_type: object, error: object, traceback: object) -> None:
+        self.close()
+
+    def _next(self, deadline: float | None) -> StoredEvent | None:
+        while True:
+            with suppress(IndexError):
+                return self._inner._buffer.popleft()
+            if not self._thread.run(self._inner._fill, _remaining(deadline)):
+                return None

@@ -1,0 +1,114 @@
+"""The blocking API against `weft dev`."""
+
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import weft.blocking
+from weft.demo.v1 import greeter_pb2, greeter_pb2_grpc
+
+STUCK_CONSUMER = """
+import signal, threading, weft.blocking, weft._producer
+signal.signal(signal.SIGINT, signal.default_int_handler)
+weft._producer.INTERRUPTED_CLOSE_TIMEOUT_S = 0.1
+
+def handle(delivery):
+    print("started", flush=True)
+    threading.Event().wait()
+
+with weft.blocking.connect(timeout=60) as client:
+    client.consume("stuck", "billing").run(handle)
+"""
+
+TRACED_HANDLER = """
+import weft.blocking
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+trace.set_tracer_provider(TracerProvider())
+
+def handle(delivery):
+    span = trace.get_current_span()
+    print(span.name, span.parent.span_id == publishing.context.span_id)
+    consumer.close()
+
+with weft.blocking.connect(timeout=60) as client:
+    client.create_topic("traced", partitions=1)
+    with trace.get_tracer("test").start_as_current_span("publish") as publishing:
+        client.publish("traced", "")
+    consumer = client.consume("traced", "billing")
+    consumer.run(handle)
+"""
+
+
+@pytest.fixture
+def client(cluster, monkeypatch):
+    monkeypatch.setenv("WEFT_SERVER", cluster.servers[0])
+    monkeypatch.setenv("WEFT_TOKEN", cluster.options["token"])
+    monkeypatch.setenv("WEFT_TLS_CA", str(cluster.options["tls_ca"]))
+    with weft.blocking.connect(timeout=60) as client:
+        yield client
+
+
+def test_threads_share_a_client(client):
+    client.create_topic("threads", partitions=2)
+
+    def publish(key):
+        return [client.send("threads", str(number), key=key) for number in range(50)][-1].result(60)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(publish, "abcd"))
+
+    seen = {key.encode(): [] for key in "abcd"}
+    threads = set()
+    consumer = client.consume("threads", "billing", concurrency=4)
+
+    def handle(delivery):
+        threads.add(threading.current_thread().name)
+        seen[delivery.key].append(int(delivery.text))
+        if sum(map(len, seen.values())) == 200:
+            consumer.close()
+
+    consumer.run(handle)
+    assert threads == {"weft-handler"}
+    assert all(numbers == list(range(50)) for numbers in seen.values())
+    assert len(list(client.observe("threads", start="earliest", until_end=True))) == 200
+
+
+def test_iterator_settles_and_times_out(client):
+    client.create_topic("iterated", partitions=1)
+    client.publish("iterated", "one")
+    with client.consume("iterated", "billing") as consumer:
+        consumer.receive(60).nack(delay=0.01)
+        again = consumer.receive(60)
+        assert again.attempt == 2
+        again.ack(wait=True)
+        with pytest.raises(TimeoutError):
+            consumer.receive(0.01)
+    with pytest.raises(weft.WeftError, match="UNKNOWN_TOPIC"):
+        next(iter(client.consume("missing", "billing")))
+
+
+def test_channel_authenticates_calls(client):
+    assert "tests" in str(greeter_pb2_grpc.GreeterStub(client.channel()).Greet(greeter_pb2.GreetRequest(name="tests")))
+
+
+def test_ctrl_c_ends_a_program_with_a_stuck_handler(client):
+    client.create_topic("stuck", partitions=1)
+    client.publish("stuck", "")
+    with subprocess.Popen([sys.executable, "-c", STUCK_CONSUMER], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout.readline() == "started\n"
+            process.send_signal(signal.SIGINT)
+            assert process.wait(60) == -signal.SIGINT
+        finally:
+            process.kill()
+
+
+@pytest.mark.usefixtures("client")
+def test_handler_span_is_a_child_of_the_publishing_span():
+    output = subprocess.check_output([sys.executable, "-c", TRACED_HANDLER], text=True, timeout=120)
+    assert output == "process traced True\n"

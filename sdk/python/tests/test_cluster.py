@@ -1,0 +1,116 @@
+"""The asyncio API against `weft dev`."""
+
+import asyncio
+
+import grpc
+import pytest
+
+import weft
+from weft.demo.v1 import greeter_pb2, greeter_pb2_grpc
+from weft.v1 import services_pb2, services_pb2_grpc
+
+TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+
+def connect(cluster, **options):
+    return weft.connect(cluster.servers, **{**cluster.options, **options})
+
+
+async def test_observer_reads_what_was_published(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("attributes", partitions=1)
+        raw_headers = [("a", b"\xff"), ("a", None)]
+        await client.publish("attributes", None, key=b"", raw_headers=raw_headers)
+        await client.publish("attributes", '{"cups": 2}', key="alice", type="order", headers={"shop": "7"})
+        assert (await client.publish("attributes", "later", delay=3600)).ticket is not None
+
+        first, second = [event async for event in client.observe("attributes", start="earliest", until_end=True)]
+        assert (first.null_data, first.empty_key, first.raw_headers) == (True, True, raw_headers)
+        assert (second.offset, second.key, second.json(), second.headers) == (1, b"alice", {"cups": 2}, {"shop": "7"})
+
+
+async def test_handler_retries_returns_a_result_and_continues_the_trace(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("handled", partitions=1)
+        await client.create_topic("follow-up", partitions=1)
+        await client.create_group("handled", "billing")
+
+        async def handle(delivery):
+            if delivery.attempt == 1:
+                raise ValueError("not yet")
+            await client.publish("follow-up", "")
+            await consumer.close()
+            return "billed"
+
+        consumer = client.consume("handled", "billing")
+        publishing = client.publish("handled", "", ack="handled", traceparent=TRACEPARENT)
+        receipt, _ = await asyncio.gather(publishing, consumer.run(handle))
+        assert receipt.handled == (weft.HandledResult("billing", "ACKED", b"billed", ""),)
+        follow_up = await client.observe("follow-up", start="earliest").receive()
+        assert follow_up.traceparent[:35] == TRACEPARENT[:35]
+
+
+async def test_request_and_reply(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("prices", partitions=1)
+        await client.publish("prices", "subscribed")
+        async with client.observe("prices", start="earliest") as requests:
+            await requests.receive()
+            reply = asyncio.create_task(client.request("prices", "espresso", id="7", timeout=60))
+            assert await client.reply(await requests.receive(), "2.80")
+            assert ((await reply).text, (await reply).headers["weft-correlation-id"]) == ("2.80", "7")
+
+
+async def test_key_value(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("settings", partitions=1, compacted=True)
+        store = client.key_value("settings")
+        version = await store.create("colour", "red")
+        async with store.watch("colour") as changes:
+            with pytest.raises(weft.WeftError, match="CONDITION_FAILED"):
+                await store.create("colour", "green")
+            await store.put("size", "large")
+            await store.compare_and_set("colour", "blue", version)
+            assert (await store.get("colour")).text == "blue"
+            await store.delete("colour")
+            assert await store.get("colour") is None
+            seen = [await changes.receive() for _ in range(3)]
+        assert [(event.text, event.deleted) for event in seen] == [("red", False), ("blue", False), ("", True)]
+
+
+async def test_named_producer_is_fenced_permanently(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("fenced", partitions=1)
+        async with client.producer("fenced", name="till") as old, client.producer("fenced", name="till") as new:
+            await new.publish("new")
+            for _ in range(2):
+                with pytest.raises(weft.WeftError, match="PRODUCER_FENCED"):
+                    await old.publish("old")
+
+
+async def test_registration_gains_and_loses_slots(cluster):
+    server = grpc.aio.server()
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    await server.start()
+    async with connect(cluster) as client:
+        request = services_pb2.ConfigureServiceRequest(service="shop.Cart", balance="BALANCE_OWNED", create=True)
+        await services_pb2_grpc.ServicesStub(client.channel()).ConfigureService(request)
+        changes = asyncio.Queue()
+        async with client.register("shop.Cart", address, on_slots=changes.put) as registration:
+            assert (await changes.get()).gained
+        assert registration.slots == {}
+        assert any(changes.get_nowait().lost for _ in range(changes.qsize()))
+    await server.stop(None)
+
+
+async def test_channel_authenticates_calls(cluster):
+    async with connect(cluster) as client:
+        reply = await greeter_pb2_grpc.GreeterStub(client.channel()).Greet(greeter_pb2.GreetRequest(name="tests"))
+        assert "tests" in str(reply)
+
+
+async def test_access_and_tls_errors_are_final(cluster):
+    with pytest.raises(weft.WeftError, match="UNAUTHENTICATED"):
+        await connect(cluster, token="weft_wrong")
+    with pytest.raises(weft.WeftError, match="check tls_ca"):
+        await weft.connect(f"https://{cluster.servers[0]}", timeout=60)

@@ -1,0 +1,122 @@
+import asyncio
+
+import pytest
+
+from weft._consumer_state import ConsumerState
+from weft._dispatch import DeliveryQueue, WorkerPool
+from weft._errors import WeftError
+from weft.v1 import errors_pb2, events_pb2
+
+
+def new_state(on_stale=lambda _: None):
+    return ConsumerState("orders", lambda: None, on_stale)
+
+
+def deliver(state, *offsets, epoch=1, dispatch=1, attempt=1, now=0.0, key=b""):
+    event = events_pb2.Event(key=key).SerializeToString()
+    entries = [
+        events_pb2.Delivery(offset=offset, epoch=epoch, dispatch=dispatch, attempt=attempt, event=event)
+        for offset in offsets
+    ]
+    return state.on_deliveries(events_pb2.DeliveryFrame(deliveries=entries), now)
+
+
+def spans(frame):
+    return [(span.first, span.last) for span in frame.ranges]
+
+
+def test_merges_acks_and_sends_results_separately():
+    state = new_state()
+    for delivery in deliver(state, 3, 1, 2, 7, 4):
+        delivery.ack("done" if delivery.offset == 4 else b"")
+        delivery.nack()
+    plain, with_result = (frame.ack for frame in state.take_frames())
+    assert spans(plain) == [(1, 3), (7, 7)]
+    assert (spans(with_result), with_result.result) == ([(4, 4)], b"done")
+
+
+async def test_resends_unconfirmed_acks_and_reports_refusals():
+    state = new_state()
+    accepted, refused = (delivery.ack() for delivery in deliver(state, 1, 2))
+    state.take_frames()
+    state.on_stream_lost()
+    [frame] = state.take_frames()
+    assert spans(frame.ack) == [(1, 2)]
+
+    error = errors_pb2.Error(code=errors_pb2.ERROR_CODE_STALE_EPOCH)
+    refusal = events_pb2.AckRefusal(range=events_pb2.OffsetRange(first=2, last=2), error=error)
+    state.on_ack_answer(events_pb2.AckAnswer(request_id=frame.ack.request_id, refused=[refusal]))
+    await accepted
+    with pytest.raises(WeftError, match="STALE_EPOCH"):
+        await refused
+    assert not state.has_unconfirmed_acks()
+
+
+@pytest.mark.parametrize(
+    "invalidate",
+    [
+        lambda state: state.on_stream_lost(),
+        lambda state: state.on_generation(0, (2, 0)),
+        lambda state: deliver(state, 9, dispatch=2),
+        lambda state: deliver(state, 1, attempt=2),
+        lambda state: state.extend(received_after=1.0),
+    ],
+)
+def test_stale_delivery_is_not_settled(invalidate):
+    reported = []
+    state = new_state(reported.extend)
+    [delivery] = deliver(state, 1)
+    invalidate(state)
+    assert reported == [delivery]
+    delivery.ack()
+    delivery.nack()
+    assert state.take_frames() == []
+
+
+def test_ignores_deliveries_of_an_older_epoch():
+    state = new_state()
+    state.on_generation(0, (2, 0))
+    assert deliver(state, 1, epoch=1) == []
+
+
+def test_extends_unsettled_deliveries_and_releases_unstarted_ones():
+    state = new_state()
+    queue = DeliveryQueue()
+    queue.add(deliver(state, 1, 2, 3))
+    queue.take().ack()
+    queue.take()
+    state.extend(received_after=-1)
+    assert spans(state.take_frames()[0].extend) == [(2, 3)]
+    state.release_unstarted()
+    [frame] = state.take_frames()
+    assert (spans(frame.nack), frame.nack.release) == ([(3, 3)], True)
+
+
+async def test_key_waits_for_its_cancelled_handler():
+    queue = DeliveryQueue()
+    state = new_state(queue.on_stale)
+    steps = asyncio.Queue()
+    cleaned_up = asyncio.Event()
+
+    async def handle(delivery):
+        steps.put_nowait((delivery.key, delivery.attempt))
+        if (delivery.key, delivery.attempt) == (b"slow", 1):
+            try:
+                await asyncio.Future()
+            finally:
+                await cleaned_up.wait()
+        raise ValueError("no coffee")
+
+    pool = WorkerPool(queue, handle, 2)
+    queue.add(deliver(state, 1, key=b"slow"))
+    assert await steps.get() == (b"slow", 1)
+    queue.add(deliver(state, 1, attempt=2, key=b"slow") + deliver(state, 2, key=b"other"))
+    assert await steps.get() == (b"other", 1)
+    assert steps.empty()
+    cleaned_up.set()
+    assert await steps.get() == (b"slow", 2)
+
+    [frame] = state.take_frames()
+    assert (spans(frame.nack), frame.nack.reason) == ([(1, 2)], "no coffee")
+    queue.stop()
+    await asyncio.wait(pool.workers)
