@@ -1,0 +1,39 @@
+#!/usr/bin/env bash
+# Builds and checks the Go SDK. Usage: ci.sh prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS
+set -euo pipefail
+if [[ ${WEFT_BIN:-} == */* ]]; then
+    WEFT_BIN=$(realpath "$WEFT_BIN")
+fi
+source "$(dirname "${BASH_SOURCE[0]}")/scripts/env.sh"
+
+lint() {
+    local unformatted
+    unformatted=$(gofmt -l .)
+    if [[ -n $unformatted ]]; then
+        echo "run gofmt -w on: $unformatted" >&2
+        exit 1
+    fi
+    if [[ $(generated_hash) != "$(<scripts/generated.sha256)" ]]; then
+        echo "weftv1 does not match the .proto files; run sdk/go/scripts/generate.sh" >&2
+        exit 1
+    fi
+    local staticcheck
+    staticcheck=$(conda_program staticcheck 2026.1)
+    tool go vet ./...
+    tool "$staticcheck" ./...
+}
+
+case ${1:-} in
+prepare) tool go build -ldflags=-s -o "$build/" ./internal/conformance ;;
+lint) lint ;;
+test) tool go test -count=1 -vet=off -timeout=15m ./... ;;
+driver) exec "$build/conformance" ;;
+bench)
+    tool go -C bench build -o "$build/bench" . >&2
+    exec "$build/bench" "${@:2}"
+    ;;
+*)
+    echo "usage: ci.sh prepare | lint | test | driver | bench weft|nats ADDRESS EVENTS" >&2
+    exit 2
+    ;;
+esac

@@ -1,0 +1,119 @@
+package weft
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// Client is a connection to a Weft cluster. Create one with [Connect], and share it within the process.
+type Client struct {
+	config    *clientConfig
+	connector *connector
+	// ctx ends when the client has closed.
+	ctx    context.Context
+	cancel context.CancelFunc
+	close  func() error
+
+	mu        sync.RWMutex
+	shared    map[sharedProducerKey]*Producer
+	resources [closePhases]map[io.Closer]struct{}
+}
+
+// Handlers can publish and calls can start handlers, so producers close last.
+const (
+	closeFirst = iota
+	closeLast
+	closePhases
+)
+
+// Connect connects to the first node that responds. ctx bounds only this call.
+//
+// It fails with [ErrUnreachable] if no node responds within the request timeout, and at once after a TLS or
+// authentication error. Afterwards the client reconnects by itself.
+func Connect(ctx context.Context, options ...Option) (*Client, error) {
+	config, failure := newClientConfig(options)
+	if failure != nil {
+		return nil, failure
+	}
+	token, failure := newTokenSource(config)
+	if failure != nil {
+		return nil, failure
+	}
+
+	c := &Client{config: config, shared: map[sharedProducerKey]*Producer{}}
+	for phase := range c.resources {
+		c.resources[phase] = map[io.Closer]struct{}{}
+	}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.close = sync.OnceValue(c.shutDown)
+	c.connector = startConnector(c.ctx, config, token)
+
+	ctx, cancel := c.withRequestTimeout(ctx)
+	defer cancel()
+	if _, failure := c.connector.acquire(ctx); failure != nil {
+		c.cancel()
+		c.connector.tasks.Wait()
+		if ctx.Err() != nil {
+			return nil, contextError(ctx, failure)
+		}
+		return nil, failure
+	}
+	return c, nil
+}
+
+// Close closes the client's consumers, registrations and producers gracefully, and then disconnects. It returns an
+// error if an event, an ack or a deregistration was still unconfirmed after the close timeout.
+func (c *Client) Close() error { return c.close() }
+
+func (c *Client) shutDown() error {
+	var failures []error
+	for phase := range c.resources {
+		c.mu.Lock()
+		resources := slices.Collect(maps.Keys(c.resources[phase]))
+		c.resources[phase] = nil
+		c.mu.Unlock()
+
+		results := make(chan error)
+		for _, resource := range resources {
+			go func() { results <- resource.Close() }()
+		}
+		for range resources {
+			failures = append(failures, <-results)
+		}
+	}
+	c.cancel()
+	c.connector.tasks.Wait()
+	return errors.Join(failures...)
+}
+
+// track makes the client close a resource. It reports false if it is too late for that.
+func (c *Client) track(phase int, resource io.Closer) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.resources[phase] == nil {
+		return false
+	}
+	c.resources[phase][resource] = struct{}{}
+	return true
+}
+
+func (c *Client) untrack(phase int, resource io.Closer) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.resources[phase], resource)
+}
+
+func (c *Client) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, found := ctx.Deadline(); found {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, c.config.requestTimeout)
+}
+
+func (c *Client) closeContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), c.config.closeTimeout)
+}

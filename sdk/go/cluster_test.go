@@ -1,0 +1,185 @@
+package weft_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"weft.local/weft"
+	"weft.local/weft/wefttest"
+	"weft.local/weft/weftv1"
+)
+
+// must fails the test through a panic, which keeps the scenarios readable.
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func want(t *testing.T, got, expected any) {
+	t.Helper()
+	if !reflect.DeepEqual(got, expected) {
+		t.Fatalf("got %+v, want %+v", got, expected)
+	}
+}
+
+func wantError(t *testing.T, err, target error) {
+	t.Helper()
+	if !errors.Is(err, target) {
+		t.Fatalf("got %v, want %v", err, target)
+	}
+}
+
+func TestWithCluster(t *testing.T) {
+	cluster := wefttest.Start(t, wefttest.WithTLS(), wefttest.WithAccessControl())
+	for name, scenario := range map[string]func(*testing.T, context.Context, *weft.Client){
+		"attributes": preservesAttributes,
+		"handled":    panicNacksAndResultReachesThePublisher,
+		"request":    repliesToRequests,
+		"keyvalue":   comparesSetsAndWatches,
+		"fenced":     fencesNamedProducers,
+		"service":    callsRegisteredServices,
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			defer cancel()
+			scenario(t, ctx, cluster.Connect(t, weft.WithLogger(slog.New(slog.DiscardHandler)), weft.WithCloseTimeout(time.Minute)))
+		})
+	}
+
+	t.Run("final errors", func(t *testing.T) {
+		options := append(cluster.Options(), weft.WithRequestTimeout(time.Minute))
+		_, err := weft.Connect(t.Context(), append(options, weft.WithToken("weft_0_0"))...)
+		wantError(t, err, weft.ErrUnauthenticated)
+		_, err = weft.Connect(t.Context(), append(options, weft.WithServers("https://"+cluster.Servers[0]), weft.WithTLSCA(""))...)
+		if failure := (*weft.Error)(nil); !errors.As(err, &failure) || failure.Retry != weft.RetryNever || !strings.Contains(failure.Message, "x509") {
+			t.Fatalf("got %v", err)
+		}
+	})
+}
+
+func preservesAttributes(t *testing.T, ctx context.Context, client *weft.Client) {
+	const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00"
+	event := weft.Event{
+		ID: "1", Source: "s", Type: "t", Subject: "u", ContentType: "text/plain", Time: time.UnixMilli(5), EmptyKey: true, NullData: true,
+		RawHeaders: []weft.RawHeader{{Name: "a"}, {Name: "a", Value: []byte{}}, {Name: "b", Value: []byte{0xff}}},
+	}
+	_, err := client.Publish(ctx, "attributes", event)
+	wantError(t, err, weft.ErrUnknownTopic)
+	must(client.CreateTopic(ctx, "attributes"))
+	must(client.Publish(weft.ContextWithTrace(ctx, traceparent, ""), "attributes", event))
+
+	var observed []weft.Event
+	for record, err := range client.Observe(ctx, "attributes", weft.FromEarliest(), weft.UntilEnd()) {
+		observed = append(observed, must(record, err).Event)
+	}
+	event.Headers = map[string]string{"traceparent": traceparent}
+	want(t, observed, []weft.Event{event})
+}
+
+// consume runs a handler in an existing group, and returns a function that stops it.
+func consume(t *testing.T, ctx context.Context, client *weft.Client, topic string, handler weft.Handler) func() {
+	consumer := must(client.NewConsumer(ctx, topic, "group"))
+	ended := make(chan error)
+	go func() { ended <- consumer.Handle(ctx, handler) }()
+	return func() { want(t, errors.Join(consumer.Close(), <-ended), nil) }
+}
+
+func panicNacksAndResultReachesThePublisher(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "handled"))
+	must(client.CreateGroup(ctx, "handled", "group", weft.WithMaxDeliveries(2)))
+	defer consume(t, ctx, client, "handled", func(_ context.Context, d *weft.Delivery) error {
+		if d.Attempt == 1 || d.Type == "poison" {
+			panic("out of milk")
+		}
+		return d.AckWithResult([]byte("served"))
+	})()
+
+	options := []weft.ProducerOption{weft.WithHandledBy("group"), weft.WithHandledTimeout(time.Minute)}
+	served := must(client.Publish(ctx, "handled", weft.Event{}, options...))
+	want(t, served.Handled, []weft.Handled{{Group: "group", Outcome: weft.OutcomeAcked, Result: []byte("served")}})
+	parked := must(client.Publish(ctx, "handled", weft.Event{Type: "poison"}, options...)).Handled[0]
+	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "out of milk") {
+		t.Fatalf("got %+v", parked)
+	}
+}
+
+func repliesToRequests(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "prices", weft.WithPartitions(1)))
+	defer consume(t, ctx, client, "prices", func(ctx context.Context, d *weft.Delivery) error {
+		if !d.ExpectsReply() {
+			return nil
+		}
+		return client.Reply(ctx, d.Event, weft.Event{Data: []byte("2.80")})
+	})()
+	// A handled event proves that the consumer is attached to the partition.
+	must(client.Publish(ctx, "prices", weft.Event{}, weft.WithHandledBy("group")))
+	reply := must(client.Request(ctx, "prices", weft.Event{ID: "7"}))
+	want(t, string(reply.Data)+" "+reply.Headers["weft-correlation-id"], "2.80 7")
+}
+
+func comparesSetsAndWatches(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "settings", weft.WithCompaction(), weft.WithPartitions(1)))
+	store := client.KeyValue("settings")
+	first := must(store.Create(ctx, "mode", []byte("a")))
+	_, err := store.Create(ctx, "mode", []byte("b"))
+	wantError(t, err, weft.ErrConditionFailed)
+	want(t, must(store.Get(ctx, "mode")), weft.Entry{Key: "mode", Value: []byte("a"), Offset: first})
+
+	var values []string
+	for entry, err := range store.Watch(ctx, "mode") {
+		if must(entry, err).Deleted {
+			break
+		}
+		if values = append(values, string(entry.Value)); len(values) == 1 {
+			must(store.Put(ctx, "other", []byte("x")))
+			second := must(store.CompareAndSet(ctx, "mode", []byte("c"), first))
+			_, err = store.CompareAndSet(ctx, "mode", []byte("d"), first)
+			wantError(t, err, weft.ErrConditionFailed)
+			must(store.CompareAndDelete(ctx, "mode", second))
+		}
+	}
+	want(t, values, []string{"a", "c"})
+	_, err = store.Get(ctx, "mode")
+	wantError(t, err, weft.ErrNotFound)
+}
+
+func fencesNamedProducers(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "ledger", weft.WithPartitions(1)))
+	old := must(client.NewProducer("ledger", weft.WithProducerName("writer")))
+	must(old.Publish(ctx, weft.Event{}))
+	must(client.Publish(ctx, "ledger", weft.Event{}, weft.WithProducerName("writer")))
+	for range 2 {
+		_, err := old.Publish(ctx, weft.Event{})
+		wantError(t, err, weft.ErrProducerFenced)
+	}
+}
+
+func callsRegisteredServices(t *testing.T, ctx context.Context, client *weft.Client) {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	server := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return status.Error(codes.Unavailable, "sold out")
+	}))
+	go server.Serve(listener)
+	defer server.Stop()
+	call := func() error { return client.Conn().Invoke(ctx, "/shop.Cart/Get", &weftv1.Event{}, &weftv1.Event{}) }
+	wantError(t, call(), weft.ErrUnknownService)
+
+	check := &weftv1.HealthCheck{Kind: &weftv1.HealthCheck_Tcp{Tcp: true}, IntervalMs: 60_000, TimeoutMs: 60_000}
+	registration := must(client.Register(ctx, "shop.Cart", listener.Addr().String(), weft.WithHealthCheck(check), weft.WithLease(time.Hour)))
+	want(t, call().Error(), "rpc error: code = Unavailable desc = sold out")
+	want(t, registration.Drain(ctx, server), nil)
+	_, err := weftv1.NewServicesClient(client.Conn()).RenewInstance(ctx, &weftv1.RenewInstanceRequest{Instance: registration.ID()})
+	wantError(t, err, weft.ErrNotFound)
+}

@@ -1,0 +1,138 @@
+package weft
+
+import (
+	"context"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"weft.local/weft/weftv1"
+)
+
+const (
+	messageBytesMax   = 64 << 20
+	heartbeatInterval = 500 * time.Millisecond
+	watchdogTick      = 250 * time.Millisecond
+	// Ticks are counted instead of elapsed time, so that a paused process does not blame the node.
+	silentTicksMax = 10
+)
+
+// connection is the gRPC channel to one node, with the member stream that proves the node alive.
+type connection struct {
+	address string
+	channel *grpc.ClientConn
+	members grpc.ServerStreamingClient[weftv1.WatchMembersResponse]
+	// retired is closed when new calls must use another connection.
+	retired chan struct{}
+	// cancel ends the member stream.
+	cancel context.CancelFunc
+}
+
+// dial connects to a node and returns its first member list.
+func (m *connector) dial(address string, timeout time.Duration) (*connection, []*weftv1.Member, *Error) {
+	transport, failure := m.config.transportCredentials()
+	if failure != nil {
+		return nil, nil, failure
+	}
+	options := append([]grpc.DialOption{
+		grpc.WithTransportCredentials(transport),
+		grpc.WithPerRPCCredentials(m.token),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
+		grpc.WithStaticStreamWindowSize(4 << 20),
+		grpc.WithStaticConnWindowSize(16 << 20),
+		grpc.WithWriteBufferSize(256 << 10),
+		grpc.WithReadBufferSize(256 << 10),
+		grpc.WithUserAgent("weft-go"),
+	}, m.config.dialOptions...)
+	target := url.URL{Scheme: "passthrough", Path: "/" + address}
+	channel, err := grpc.NewClient(target.String(), options...)
+	if err != nil {
+		return nil, nil, invalidArgument("cannot connect to %s: %v", address, err)
+	}
+
+	ctx, cancel := context.WithCancel(m.ctx)
+	conn := &connection{address: address, channel: channel, retired: make(chan struct{}), cancel: cancel}
+	timer := time.AfterFunc(timeout, cancel)
+	first, failure := conn.watchMembers(ctx)
+	if !timer.Stop() {
+		failure = newError(ErrUnreachable, RetrySame, "no response within %v", timeout)
+	}
+	if failure != nil {
+		conn.close()
+		failure.Message = address + ": " + failure.Message
+		return nil, nil, failure
+	}
+	return conn, first.Members, nil
+}
+
+func (c *connection) watchMembers(ctx context.Context) (*weftv1.WatchMembersResponse, *Error) {
+	request := &weftv1.WatchMembersRequest{HeartbeatMs: toMillis(heartbeatInterval)}
+	stream, err := weftv1.NewClusterClient(c.channel).WatchMembers(ctx, request)
+	if err != nil {
+		return nil, explainDialError(errorFromStatus(err, nil))
+	}
+	first, err := stream.Recv()
+	if err != nil {
+		return nil, explainDialError(errorFromStatus(err, stream.Trailer()))
+	}
+	if first.HeartbeatMs == 0 {
+		return nil, newError(ErrFeatureLevel, RetryNever, "the node is too old for this SDK; upgrade it")
+	}
+	c.members = stream
+	return first, nil
+}
+
+// explainDialError makes TLS failures final. grpc-go reports them only as text.
+func explainDialError(failure *Error) *Error {
+	switch {
+	case failure.Code != ErrUnreachable:
+	case strings.Contains(failure.Message, "tls: "):
+		failure.Retry = RetryNever
+		failure.Message += "; check WEFT_TLS_CA, the client certificate, and that the node uses TLS"
+	case strings.Contains(failure.Message, "server preface"):
+		failure.Message += "; if the node uses TLS, set WEFT_TLS_CA or write https://"
+	}
+	return failure
+}
+
+// monitor passes on member lists until the node fails, drains or goes silent, and returns the reason.
+func (c *connection) monitor(onMembers func([]*weftv1.Member)) *Error {
+	var silentTicks atomic.Int32
+	ended := make(chan *Error, 1)
+	go func() {
+		for {
+			response, err := c.members.Recv()
+			if err != nil {
+				ended <- errorFromStatus(err, c.members.Trailer())
+				return
+			}
+			silentTicks.Store(0)
+			if !response.Heartbeat {
+				onMembers(response.Members)
+			}
+		}
+	}()
+
+	ticker := time.NewTicker(watchdogTick)
+	defer ticker.Stop()
+	for {
+		select {
+		case reason := <-ended:
+			return reason
+		case <-ticker.C:
+			if silentTicks.Add(1) > silentTicksMax {
+				return newError(ErrUnreachable, RetryIfIdempotent, "no heartbeat for %v", silentTicksMax*watchdogTick)
+			}
+		}
+	}
+}
+
+// close fails all calls of the connection.
+func (c *connection) close() {
+	c.cancel()
+	// The only possible error is that the channel is already closed.
+	_ = c.channel.Close()
+}

@@ -1,0 +1,139 @@
+package weft
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+
+	"weft.local/weft/weftv1"
+)
+
+// fakeNode serves only the member stream, in memory, so that tests run on the fake clock of synctest.
+type fakeNode struct {
+	weftv1.UnimplementedClusterServer
+	isOld   bool
+	members []*weftv1.Member
+	// events takes nil to go silent, or the error that ends the stream.
+	events   chan error
+	server   *grpc.Server
+	listener *bufconn.Listener
+}
+
+func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc.ServerStreamingServer[weftv1.WatchMembersResponse]) error {
+	response := &weftv1.WatchMembersResponse{Members: n.members, HeartbeatMs: request.HeartbeatMs}
+	if n.isOld {
+		response.HeartbeatMs = 0
+	}
+	for stream.Send(response) == nil {
+		response = &weftv1.WatchMembersResponse{Heartbeat: true}
+		select {
+		case err := <-n.events:
+			if err == nil {
+				<-stream.Context().Done()
+			}
+			stream.SetTrailer(metadata.Pairs("weft-code", status.Convert(err).Message(), "weft-retry", "SAME"))
+			return err
+		case <-stream.Context().Done():
+		case <-time.After(heartbeatInterval):
+		}
+	}
+	return nil
+}
+
+func connectToFakes(t *testing.T, nodes map[string]*fakeNode, options ...Option) (*Client, error) {
+	for _, node := range nodes {
+		node.events = make(chan error)
+		node.listener = bufconn.Listen(1 << 16)
+		node.server = grpc.NewServer(grpc.WaitForHandlers(true))
+		weftv1.RegisterClusterServer(node.server, node)
+		go node.server.Serve(node.listener)
+		t.Cleanup(node.server.Stop)
+	}
+	dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		return nodes[address].listener.DialContext(ctx)
+	})
+	client, err := Connect(t.Context(), append(options, WithDialOptions(dialer), WithLogger(slog.New(slog.DiscardHandler)))...)
+	if err == nil {
+		t.Cleanup(func() { _ = client.Close() })
+	}
+	return client, err
+}
+
+func wantNode(t *testing.T, client *Client, address string) {
+	t.Helper()
+	if conn, failure := client.connector.acquire(t.Context()); failure != nil || conn.address != address {
+		t.Fatalf("got %+v, %v; want %s", conn, failure, address)
+	}
+}
+
+func TestLeavesASilentNodeForALearnedMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		seed := &fakeNode{members: []*weftv1.Member{{ClientAddress: "b:1", State: weftv1.MemberState_MEMBER_STATE_ALIVE}}}
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": seed, "b:1": {}}, WithServers("a:1"))
+		time.Sleep(time.Minute)
+		wantNode(t, client, "a:1")
+		seed.events <- nil
+		time.Sleep(3 * time.Second)
+		wantNode(t, client, "b:1")
+	})
+}
+
+func TestLeavesADrainingNodeWithoutCuttingItsCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first := &fakeNode{}
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": first, "b:1": {}}, WithServers("a:1", "b:1"))
+		old, _ := client.connector.acquire(t.Context())
+		first.events <- status.Error(codes.Unavailable, "NOT_READY")
+		time.Sleep(time.Second)
+		wantNode(t, client, "b:1")
+		if state := old.channel.GetState().String(); state != "READY" {
+			t.Fatalf("the old channel is %s", state)
+		}
+	})
+}
+
+func TestSkipsOldNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": {isOld: true}, "b:1": {}}, WithServers("a:1", "b:1"))
+		wantNode(t, client, "b:1")
+		_, err := connectToFakes(t, map[string]*fakeNode{"a:1": {isOld: true}}, WithServers("a:1"))
+		wantCode(t, err, ErrFeatureLevel)
+	})
+}
+
+func TestBufferIsBoundedWhileTheClusterIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := &fakeNode{}
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": node}, WithServers("a:1"))
+		node.server.Stop()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var queued []*PendingReceipt
+		for len(queued) < 100 {
+			pending, err := client.PublishAsync(ctx, "orders", Event{Data: make([]byte, 1<<20)})
+			if errors.Is(err, context.DeadlineExceeded) {
+				break
+			}
+			queued = append(queued, pending)
+		}
+		_, err := wantLen(t, queued, 31)[30].Wait(t.Context())
+		wantCode(t, err, ErrUnreachable)
+
+		abandoned, _ := client.PublishAsync(t.Context(), "orders", Event{})
+		wantCode(t, client.Close(), ErrOutcomeUnknown)
+		_, err = resultOf(t, abandoned)
+		wantCode(t, err, ErrClosed)
+		_, err = client.Publish(t.Context(), "other", Event{})
+		wantCode(t, err, ErrClosed)
+	})
+}

@@ -1,0 +1,220 @@
+package weft
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Consumer is a member of a consumer group, on one or more topics. Delivery is at least once, and in order per key.
+//
+// Read it with [Consumer.Handle], [Consumer.Deliveries] or [Consumer.Next]. It reconnects by itself, and ends only with
+// an error such as [ErrUnknownTopic], [ErrUnknownGroup] or [ErrUnauthenticated].
+type Consumer struct {
+	client        *Client
+	group         string
+	config        *consumerConfig
+	subscriptions []*subscription
+	streams       sync.WaitGroup
+	// cancel ends the streams at once.
+	cancel context.CancelFunc
+	close  func() error
+	// available wakes one caller of next. stopped is closed when no more deliveries are handed out.
+	available chan struct{}
+	stopped   chan struct{}
+
+	// mu also guards the subscriptions and their deliveries.
+	mu      sync.Mutex
+	waiting []*Delivery
+	// stopReason is set before stopped is closed.
+	stopReason *Error
+	handlers   int
+	// handlersIdle receives a signal when handlers drops to 0 after a stop.
+	handlersIdle chan struct{}
+	// staleKeys counts the cancelled handlers that are still running, by key.
+	staleKeys map[topicKey]int
+}
+
+type topicKey struct {
+	subscription *subscription
+	key          string
+}
+
+// NewConsumer joins a consumer group, which is created if it does not exist. ctx bounds only this call.
+func (c *Client) NewConsumer(ctx context.Context, topic, group string, options ...ConsumerOption) (*Consumer, error) {
+	config, failure := newConsumerConfig(topic, group, options)
+	if failure != nil {
+		return nil, failure
+	}
+	consumer := newConsumer(c, group, config)
+	streamCtx, cancel := context.WithCancel(c.ctx)
+	consumer.cancel = cancel
+	for _, subscription := range consumer.subscriptions {
+		consumer.streams.Go(func() { subscription.run(streamCtx) })
+	}
+	if !c.track(closeFirst, consumer) {
+		consumer.stop(closedError("client"))
+	}
+
+	for _, subscription := range consumer.subscriptions {
+		select {
+		case <-subscription.opened:
+		case <-consumer.stopped:
+		case <-ctx.Done():
+			return nil, errors.Join(contextError(ctx, nil), consumer.Close())
+		}
+	}
+	select {
+	case <-consumer.stopped:
+		// Nothing has been acked, so closing cannot fail.
+		_ = consumer.Close()
+		return nil, consumer.stopReason
+	default:
+		return consumer, nil
+	}
+}
+
+func newConsumer(client *Client, group string, config *consumerConfig) *Consumer {
+	c := &Consumer{
+		client:       client,
+		group:        group,
+		config:       config,
+		available:    make(chan struct{}, 1),
+		stopped:      make(chan struct{}),
+		handlersIdle: make(chan struct{}, 1),
+		staleKeys:    map[topicKey]int{},
+	}
+	c.close = sync.OnceValue(c.shutDown)
+	for _, topic := range config.topics {
+		c.subscriptions = append(c.subscriptions, newSubscription(c, topic))
+	}
+	return c
+}
+
+// Next waits for a delivery, which the caller must settle. It fails with [ErrClosed] after Close.
+func (c *Consumer) Next(ctx context.Context) (*Delivery, error) {
+	return c.next(ctx, context.WithoutCancel(ctx), false)
+}
+
+// Deliveries iterates over deliveries, which the caller must settle. It ends when the consumer is closed. If the
+// consumer fails or ctx ends, the last item has the error. Leaving the loop does not close the consumer.
+func (c *Consumer) Deliveries(ctx context.Context) iter.Seq2[*Delivery, error] {
+	return func(yield func(*Delivery, error) bool) {
+		parent := context.WithoutCancel(ctx)
+		for {
+			delivery, err := c.next(ctx, parent, false)
+			if errors.Is(err, ErrClosed) || !yield(delivery, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// next hands out the oldest delivery that may start, with a context derived from parent.
+func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery, error) {
+	for ctx.Err() == nil {
+		c.mu.Lock()
+		if reason := c.stopReason; reason != nil {
+			c.mu.Unlock()
+			return nil, reason
+		}
+		delivery := c.takeWaiting()
+		if delivery != nil {
+			var deliveryCtx context.Context
+			deliveryCtx, delivery.cancel = context.WithCancelCause(parent)
+			if delivery.inHandler = forHandler; forHandler {
+				c.handlers++
+			}
+			c.mu.Unlock()
+			delivery.ctx = c.client.extractTrace(deliveryCtx, delivery.Headers)
+			return delivery, nil
+		}
+		c.mu.Unlock()
+
+		select {
+		case <-c.available:
+		case <-c.stopped:
+		case <-ctx.Done():
+		}
+	}
+	// This caller may have consumed a signal that another one needs.
+	notify(c.available)
+	return nil, contextError(ctx, nil)
+}
+
+// takeWaiting requires c.mu. It skips keys whose cancelled handler is still running.
+func (c *Consumer) takeWaiting() *Delivery {
+	index := slices.IndexFunc(c.waiting, func(d *Delivery) bool {
+		return len(c.staleKeys) == 0 || c.staleKeys[topicKey{d.subscription, d.key}] == 0
+	})
+	if index < 0 {
+		return nil
+	}
+	delivery := c.waiting[index]
+	copy(c.waiting[1:index+1], c.waiting[:index])
+	c.waiting[0] = nil
+	c.waiting = c.waiting[1:]
+	if len(c.waiting) > 0 {
+		notify(c.available)
+	}
+	return delivery
+}
+
+// stop ends the handing out of deliveries. The first reason is kept.
+func (c *Consumer) stop(reason *Error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stopReason == nil {
+		c.stopReason = reason
+		close(c.stopped)
+	}
+}
+
+// Close leaves the group. It waits for running handlers, cancels those that outlast the close timeout, returns
+// unprocessed events to the group, and waits for the acks to be committed. An error means that some were not.
+func (c *Consumer) Close() error { return c.close() }
+
+func (c *Consumer) shutDown() error {
+	defer c.client.untrack(closeFirst, c)
+	c.stop(closedError("consumer"))
+	c.awaitHandlers(c.client.config.closeTimeout)
+
+	c.mu.Lock()
+	for _, subscription := range c.subscriptions {
+		subscription.leave()
+	}
+	c.mu.Unlock()
+	timer := time.AfterFunc(c.client.config.closeTimeout, c.cancel)
+	c.streams.Wait()
+	timer.Stop()
+	c.cancel()
+	c.awaitHandlers(cancelledHandlerGrace)
+
+	for _, subscription := range c.subscriptions {
+		if subscription.lostAcks {
+			return newError(ErrOutcomeUnknown, RetryIfIdempotent,
+				"the consumer of topic %q closed with unconfirmed acks; their events may be delivered again", subscription.topic)
+		}
+	}
+	return nil
+}
+
+func (c *Consumer) awaitHandlers(limit time.Duration) {
+	timeout := time.After(limit)
+	for {
+		c.mu.Lock()
+		running := c.handlers
+		c.mu.Unlock()
+		if running == 0 {
+			return
+		}
+		select {
+		case <-c.handlersIdle:
+		case <-timeout:
+			return
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package weft
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+)
+
+// transportCredentials reads the TLS files, so that a new connection uses renewed certificates.
+func (c *clientConfig) transportCredentials() (credentials.TransportCredentials, *Error) {
+	if !c.useTLS {
+		return insecure.NewCredentials(), nil
+	}
+	if c.tls != nil {
+		return credentials.NewTLS(c.tls), nil
+	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if c.caFile != "" {
+		pem, err := os.ReadFile(c.caFile)
+		if err != nil {
+			return nil, invalidArgument("cannot read the CA file: %v", err)
+		}
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, invalidArgument("CA file %q holds no certificate; pass a PEM file", c.caFile)
+		}
+	}
+	if c.certFile != "" {
+		certificate, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+		if err != nil {
+			return nil, invalidArgument("cannot load client certificate %q with key %q: %v", c.certFile, c.keyFile, err)
+		}
+		config.Certificates = []tls.Certificate{certificate}
+	}
+	return credentials.NewTLS(config), nil
+}
+
+// tokenSource adds the token to each call as weft-token, which leaves authorization to the application.
+type tokenSource struct {
+	file string
+
+	mu      sync.Mutex
+	headers map[string]string
+	readAt  time.Time
+}
+
+func newTokenSource(config *clientConfig) (*tokenSource, *Error) {
+	source := &tokenSource{}
+	switch {
+	case config.token != "":
+		return source, source.set(config.token)
+	case config.tokenFile != "":
+		source.file = config.tokenFile
+		return source, source.read()
+	}
+	return source, nil
+}
+
+func (s *tokenSource) read() *Error {
+	s.readAt = time.Now()
+	text, err := os.ReadFile(s.file)
+	if err != nil {
+		return invalidArgument("cannot read the token file: %v", err)
+	}
+	return s.set(strings.TrimPrefix(string(text), "\ufeff"))
+}
+
+func (s *tokenSource) set(token string) *Error {
+	token = strings.TrimSpace(token)
+	if token == "" || !isVisibleASCII(token) {
+		return invalidArgument("the token is empty or has invalid characters; create one with `weft token create`")
+	}
+	s.headers = map[string]string{"weft-token": token}
+	return nil
+}
+
+func (s *tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.file != "" && time.Since(s.readAt) > time.Second {
+		// While the file is being replaced, the previous token stays in use.
+		_ = s.read()
+	}
+	return s.headers, nil
+}
+
+func (*tokenSource) RequireTransportSecurity() bool { return false }

@@ -1,0 +1,135 @@
+package weft
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"weft.local/weft/weftv1"
+)
+
+const (
+	resultBytesMax = 4 << 10
+	reasonBytesMax = 1024
+)
+
+type deliveryState uint8
+
+const (
+	deliveryHeld deliveryState = iota
+	deliverySettled
+	deliveryStale
+)
+
+// Delivery is an event given to a consumer group. Its ack deadline is extended until it is settled with Ack, Nack or
+// Park. Only the first of these calls has an effect.
+//
+// A delivery becomes stale when the event may go to another consumer, such as after a failover. Its context is then
+// cancelled, and settling it fails with [ErrStaleDelivery].
+type Delivery struct {
+	Record
+	// Attempt counts the deliveries of this event, starting at 1.
+	Attempt int
+
+	subscription *subscription
+	// position and key are private copies, because the application may change the Record.
+	position   position
+	generation generation
+	attempt    uint32
+	key        string
+	receivedAt time.Time
+
+	// The consumer's mutex guards the remaining fields.
+	state     deliveryState
+	inHandler bool
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	ack       *ackBatch
+}
+
+// Context returns a context with the event's trace context. It is cancelled when the delivery becomes stale.
+func (d *Delivery) Context() context.Context {
+	if d.ctx == nil {
+		return context.Background()
+	}
+	return d.ctx
+}
+
+// Ack marks the event as processed. It does not block; [Delivery.Confirm] waits for the cluster.
+func (d *Delivery) Ack() error { return d.AckWithResult(nil) }
+
+// AckWithResult acks with a result of at most 4 KiB, for a publisher that waits with [AckHandled].
+func (d *Delivery) AckWithResult(result []byte) error {
+	if len(result) > resultBytesMax {
+		return newError(ErrTooLarge, RetryNever, "the result has %d bytes; shrink it to %d", len(result), resultBytesMax)
+	}
+	return d.settle(func() { d.subscription.queueAck(d, result) })
+}
+
+// Nack has the event delivered again after a delay. A delay of 0 selects the group's backoff. The reason is recorded
+// if the event is dead-lettered.
+func (d *Delivery) Nack(delay time.Duration, reason string) error {
+	return d.nack(&weftv1.NackFrame{DelayMs: toMillis(delay)}, reason)
+}
+
+// Park moves the event to the group's dead-letter topic.
+func (d *Delivery) Park(reason string) error { return d.nack(&weftv1.NackFrame{Park: true}, reason) }
+
+// Confirm waits until the delivery's ack is committed. After an error, the event may be delivered again.
+func (d *Delivery) Confirm(ctx context.Context) error {
+	if d.subscription == nil {
+		return nil
+	}
+	d.subscription.consumer.mu.Lock()
+	batch := d.ack
+	state := d.state
+	d.subscription.consumer.mu.Unlock()
+	if state == deliveryStale {
+		return errStale
+	} else if batch == nil {
+		return newError(ErrFailedPrecondition, RetryNever, "the delivery is not acked; call Ack before Confirm")
+	}
+	select {
+	case <-batch.done:
+		return batch.errorFor(d.position)
+	case <-ctx.Done():
+		return contextError(ctx, nil)
+	}
+}
+
+var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; the event will be delivered again")
+
+func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
+	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")
+	frame.Ranges = []*weftv1.OffsetRange{d.offsetRange()}
+	return d.settle(func() { d.subscription.queueNack(frame) })
+}
+
+// settle runs queue under the consumer's mutex if the delivery is still held. A delivery that a test has built without
+// a consumer accepts everything.
+func (d *Delivery) settle(queue func()) error {
+	if d.subscription == nil {
+		return nil
+	}
+	d.subscription.consumer.mu.Lock()
+	defer d.subscription.consumer.mu.Unlock()
+	switch d.state {
+	case deliveryStale:
+		return errStale
+	case deliveryHeld:
+		d.state = deliverySettled
+		delete(d.subscription.held, d.position)
+		queue()
+	}
+	return nil
+}
+
+func (d *Delivery) offsetRange() *weftv1.OffsetRange {
+	return &weftv1.OffsetRange{
+		Partition: d.position.partition,
+		Epoch:     d.generation.epoch,
+		Dispatch:  d.generation.dispatch,
+		First:     d.position.offset,
+		Last:      d.position.offset,
+	}
+}

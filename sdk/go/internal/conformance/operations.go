@@ -1,0 +1,201 @@
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"weft.local/weft"
+)
+
+func (d *driver) executeWith(ctx context.Context, client *weft.Client, cmd *command) (object, error) {
+	switch cmd.Op {
+	case "close":
+		return nil, client.Close()
+	case "create_topic":
+		return nil, createTopic(ctx, client, cmd)
+	case "describe_topic":
+		description, err := client.DescribeTopic(ctx, cmd.Topic)
+		return object{"partitions": description.GetTopic().GetPartitions()}, err
+	case "create_group":
+		options := []weft.GroupOption{weft.WithMaxDeliveries(cmd.MaxDeliveries)}
+		if cmd.AckDeadlineMs != 0 {
+			options = append(options, weft.WithAckDeadline(millis(cmd.AckDeadlineMs)))
+		}
+		_, err := client.CreateGroup(ctx, cmd.Topic, cmd.Group, options...)
+		return nil, err
+	case "describe_group":
+		description, err := client.DescribeGroup(ctx, cmd.Topic, cmd.Group)
+		return object{"ack_deadline_ms": description.GetGroup().GetAckDeadlineMs()}, err
+	case "publish":
+		return publish(ctx, client, cmd), nil
+	case "consume":
+		return nil, d.consume(ctx, client, cmd)
+	case "observe":
+		return nil, d.observe(ctx, client, cmd)
+	case "request":
+		reply, err := client.Request(ctx, cmd.Topic, cmd.Event.event())
+		return object{"event": toJSON(&weft.Record{Event: reply}, 0)}, err
+	case "kv_get", "kv_put", "kv_delete", "kv_watch":
+		return d.keyValue(ctx, client.KeyValue(cmd.Topic), cmd)
+	case "serve":
+		return nil, d.serve(ctx, client, cmd)
+	case "call":
+		return call(ctx, client, cmd)
+	}
+	return nil, fmt.Errorf("unknown operation %q", cmd.Op)
+}
+
+func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {
+	options := []weft.TopicOption{
+		weft.WithPartitions(cmd.Partitions), weft.WithEventBytesMax(cmd.EventBytesMax), weft.WithDedupWindow(millis(cmd.DedupWindowMs)),
+	}
+	if cmd.Compacted {
+		options = append(options, weft.WithCompaction())
+	}
+	if cmd.Partitioner == "murmur2" {
+		options = append(options, weft.WithMurmur2Partitioner())
+	}
+	_, err := client.CreateTopic(ctx, cmd.Topic, options...)
+	return err
+}
+
+func publish(ctx context.Context, client *weft.Client, cmd *command) object {
+	var options []weft.ProducerOption
+	if cmd.Ack == "handled" {
+		options = append(options, weft.WithAck(weft.AckHandled))
+	}
+	if cmd.predecessor != nil {
+		<-cmd.predecessor
+	}
+	results := make([]object, len(cmd.Events))
+	receipts := make([]*weft.PendingReceipt, len(cmd.Events))
+	for index, event := range cmd.Events {
+		var err error
+		if receipts[index], err = client.PublishAsync(ctx, cmd.Topic, event.event(), options...); err != nil {
+			results[index] = object{"error": errorObject(err)}
+		}
+	}
+	close(cmd.submitted)
+
+	for index, pending := range receipts {
+		if pending != nil {
+			results[index] = receiptObject(pending.Wait(ctx))
+		}
+	}
+	return object{"results": results}
+}
+
+func (d *driver) consume(ctx context.Context, client *weft.Client, cmd *command) error {
+	options := []weft.ConsumerOption{weft.WithTopics(cmd.Topics[1:]...), weft.WithConcurrency(max(cmd.Concurrency, 1))}
+	if cmd.Mode != "iterator" {
+		return client.Consume(ctx, cmd.Topics[0], cmd.Group, func(ctx context.Context, delivery *weft.Delivery) error {
+			return d.handle(ctx, client, cmd, delivery)
+		}, options...)
+	}
+
+	consumer, err := client.NewConsumer(ctx, cmd.Topics[0], cmd.Group, options...)
+	if err != nil {
+		return err
+	}
+	for delivery, err := range consumer.Deliveries(ctx) {
+		if errors.Is(err, context.Canceled) {
+			break
+		} else if err != nil {
+			return errors.Join(err, consumer.Close())
+		}
+		d.report(cmd, "started", toJSON(&delivery.Record, delivery.Attempt))
+		// A stale delivery is delivered again.
+		_ = delivery.Ack()
+		d.report(cmd, "finished", positionOf(delivery))
+	}
+	return consumer.Close()
+}
+
+func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, delivery *weft.Delivery) error {
+	d.report(cmd, "started", toJSON(&delivery.Record, delivery.Attempt))
+	if sleepMs, _ := strconv.ParseInt(delivery.Headers["sleep-ms"], 10, 64); sleepMs > 0 && delivery.Attempt == 1 {
+		select {
+		case <-time.After(millis(sleepMs)):
+		case <-ctx.Done():
+			d.report(cmd, "cancelled", positionOf(delivery))
+			return ctx.Err()
+		}
+	}
+	if failing, _ := strconv.Atoi(delivery.Headers["fail-attempts"]); delivery.Attempt <= failing {
+		panic(fmt.Sprintf("attempt %d fails", delivery.Attempt))
+	}
+	if delivery.ExpectsReply() {
+		if err := client.Reply(ctx, delivery.Event, weft.Event{Data: delivery.Data}); err != nil {
+			return err
+		}
+	}
+	d.report(cmd, "finished", positionOf(delivery))
+	if result, found := delivery.Headers["result"]; found {
+		return delivery.AckWithResult([]byte(result))
+	}
+	return nil
+}
+
+func positionOf(delivery *weft.Delivery) object {
+	return object{"topic": delivery.Topic, "partition": delivery.Partition, "offset": delivery.Offset}
+}
+
+func (d *driver) observe(ctx context.Context, client *weft.Client, cmd *command) error {
+	var options []weft.ObserverOption
+	if cmd.Start == "earliest" {
+		options = append(options, weft.FromEarliest())
+	}
+	if cmd.UntilEnd {
+		options = append(options, weft.UntilEnd())
+	}
+	for record, err := range client.Observe(ctx, cmd.Topic, options...) {
+		if err != nil {
+			return err
+		}
+		d.report(cmd, "event", toJSON(record, 0))
+	}
+	return nil
+}
+
+func (d *driver) keyValue(ctx context.Context, store *weft.KeyValue, cmd *command) (object, error) {
+	decoded, err := base64.StdEncoding.DecodeString(cmd.Key)
+	if err != nil {
+		return nil, err
+	}
+	key := string(decoded)
+
+	var offset uint64
+	switch {
+	case cmd.Op == "kv_get":
+		entry, err := store.Get(ctx, key)
+		if errors.Is(err, weft.ErrNotFound) {
+			return object{"found": false}, nil
+		}
+		return object{"found": true, "data": encode(entry.Value), "offset": entry.Offset}, err
+	case cmd.Op == "kv_watch":
+		changes := store.WatchAll(ctx)
+		if key != "" {
+			changes = store.Watch(ctx, key)
+		}
+		for entry, err := range changes {
+			if err != nil {
+				return nil, err
+			}
+			d.report(cmd, "change", object{"key": []byte(entry.Key), "data": encode(entry.Value), "offset": entry.Offset, "deleted": entry.Deleted})
+		}
+		return nil, nil
+	case cmd.Op == "kv_delete":
+		offset, err = store.Delete(ctx, key)
+	case cmd.IfOffset != nil:
+		offset, err = store.CompareAndSet(ctx, key, cmd.Data, *cmd.IfOffset)
+	case cmd.IfAbsent:
+		offset, err = store.Create(ctx, key, cmd.Data)
+	default:
+		offset, err = store.Put(ctx, key, cmd.Data)
+	}
+	return object{"offset": offset}, err
+}

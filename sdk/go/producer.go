@@ -1,0 +1,220 @@
+package weft
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"weft.local/weft/weftv1"
+)
+
+// eventBytesMax is the largest event that any topic accepts.
+const eventBytesMax = 8 << 20
+
+// Producer publishes to one topic. It batches events, retries across failovers, and stores each event once, in the
+// order of the calls for each key. Most programs use [Client.Publish] instead.
+type Producer struct {
+	client *Client
+	topic  string
+	config producerConfig
+	buffer *eventBuffer
+	// ctx ends when the producer must give up its events.
+	ctx    context.Context
+	cancel context.CancelFunc
+	close  func() error
+	// session belongs to the sending goroutine. It is nil until the first publish, and after a failure.
+	session *producerSession
+}
+
+type sharedProducerKey struct {
+	topic  string
+	config producerConfig
+}
+
+// Publish publishes an event and waits for its receipt. Calls with the same topic and options share a [Producer].
+//
+// If ctx ends first, the event may still be stored.
+func (c *Client) Publish(ctx context.Context, topic string, event Event, options ...ProducerOption) (Receipt, error) {
+	pending, err := c.PublishAsync(ctx, topic, event, options...)
+	if err != nil {
+		return Receipt{}, err
+	}
+	return pending.Wait(ctx)
+}
+
+// PublishAsync is [Producer.PublishAsync] on the shared producer of the topic and options.
+func (c *Client) PublishAsync(
+	ctx context.Context, topic string, event Event, options ...ProducerOption,
+) (*PendingReceipt, error) {
+	producer, err := c.sharedProducer(topic, options)
+	if err != nil {
+		return nil, err
+	}
+	return producer.submit(ctx, event, nil)
+}
+
+// Flush is [Producer.Flush] on all shared producers.
+func (c *Client) Flush(ctx context.Context) error {
+	c.mu.RLock()
+	producers := slices.Collect(maps.Values(c.shared))
+	c.mu.RUnlock()
+	for _, producer := range producers {
+		if err := producer.Flush(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Client) sharedProducer(topic string, options []ProducerOption) (*Producer, error) {
+	config, failure := newProducerConfig(options)
+	if failure != nil {
+		return nil, failure
+	}
+	key := sharedProducerKey{topic, config}
+	c.mu.RLock()
+	producer := c.shared[key]
+	c.mu.RUnlock()
+	if producer != nil {
+		return producer, nil
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.resources[closeLast] == nil {
+		return nil, closedError("client")
+	}
+	if c.shared[key] == nil {
+		c.shared[key] = newProducer(c, topic, config)
+		c.resources[closeLast][c.shared[key]] = struct{}{}
+	}
+	return c.shared[key], nil
+}
+
+// NewProducer returns a producer with its own buffer. It contacts the cluster on the first publish.
+func (c *Client) NewProducer(topic string, options ...ProducerOption) (*Producer, error) {
+	config, failure := newProducerConfig(options)
+	if failure != nil {
+		return nil, failure
+	}
+	producer := newProducer(c, topic, config)
+	if !c.track(closeLast, producer) {
+		producer.cancel()
+		return nil, closedError("client")
+	}
+	return producer, nil
+}
+
+func newProducer(client *Client, topic string, config producerConfig) *Producer {
+	p := &Producer{client: client, topic: topic, config: config}
+	p.buffer = newEventBuffer(config.bufferBytes, p.run)
+	p.ctx, p.cancel = context.WithCancel(client.ctx)
+	p.close = sync.OnceValue(p.shutDown)
+	return p
+}
+
+// Publish publishes an event and waits for its receipt. If ctx ends first, the event may still be stored.
+//
+// [ErrOutcomeUnknown] means that the producer gave up on an event that may be stored.
+func (p *Producer) Publish(ctx context.Context, event Event) (Receipt, error) {
+	pending, err := p.submit(ctx, event, nil)
+	if err != nil {
+		return Receipt{}, err
+	}
+	return pending.Wait(ctx)
+}
+
+// PublishAsync queues a copy of an event. It blocks while the buffer is full, and ctx bounds only that wait. If it
+// returns an error, the event was not queued.
+func (p *Producer) PublishAsync(ctx context.Context, event Event) (*PendingReceipt, error) {
+	return p.submit(ctx, event, nil)
+}
+
+// Flush waits until each event queued so far has a result. It does not report their errors; their receipts do.
+func (p *Producer) Flush(ctx context.Context) error { return p.buffer.flush(ctx) }
+
+// Close flushes the producer. After the close timeout, it fails the remaining events and returns an error.
+func (p *Producer) Close() error { return p.close() }
+
+func (p *Producer) shutDown() error {
+	defer p.client.untrack(closeLast, p)
+	p.buffer.reject(closedError("producer"))
+	ctx, cancel := p.client.closeContext()
+	defer cancel()
+	err := p.buffer.flush(ctx)
+	p.cancel()
+	p.buffer.sender.Wait()
+	if err != nil {
+		return newError(ErrOutcomeUnknown, RetryIfIdempotent, "the producer of topic %q closed with unconfirmed events", p.topic)
+	}
+	return nil
+}
+
+func (p *Producer) submit(ctx context.Context, event Event, condition *weftv1.Condition) (*PendingReceipt, error) {
+	if ctx.Err() != nil {
+		return nil, contextError(ctx, newError(ErrDeadline, RetrySame, "the deadline passed before the event was queued"))
+	}
+	event.Headers = p.client.withTrace(ctx, event.Headers)
+	queued, failure := newQueuedEvent(&event, condition)
+	if failure != nil {
+		return nil, failure
+	}
+	result := queued.result
+	if err := p.buffer.push(ctx, queued); err != nil {
+		return nil, err
+	}
+	return result, nil
+}
+
+// queuedEvent is an event that has no result yet.
+type queuedEvent struct {
+	result *PendingReceipt
+	// encoded is dropped when the event is copied into a batch.
+	encoded   []byte
+	size      int
+	serial    uint64
+	condition *weftv1.Condition
+	// hash is that of the key or, without a key, of the source and ID.
+	hash        keyHash
+	hasKey      bool
+	hasID       bool
+	deliverAtMs int64
+}
+
+func newQueuedEvent(event *Event, condition *weftv1.Condition) (*queuedEvent, *Error) {
+	message := event.toProto()
+	size := proto.Size(message)
+	if size > eventBytesMax {
+		return nil, eventTooLarge(size, eventBytesMax)
+	}
+	encoded, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(make([]byte, 0, size), message)
+	if err != nil {
+		return nil, invalidArgument("the event's strings and Headers must be UTF-8; use RawHeaders for binary values: %v", err)
+	}
+	queued := &queuedEvent{
+		result:      &PendingReceipt{done: make(chan struct{})},
+		encoded:     encoded,
+		size:        size,
+		condition:   condition,
+		hasKey:      len(event.Key) > 0,
+		hasID:       event.ID != "",
+		deliverAtMs: message.DeliverAtMs,
+	}
+	if queued.hasKey {
+		queued.hash = hashKey(event.Key)
+	} else if queued.hasID {
+		queued.hash = hashKey([]byte(event.Source + "\x00" + event.ID))
+	}
+	return queued, nil
+}
+
+func eventTooLarge(size, limit int) *Error {
+	failure := newError(ErrTooLarge, RetryNever,
+		"the event has %d bytes and the limit is %d; shrink it, or raise the topic's event_bytes_max (at most 8 MiB)", size, limit)
+	failure.Limit = "event_bytes_max"
+	failure.LimitMax = uint64(limit)
+	return failure
+}

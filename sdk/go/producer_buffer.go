@@ -1,0 +1,192 @@
+package weft
+
+import (
+	"context"
+	"sync"
+)
+
+// eventOverheadBytes approximates the memory of an event's bookkeeping.
+const eventOverheadBytes = 256
+
+// eventBuffer passes events from callers to a producer's sending goroutine, and bounds those without a result.
+type eventBuffer struct {
+	bytesMax int
+	// run is the sending goroutine. It runs only while there is work or an open stream.
+	run    func()
+	sender sync.WaitGroup
+	// arrived wakes the sending goroutine.
+	arrived chan struct{}
+	// turn admits blocked callers one at a time, so that small events cannot starve a large one. freed wakes that caller.
+	turn  chan struct{}
+	freed chan struct{}
+
+	mu         sync.Mutex
+	intake     []*queuedEvent
+	bytes      int
+	unresolved int
+	nextSerial uint64
+	blocked    int
+	running    bool
+	rejection  *Error
+	flushes    map[*flushWaiter]struct{}
+}
+
+type flushWaiter struct {
+	serialEnd uint64
+	remaining int
+	done      chan struct{}
+}
+
+func newEventBuffer(bytesMax int, run func()) *eventBuffer {
+	return &eventBuffer{
+		bytesMax: bytesMax,
+		run:      run,
+		arrived:  make(chan struct{}, 1),
+		turn:     make(chan struct{}, 1),
+		freed:    make(chan struct{}, 1),
+		flushes:  map[*flushWaiter]struct{}{},
+	}
+}
+
+func (b *eventBuffer) push(ctx context.Context, event *queuedEvent) error {
+	b.mu.Lock()
+	if b.blocked == 0 && b.tryPush(event) {
+		b.mu.Unlock()
+		return nil
+	}
+	b.blocked++
+	b.mu.Unlock()
+	defer func() {
+		b.mu.Lock()
+		b.blocked--
+		b.mu.Unlock()
+	}()
+
+	select {
+	case b.turn <- struct{}{}:
+		defer func() { <-b.turn }()
+	case <-ctx.Done():
+		return b.fullError(ctx)
+	}
+	for {
+		b.mu.Lock()
+		pushed := b.tryPush(event)
+		rejection := b.rejection
+		b.mu.Unlock()
+		if pushed {
+			return nil
+		} else if rejection != nil {
+			return rejection
+		}
+		select {
+		case <-b.freed:
+		case <-ctx.Done():
+			return b.fullError(ctx)
+		}
+	}
+}
+
+func (b *eventBuffer) fullError(ctx context.Context) error {
+	return contextError(ctx, newError(ErrDeadline, RetrySame, "the producer's buffer of %d bytes stayed full", b.bytesMax))
+}
+
+// tryPush requires b.mu. An empty buffer accepts an event of any size.
+func (b *eventBuffer) tryPush(event *queuedEvent) bool {
+	cost := event.size + eventOverheadBytes
+	if b.rejection != nil || b.bytes > 0 && b.bytes+cost > b.bytesMax {
+		return false
+	}
+	event.serial = b.nextSerial
+	b.nextSerial++
+	b.bytes += cost
+	b.unresolved++
+	b.intake = append(b.intake, event)
+	if !b.running {
+		b.running = true
+		b.sender.Go(b.run)
+	}
+	if len(b.intake) == 1 {
+		notify(b.arrived)
+	}
+	return true
+}
+
+// take returns the events that have arrived since the last call.
+func (b *eventBuffer) take() []*queuedEvent {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	events := b.intake
+	b.intake = nil
+	return events
+}
+
+// stopIfIdle reports whether the sending goroutine must exit. The next push starts another.
+func (b *eventBuffer) stopIfIdle() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.running = b.unresolved > 0
+	return !b.running
+}
+
+// complete announces the results that have been written into the events, and frees their capacity.
+func (b *eventBuffer) complete(events []*queuedEvent) {
+	for _, event := range events {
+		close(event.result.done)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.unresolved -= len(events)
+	for _, event := range events {
+		b.bytes -= event.size + eventOverheadBytes
+	}
+	for waiter := range b.flushes {
+		for _, event := range events {
+			if event.serial < waiter.serialEnd {
+				waiter.remaining--
+			}
+		}
+		if waiter.remaining == 0 {
+			close(waiter.done)
+			delete(b.flushes, waiter)
+		}
+	}
+	notify(b.freed)
+}
+
+func (b *eventBuffer) fail(events []*queuedEvent, failure *Error) {
+	for _, event := range events {
+		event.result.err = failure
+	}
+	b.complete(events)
+}
+
+// reject makes all further pushes fail.
+func (b *eventBuffer) reject(failure *Error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.rejection == nil {
+		b.rejection = failure
+	}
+	notify(b.freed)
+}
+
+func (b *eventBuffer) flush(ctx context.Context) error {
+	b.mu.Lock()
+	if b.unresolved == 0 {
+		b.mu.Unlock()
+		return nil
+	}
+	waiter := &flushWaiter{serialEnd: b.nextSerial, remaining: b.unresolved, done: make(chan struct{})}
+	b.flushes[waiter] = struct{}{}
+	b.mu.Unlock()
+
+	select {
+	case <-waiter.done:
+		return nil
+	case <-ctx.Done():
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		delete(b.flushes, waiter)
+		return contextError(ctx, nil)
+	}
+}

@@ -1,0 +1,115 @@
+package weft
+
+import (
+	"context"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"weft.local/weft/weftv1"
+)
+
+// requestConn runs the SDK's unary requests, with the request timeout and retries.
+type requestConn struct {
+	meshConn
+	// idempotent allows a retry after an unknown outcome.
+	idempotent bool
+}
+
+func (c *Client) idempotent() requestConn { return requestConn{meshConn{c}, true} }
+func (c *Client) atMostOnce() requestConn { return requestConn{meshConn{c}, false} }
+
+func (r requestConn) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
+	ctx, cancel := r.client.withRequestTimeout(ctx)
+	defer cancel()
+	for failures := 1; ; failures++ {
+		conn, failure := r.client.connector.acquire(ctx)
+		if failure == nil {
+			failure = conn.invoke(ctx, method, request, response)
+		}
+		switch {
+		case failure == nil:
+			return nil
+		case ctx.Err() != nil:
+			return contextError(ctx, failure)
+		case failure.Retry == RetryNever, failure.Retry == RetryIfIdempotent && !r.idempotent:
+			return failure
+		case !sleep(ctx, backoff(failures, failure)):
+			return contextError(ctx, failure)
+		}
+	}
+}
+
+func (c *connection) invoke(ctx context.Context, method string, request, response any) *Error {
+	var trailer metadata.MD
+	var node peer.Peer
+	err := c.channel.Invoke(ctx, method, request, response, grpc.Trailer(&trailer), grpc.Peer(&node))
+	if err == nil {
+		return nil
+	}
+	failure := errorFromStatus(err, trailer)
+	// A call without a peer never left this process.
+	if failure.Code == ErrUnreachable && node.Addr == nil {
+		failure.Retry = RetrySame
+	}
+	return failure
+}
+
+// nodeStream is a stream whose first response has arrived. Its owner must call cancel.
+type nodeStream[Response any] struct {
+	stream grpc.ClientStream
+	first  *Response
+	cancel context.CancelFunc
+}
+
+// openStream starts a streaming method, sends one request, and waits up to timeout for the first response.
+func openStream[Response any](
+	ctx context.Context, c *Client, timeout time.Duration, method string, request any,
+) (*nodeStream[Response], *Error) {
+	waiting, stopWaiting := context.WithTimeout(ctx, timeout)
+	defer stopWaiting()
+	conn, failure := c.connector.acquire(waiting)
+	if failure != nil {
+		return nil, failure
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	keepOpen := context.AfterFunc(waiting, cancel)
+	// grpc-go half-closes after the request unless the method has a request stream.
+	description := &grpc.StreamDesc{ClientStreams: method != weftv1.Ownership_WatchSlots_FullMethodName, ServerStreams: true}
+	stream, err := conn.channel.NewStream(ctx, description, method)
+	opened := &nodeStream[Response]{stream: stream, cancel: cancel}
+	if err != nil {
+		failure = errorFromStatus(err, nil)
+	} else if failure = opened.send(request); failure == nil {
+		opened.first, failure = opened.receive()
+	}
+	if !keepOpen() {
+		failure = newError(ErrUnreachable, RetrySame, "%s did not respond within %v", conn.address, timeout)
+	}
+	if failure != nil {
+		cancel()
+		return nil, failure
+	}
+	return opened, nil
+}
+
+// send returns only local failures. If the stream has ended, receive reports why.
+func (s *nodeStream[Response]) send(request any) *Error {
+	if err := s.stream.SendMsg(request); err != nil && err != io.EOF {
+		return errorFromStatus(err, nil)
+	}
+	return nil
+}
+
+// receive treats the end of the stream as a lost connection.
+func (s *nodeStream[Response]) receive() (*Response, *Error) {
+	response := new(Response)
+	if err := s.stream.RecvMsg(response); err != nil {
+		return nil, errorFromStatus(err, s.stream.Trailer())
+	}
+	return response, nil
+}

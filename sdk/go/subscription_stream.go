@@ -1,0 +1,189 @@
+package weft
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"weft.local/weft/weftv1"
+)
+
+type subscribeStream = nodeStream[weftv1.SubscribeResponse]
+
+func (c *Client) subscribe(ctx context.Context, open *weftv1.SubscribeOpen) (*subscribeStream, *Error) {
+	request := &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Open{Open: open}}
+	return openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request)
+}
+
+// run keeps a stream open until the consumer has left, a final error occurs or ctx ends.
+func (s *subscription) run(ctx context.Context) {
+	consumer := s.consumer
+	reason := closedError("consumer")
+	defer func() {
+		consumer.stop(reason)
+		consumer.mu.Lock()
+		defer consumer.mu.Unlock()
+		s.lostAcks = s.acks.fail(reason)
+	}()
+
+	var topicID uint32
+	for failures := 1; ctx.Err() == nil; failures++ {
+		attempt, cancel := context.WithCancel(ctx)
+		if !s.beginAttempt(cancel) {
+			cancel()
+			return
+		}
+		stream, failure := s.open(attempt, topicID)
+		if failure == nil {
+			if topicID == 0 {
+				close(s.opened)
+			}
+			topicID = max(stream.first.GetOpened().GetTopic().GetId(), 1)
+			openedAt := time.Now()
+			failure = s.exchange(stream)
+			if time.Since(openedAt) > time.Second {
+				failures = 1
+			}
+		}
+
+		if failure.Retry == RetryNever {
+			cancel()
+			reason = failure
+			return
+		}
+		if s.beginAttempt(cancel) {
+			if shouldWarn(failures) {
+				consumer.client.config.logger.Warn("weft: cannot consume; retrying", "topic", s.topic, "error", failure)
+			}
+			sleep(attempt, backoff(failures, failure))
+		}
+		cancel()
+	}
+}
+
+// beginAttempt reports whether another stream is needed, and lets Close interrupt the wait for it.
+func (s *subscription) beginAttempt(interrupt func()) bool {
+	s.consumer.mu.Lock()
+	defer s.consumer.mu.Unlock()
+	s.interrupt = interrupt
+	return !s.leaving || !s.acks.isEmpty()
+}
+
+func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStream, *Error) {
+	consumer := s.consumer
+	stream, failure := consumer.client.subscribe(ctx, &weftv1.SubscribeOpen{
+		Topic:         s.topic,
+		Namespace:     consumer.client.config.namespace,
+		Group:         consumer.group,
+		Start:         consumer.config.start,
+		Prefetch:      uint32(consumer.config.prefetch),
+		WatchSettings: true,
+		TopicId:       topicID,
+	})
+	if failure == nil {
+		consumer.mu.Lock()
+		defer consumer.mu.Unlock()
+		s.interrupt = nil
+		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
+	}
+	return stream, failure
+}
+
+// exchange reads a stream to its end while another goroutine writes to it.
+func (s *subscription) exchange(stream *subscribeStream) *Error {
+	stopWriting := make(chan struct{})
+	var writer sync.WaitGroup
+	writer.Go(func() { s.write(stream, stopWriting) })
+	for {
+		response, failure := stream.receive()
+		if failure == nil {
+			s.handleResponse(response, time.Now())
+			continue
+		}
+		stream.cancel()
+		close(stopWriting)
+		writer.Wait()
+		s.consumer.mu.Lock()
+		defer s.consumer.mu.Unlock()
+		s.streamLost()
+		return failure
+	}
+}
+
+func (s *subscription) write(stream *subscribeStream, stop <-chan struct{}) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-s.wake:
+		case <-timer.C:
+		case <-stop:
+			return
+		}
+		s.consumer.mu.Lock()
+		frames, wakeAt, last := s.nextFrames(time.Now())
+		s.consumer.mu.Unlock()
+		for _, frame := range frames {
+			if stream.send(frame) != nil {
+				stream.cancel()
+			}
+		}
+		if last {
+			// CloseSend never fails. The node responds by ending the stream.
+			_ = stream.stream.CloseSend()
+			return
+		}
+		timer.Reset(time.Until(wakeAt))
+	}
+}
+
+func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now time.Time) {
+	deliveries, undecodable := s.decode(response.GetDeliveries().GetDeliveries(), now)
+	s.consumer.mu.Lock()
+	defer s.consumer.mu.Unlock()
+	switch frame := response.Frame.(type) {
+	case *weftv1.SubscribeResponse_Deliveries:
+		s.accept(deliveries)
+		if len(undecodable) > 0 {
+			s.queueNack(&weftv1.NackFrame{Ranges: toRanges(undecodable), Reason: "the record is not a valid event"})
+		}
+	case *weftv1.SubscribeResponse_Ack:
+		s.acks.handleAnswer(frame.Ack, now)
+		if s.leaving || len(s.acks.unsent) > 0 {
+			notify(s.wake)
+		}
+	case *weftv1.SubscribeResponse_Epoch:
+		s.advance(frame.Epoch.Partition, generation{epoch: frame.Epoch.Epoch})
+	case *weftv1.SubscribeResponse_Settings:
+		if group := frame.Settings.Group; group != nil {
+			s.setAckDeadline(group.AckDeadlineMs)
+		}
+	}
+}
+
+func (s *subscription) decode(messages []*weftv1.Delivery, now time.Time) (deliveries, undecodable []*Delivery) {
+	deliveries = make([]*Delivery, 0, len(messages))
+	event := &weftv1.Event{}
+	for _, message := range messages {
+		err := proto.Unmarshal(message.Event, event)
+		delivery := &Delivery{
+			Record:       Record{eventFromProto(event), s.topic, int(message.Partition), message.Offset},
+			Attempt:      int(message.Attempt),
+			subscription: s,
+			position:     position{message.Partition, message.Offset},
+			generation:   generation{message.Epoch, message.Dispatch},
+			attempt:      message.Attempt,
+			key:          string(event.Key),
+			receivedAt:   now,
+		}
+		if err != nil {
+			s.consumer.client.config.logger.Warn("weft: record is not a valid event", append(delivery.logAttributes(), "error", err)...)
+			undecodable = append(undecodable, delivery)
+			continue
+		}
+		deliveries = append(deliveries, delivery)
+	}
+	return deliveries, undecodable
+}

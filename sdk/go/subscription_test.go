@@ -1,0 +1,137 @@
+package weft
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"weft.local/weft/weftv1"
+)
+
+// scriptedConsumer is a consumer without a stream and with a manual clock, whose test plays the node.
+type scriptedConsumer struct {
+	*subscription
+	t   *testing.T
+	now time.Time
+}
+
+func newScriptedConsumer(t *testing.T) *scriptedConsumer {
+	config, _ := newConsumerConfig("orders", "billing", nil)
+	client := &Client{config: &clientConfig{logger: slog.New(slog.DiscardHandler)}}
+	s := &scriptedConsumer{newConsumer(client, "billing", config).subscriptions[0], t, time.Unix(1, 0)}
+	s.setAckDeadline(30_000)
+	s.framesAfter(0)
+	return s
+}
+
+func (s *scriptedConsumer) deliver(key string, offset, epoch uint64, attempt uint32) {
+	event, _ := proto.Marshal(&weftv1.Event{Key: []byte(key)})
+	frame := &weftv1.DeliveryFrame{Deliveries: []*weftv1.Delivery{{Offset: offset, Epoch: epoch, Dispatch: 1, Attempt: attempt, Event: event}}}
+	s.handleResponse(&weftv1.SubscribeResponse{Frame: &weftv1.SubscribeResponse_Deliveries{Deliveries: frame}}, s.now)
+}
+
+// start takes the next delivery for a handler, which must have the given offset.
+func (s *scriptedConsumer) start(offset uint64) *Delivery {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	delivery, err := s.consumer.next(ctx, context.Background(), true)
+	if err != nil || delivery.Offset != offset {
+		s.t.Fatalf("got %+v, %v; want offset %d", delivery, err, offset)
+	}
+	return delivery
+}
+
+func (s *scriptedConsumer) framesAfter(pause time.Duration) []*weftv1.SubscribeRequest {
+	s.now = s.now.Add(pause)
+	frames, _, _ := s.nextFrames(s.now)
+	return frames
+}
+
+func TestMergesAcksAndResendsThemOnTheNextStream(t *testing.T) {
+	s := newScriptedConsumer(t)
+	var last *Delivery
+	for _, offset := range []uint64{2, 1, 5} {
+		s.deliver("", offset, 7, 1)
+		last = s.start(offset)
+		s.consumer.finish(last, nil)
+	}
+	s.framesAfter(0)
+	s.streamLost()
+	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
+	if !proto.Equal(wantLen(t, ack.Ranges, 2)[0], &weftv1.OffsetRange{Epoch: 7, Dispatch: 1, First: 1, Last: 2}) {
+		t.Fatalf("got %v", ack)
+	}
+
+	refusal := &weftv1.AckRefusal{Range: ack.Ranges[1], Error: &weftv1.Error{Code: weftv1.ErrorCode_ERROR_CODE_STALE_EPOCH}}
+	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId, Refused: []*weftv1.AckRefusal{refusal}}, s.now)
+	wantCode(t, last.Confirm(t.Context()), ErrStaleEpoch)
+}
+
+func TestStaleDeliveriesAreCancelledAndNotSettled(t *testing.T) {
+	for name, invalidate := range map[string]func(*scriptedConsumer){
+		"lost stream":   func(s *scriptedConsumer) { s.streamLost() },
+		"new epoch":     func(s *scriptedConsumer) { s.advance(0, generation{epoch: 8}) },
+		"new dispatch":  func(s *scriptedConsumer) { s.advance(0, generation{epoch: 7, dispatch: 2}) },
+		"extension cap": func(s *scriptedConsumer) { s.framesAfter(time.Hour) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScriptedConsumer(t)
+			s.deliver("a", 1, 7, 1)
+			s.deliver("b", 2, 7, 1)
+			running := s.start(1)
+			invalidate(s)
+			wantCode(t, context.Cause(running.Context()), ErrStaleDelivery)
+			wantCode(t, running.Ack(), ErrStaleDelivery)
+			wantLen(t, s.consumer.waiting, 0)
+			wantLen(t, s.framesAfter(time.Minute), 0)
+		})
+	}
+}
+
+func TestKeyWaitsForItsCancelledHandler(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.deliver("a", 1, 7, 1)
+	cancelled := s.start(1)
+	s.deliver("a", 1, 7, 2)
+	s.deliver("b", 2, 7, 1)
+	s.start(2)
+	if blocked := s.consumer.takeWaiting(); blocked != nil {
+		t.Fatalf("started %+v", blocked)
+	}
+	s.consumer.finish(cancelled, nil)
+	if again := s.start(1); again.Attempt != 2 {
+		t.Fatalf("got attempt %d", again.Attempt)
+	}
+}
+
+func TestExtendsWaitingAndRunningDeliveries(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.deliver("a", 1, 7, 1)
+	s.deliver("b", 2, 7, 1)
+	s.start(1)
+	wantLen(t, s.framesAfter(9*time.Second), 0)
+	if extended := wantLen(t, s.framesAfter(time.Second), 1)[0].GetExtend().Ranges[0]; extended.First != 1 || extended.Last != 2 {
+		t.Fatalf("got %v", extended)
+	}
+	s.setAckDeadline(300)
+	wantLen(t, s.framesAfter(0), 1)
+	wantLen(t, s.framesAfter(100*time.Millisecond), 1)
+}
+
+func TestLeavingConfirmsAcksAndReleasesWaitingDeliveries(t *testing.T) {
+	s := newScriptedConsumer(t)
+	s.deliver("a", 1, 7, 1)
+	s.deliver("b", 2, 7, 1)
+	s.consumer.finish(s.start(1), nil)
+	s.leave()
+	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
+	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
+	frames, _, last := s.nextFrames(s.now)
+	if nack := wantLen(t, frames, 1)[0].GetNack(); !last || !nack.Release || nack.Ranges[0].First != 2 {
+		t.Fatalf("got %v, last: %v", nack, last)
+	}
+}

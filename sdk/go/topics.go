@@ -1,0 +1,106 @@
+package weft
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"weft.local/weft/weftv1"
+)
+
+// TopicOption configures a new topic. Write your own to set any other field of the request.
+type TopicOption func(*weftv1.CreateTopicRequest)
+
+// WithPartitions sets the number of partitions: 1 to 1,024. It cannot be changed later. Defaults to 8.
+func WithPartitions(count int) TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { r.Partitions = toUint32(count) }
+}
+
+// WithEventBytesMax sets the maximum size of an encoded event, up to 8 MiB. Defaults to 1 MiB.
+func WithEventBytesMax(bytes int) TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { r.EventBytesMax = toUint32(bytes) }
+}
+
+// WithDedupWindow stores events with the same Source and ID only once within a window of up to one day.
+func WithDedupWindow(window time.Duration) TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { r.DedupWindowMs = toMillis(window) }
+}
+
+// WithCompaction keeps only the latest event of each key, which [KeyValue] requires.
+func WithCompaction() TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).Compacted = proto.Bool(true) }
+}
+
+// WithRetentionAge deletes events after at least 1 second. By default, events are kept forever.
+func WithRetentionAge(age time.Duration) TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).AgeMs = proto.Uint64(uint64(age.Milliseconds())) }
+}
+
+// WithMurmur2Partitioner maps keys to partitions as Kafka's Java client does.
+func WithMurmur2Partitioner() TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { r.Partitioner = weftv1.Partitioner_PARTITIONER_MURMUR2 }
+}
+
+func retentionOf(request *weftv1.CreateTopicRequest) *weftv1.Retention {
+	if request.Retention == nil {
+		request.Retention = &weftv1.Retention{}
+	}
+	return request.Retention
+}
+
+// CreateTopic creates a topic. It fails with [ErrTopicExists] if the name is taken.
+func (c *Client) CreateTopic(ctx context.Context, name string, options ...TopicOption) (*weftv1.Topic, error) {
+	request := &weftv1.CreateTopicRequest{Name: name, Namespace: c.config.namespace}
+	for _, option := range options {
+		option(request)
+	}
+	return weftv1.NewTopicsClient(c.atMostOnce()).CreateTopic(ctx, request)
+}
+
+// DescribeTopic returns a topic with its partitions and groups, or [ErrUnknownTopic].
+func (c *Client) DescribeTopic(ctx context.Context, name string) (*weftv1.TopicDescription, error) {
+	request := &weftv1.DescribeTopicRequest{Name: name, Namespace: c.config.namespace}
+	return weftv1.NewTopicsClient(c.idempotent()).DescribeTopic(ctx, request)
+}
+
+// DeleteTopic deletes a topic with its events and groups.
+func (c *Client) DeleteTopic(ctx context.Context, name string) error {
+	request := &weftv1.DeleteTopicRequest{Name: name, Namespace: c.config.namespace}
+	_, err := weftv1.NewTopicsClient(c.atMostOnce()).DeleteTopic(ctx, request)
+	return err
+}
+
+// GroupOption configures a new consumer group. Write your own to set any other field of the request.
+type GroupOption func(*weftv1.CreateGroupRequest)
+
+// WithAckDeadline sets how soon the events of an unresponsive consumer are redelivered: 10 ms to 1 hour. Defaults to
+// 30 seconds.
+func WithAckDeadline(deadline time.Duration) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.AckDeadlineMs = proto.Uint32(toMillis(deadline)) }
+}
+
+// WithMaxDeliveries dead-letters an event after 1 to 10,000 failed deliveries. By default there is no limit.
+func WithMaxDeliveries(count int) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxDeliveries = proto.Uint32(toUint32(count)) }
+}
+
+// WithFilter skips events that do not match a filter, such as "type = order.placed".
+func WithFilter(filter string) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.Filter = &filter }
+}
+
+// CreateGroup creates a consumer group. It fails with [ErrFailedPrecondition] if the group exists.
+func (c *Client) CreateGroup(ctx context.Context, topic, group string, options ...GroupOption) (*weftv1.Group, error) {
+	request := &weftv1.CreateGroupRequest{Topic: topic, Namespace: c.config.namespace, Group: group, Settings: &weftv1.GroupSettings{}}
+	for _, option := range options {
+		option(request)
+	}
+	return weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
+}
+
+// DescribeGroup returns a consumer group with its progress and members, or [ErrUnknownGroup].
+func (c *Client) DescribeGroup(ctx context.Context, topic, group string) (*weftv1.GroupDescription, error) {
+	request := &weftv1.DescribeGroupRequest{Topic: topic, Namespace: c.config.namespace, Group: group}
+	return weftv1.NewTopicsClient(c.idempotent()).DescribeGroup(ctx, request)
+}
