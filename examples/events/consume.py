@@ -1,49 +1,22 @@
-"""Handles the events of a topic as one consumer of a group: python consume.py SERVER[,SERVER…] TOPIC GROUP [COUNT]"""
-import itertools, queue, sys, time
-import grpc
-from weft.v1 import events_pb2, events_pb2_grpc
+"""Prints a topic's events as a consumer of a group: python consume.py SERVER[,SERVER...] TOPIC GROUP [COUNT]"""
 
-servers = itertools.cycle(sys.argv[1].split(","))
-topic, group, left = sys.argv[2], sys.argv[3], int(sys.argv[4]) if len(sys.argv) > 4 else None
-Request, CREDIT = events_pb2.SubscribeRequest, 64
+import itertools
+import sys
 
+import weft.blocking
 
-def handle(event):
-    """Your work. It may come twice for one event: let the second time do no harm."""
-    print(f"{event.key.decode()}\t{event.data.decode()}", flush=True)
+if len(sys.argv) not in (4, 5):
+    sys.exit(__doc__)
+servers, topic, group = sys.argv[1:4]
+count = int(sys.argv[4]) if len(sys.argv) > 4 else None
 
-
-def consume(stub):
-    """One stream, from its opening until it breaks or all is handled."""
-    global left
-    requests = queue.Queue()
-    opening = events_pb2.SubscribeOpen(topic=topic, group=group, credit=CREDIT)
-    requests.put(Request(open=opening))
-    for response in stub.Subscribe(iter(requests.get, None)):
-        for delivery in response.deliveries.deliveries if left != 0 else ():
-            at = dict(partition=delivery.partition, epoch=delivery.epoch, dispatch=delivery.dispatch)
-            place = [events_pb2.OffsetRange(first=delivery.offset, last=delivery.offset, **at)]
-            try:
-                handle(events_pb2.Event.FromString(delivery.event))
-                requests.put(Request(ack=events_pb2.AckFrame(ranges=place)))
-                left = left and left - 1
-            except Exception as error:
-                print(f"attempt {delivery.attempt}: {error}", file=sys.stderr)
-                requests.put(Request(nack=events_pb2.NackFrame(ranges=place)))
-            requests.put(Request(credit=1))
-            if left == 0:
-                requests.put(None)  # Leaves the group; the stream ends when the acks are answered.
-                break
-
-
-for tries in itertools.count():
-    try:
-        with grpc.insecure_channel(next(servers)) as channel:
-            consume(events_pb2_grpc.EventsStub(channel))
-    except grpc.RpcError as error:
-        if error.code() in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INVALID_ARGUMENT):
-            sys.exit(f"not consumed: {error.details()}")
-        print(f"again: {error.details()}", file=sys.stderr)
-    if left == 0:
-        break
-    time.sleep(min(0.05 * 2 ** min(tries, 6), 2))
+try:
+    with weft.blocking.connect(servers) as client:
+        for event in itertools.islice(client.consume(topic, group), count):
+            # An event can be delivered more than once, so real work must be idempotent.
+            print(event.key.decode(errors="replace"), event.data.decode(errors="replace"), sep="\t", flush=True)
+            event.ack()
+except weft.WeftError as error:
+    sys.exit(f"not consumed: {error}")
+except KeyboardInterrupt:
+    pass

@@ -37,13 +37,13 @@ generate() {
 
 lint() {
     cd "$sdk"
-    "$python" -m ruff check --no-cache .
+    "$python" -m ruff check --no-cache --config pyproject.toml . "$root/examples/events"
     "$python" -m ruff format --no-cache --check --quiet src tests conformance bench
 
     rm -rf "$build/lint" && mkdir -p "$build/lint"
     extract_samples "$root/docs/clients/python.md" "$build/lint/guide"
     extract_samples README.md "$build/lint/readme"
-    "$python" -m mypy --cache-dir "$build/mypy" src conformance bench "$build"/lint/*.py
+    "$python" -m mypy --cache-dir "$build/mypy" src conformance bench "$root"/examples/events/*.py "$build"/lint/*.py
 
     generate "$build/lint"
     for package in v1 demo; do
@@ -88,7 +88,8 @@ lint)
     ;;
 test)
     prepare
-    [[ ${WEFT_BIN:-} != */* ]] || WEFT_BIN=$(realpath "$WEFT_BIN")
+    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$root/target}/debug/weft}
+    [[ $WEFT_BIN != */* ]] || WEFT_BIN=$(realpath "$WEFT_BIN")
     (cd "$sdk" && "$python" -m pytest --quiet -p no:cacheprovider)
     test_installs
     ;;

@@ -24,7 +24,7 @@ class ConnectOptions(TypedDict, total=False):
     """Keyword arguments of `connect`."""
 
     namespace: str | None
-    """The namespace of all topics and services. Defaults to WEFT_NAMESPACE, or "default"."""
+    """The namespace of all topics and services. Defaults to "default"."""
     seeds_only: bool
     """Uses only the given servers, for clients that cannot reach the addresses that nodes advertise."""
     token: str | None
@@ -100,7 +100,7 @@ class Config:
         self.timeout = positive("timeout", options.get("timeout", 10.0))
         self.credentials = _credentials({tls for _, tls in parsed}, options)
 
-        self.namespace = options.get("namespace") or os.environ.get("WEFT_NAMESPACE", "")
+        self.namespace = options.get("namespace") or ""
         if not re.fullmatch(r"[!-~]*", self.namespace):
             raise invalid(f"the namespace {self.namespace!r} is invalid: use letters, digits, '.', '_' and '-'")
 

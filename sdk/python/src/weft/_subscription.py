@@ -34,6 +34,7 @@ class Subscription:
         self._on_deliveries = on_deliveries
         self._sendable = Signal()
         self._settings_changed = Signal()
+        self._group_id = 0
         self._ack_deadline = 30.0
         self._is_streaming = False
         self._is_leaving = False
@@ -77,6 +78,9 @@ class Subscription:
         helpers = []
         try:
             opened = (await stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
+            if self._group_id not in (0, opened.group.id):
+                raise WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
+            self._group_id = opened.group.id
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
             self._is_streaming = True
