@@ -5,6 +5,7 @@ if [[ ${WEFT_BIN:-} == */* ]]; then
     WEFT_BIN=$(realpath "$WEFT_BIN")
 fi
 source "$(dirname "${BASH_SOURCE[0]}")/scripts/env.sh"
+export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/weft}
 
 lint() {
     local unformatted
@@ -18,13 +19,17 @@ lint() {
         exit 1
     fi
     local staticcheck
-    staticcheck=$(conda_program staticcheck 2026.1)
+    staticcheck=$(program staticcheck 2026.1 honnef.co/go/tools/cmd/staticcheck@v0.7.0)
     tool go vet ./...
     tool "$staticcheck" ./...
 }
 
 case ${1:-} in
-prepare) tool go build -ldflags=-s -o "$build/" ./internal/conformance ;;
+prepare)
+    tool go build -ldflags=-s -o "$build/" ./internal/conformance
+    # The lint and test steps can run at the same time, and would each compile these packages.
+    tool go build ./wefttest archive/zip testing/synctest testing/fstest testing/internal/testdeps
+    ;;
 lint) lint ;;
 test) tool go test -count=1 -vet=off -timeout=15m ./... ;;
 driver) exec "$build/conformance" ;;

@@ -194,6 +194,7 @@ func possiblyStored(cause *Error) *Error {
 	failure.cause = cause
 	if cause.isAccessError() {
 		failure.Code = cause.Code
+		failure.Retry = RetryNever
 	}
 	return failure
 }

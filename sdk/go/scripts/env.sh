@@ -14,12 +14,17 @@ tool() {
     GOGC=400 "$@"
 }
 
-# Installs a self-contained program from conda-forge, and prints its path.
-conda_program() {
+# Usage: program NAME VERSION GO_PACKAGE. Installs a program and prints its path. The build from conda-forge is
+# preferred, because compiling takes about a minute.
+program() {
     local prefix=$build/$1-$2
     if [[ ! -x $prefix/bin/$1 ]]; then
         rm -rf "$prefix"
-        micromamba create --quiet --yes --no-deps --prefix "$prefix" -c conda-forge "$1=$2" >&2
+        if command -v micromamba >/dev/null; then
+            micromamba create --quiet --yes --no-deps --prefix "$prefix" -c conda-forge "$1=$2" >&2 || return
+        else
+            GOBIN=$prefix/bin tool go install "$3" || return
+        fi
     fi
     echo "$prefix/bin/$1"
 }
