@@ -102,27 +102,6 @@ impl Python {
         run(self.command("helm.py")?.arg(file))
     }
 
-    /// Makes Python's code of the API's files in `folder`, as `examples/events/README.md` says.
-    pub(crate) fn generate(&self, folder: &Path) -> Result<()> {
-        let files = repository().join("proto/proto");
-        let out = |kind: &str| format!("--{kind}_out={}", folder.display());
-        let mut command = Command::new(&self.0);
-        command.args(["-m", "grpc_tools.protoc", "-I"]).arg(&files).args([out("python"), out("grpc_python")]);
-        run(command.args(["errors", "events"].map(|name| files.join(format!("weft/v1/{name}.proto")))))
-    }
-
-    /// Runs a program of `examples/events` to its end, with code that was generated in `folder`; returns its lines.
-    pub(crate) fn example(&self, folder: &Path, program: &str, arguments: &[&str], input: &str) -> Result<Vec<String>> {
-        let mut command = Command::new(&self.0);
-        command.arg("-B").arg(repository().join("examples/events").join(program)).args(arguments);
-        command.env("PYTHONPATH", folder).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-        let mut process = command.spawn().with_context(|| format!("start {program}"))?;
-        process.stdin.take().context("its stdin")?.write_all(input.as_bytes())?;
-        let output = process.wait_with_output()?;
-        ensure!(output.status.success(), "{program} ended with {}", output.status);
-        Ok(String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect())
-    }
-
     /// Tells a story of `examples` with the programs that are built, on the ports from `first` on; `without`: leaving out the
     /// commands that have these words.
     ///

@@ -52,7 +52,6 @@ async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluste
     register(&nodes[1], &first, "grpc")?;
     callable(&nodes, SERVICE, 1).await?;
     conform(python, folder, &nodes, report)?;
-    examples(python, folder, &nodes)?;
 
     let second = python.server("second", folder, spoil)?;
     // It is all that is left under load, and must not be taken out because it is busy.
@@ -103,23 +102,6 @@ fn conform(python: &Python, folder: &Path, nodes: &[String], report: &mut Report
     let directory = folder.to_str().context("a folder with a plain name")?;
     let client = python.client(&["conform", "--server", &nodes[0], "--other", &nodes[2], "--directory", directory])?;
     report.cases(client.lines()?, CASES);
-    Ok(())
-}
-
-/// The programs of examples/events: all that one publishes the other handles, in order. The first server that they
-/// know is not there.
-fn examples(python: &Python, folder: &Path, nodes: &[String]) -> Result<()> {
-    const EVENTS: usize = 20;
-    python.generate(folder).context("generate code as examples/events says")?;
-    let servers = format!("127.0.0.1:9,{},{}", nodes[0], nodes[2]);
-    weft(&["--server", &nodes[0], "topic", "create", "examples"])?;
-    let input: String = (0..EVENTS).map(|number| format!("line {number}\n")).collect();
-    let receipts = python.example(folder, "publish.py", &[&servers, "examples", "customer-7"], &input)?;
-    ensure!(receipts.len() == EVENTS, "{EVENTS} lines have {} receipts", receipts.len());
-    let count = EVENTS.to_string();
-    let handled = python.example(folder, "consume.py", &[&servers, "examples", "billing", &count], "")?;
-    let wanted: Vec<String> = (0..EVENTS).map(|number| format!("customer-7\tline {number}")).collect();
-    ensure!(handled == wanted, "what was published is handled as {handled:?}");
     Ok(())
 }
 

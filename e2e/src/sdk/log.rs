@@ -30,7 +30,7 @@ impl Log {
 
     /// Checks that the topic holds exactly these events.
     pub(super) async fn check_stored(&self, suite: &Suite, topic: &str) -> Result<()> {
-        let mut observer = suite.admin.subscribe(topic).start(StartAt::Earliest).until_end().observe().await?;
+        let mut observer = suite.admin.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
         let mut count = 0;
         while let Some(stored) = tokio::time::timeout(TIMEOUT, observer.next()).await.context("read the log")?? {
             let at = (u64::from(stored.partition), stored.offset);

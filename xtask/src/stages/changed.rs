@@ -30,9 +30,9 @@ const NARROW_PACKAGES: [(&str, &[&str], &[&str]); 5] = [
 /// Paths outside all packages: path, whether unit tests read it, end-to-end checks that use it.
 const DATA_PATHS: [(&str, bool, &[&str]); 11] = [
     ("docs", true, &["command-line"]),
-    ("README.md", true, &["command-line"]),
+    ("README.md", true, &["command-line", "sdk"]),
     ("deploy", true, &["chart", "observe", "command-line"]),
-    ("examples", true, &["stories", "flights", "grpc"]),
+    ("examples", true, &["stories", "flights", "sdk"]),
     ("sdk", false, &["sdk"]),
     // The stages "rules" and "workflows" check these, and always run.
     (".github", false, &[]),

@@ -115,7 +115,7 @@ pub(super) fn proof(first_seed: u64) -> Vec<Stage> {
 }
 
 /// A stage that runs xtask itself.
-fn xtask(name: &str, load: Load, args: &[&str]) -> Stage {
+pub(super) fn xtask(name: &str, load: Load, args: &[&str]) -> Stage {
     // The build replaces xtask's executable while it runs. This link keeps pointing to the running one.
     let running = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
     let program = if running.exists() { running } else { dev_binary("xtask") };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::build::{self, TestKind};
-use super::{features, linters, scripts};
+use super::{features, linters, scripts, sdks};
 use crate::{release, tasks};
 
 /// The work of one stage.
@@ -18,6 +18,11 @@ pub(crate) enum Step {
     Workflows,
     Scripts,
     DocTests,
+    /// Runs a step of an SDK's `ci.sh`.
+    Sdk {
+        language: String,
+        step: String,
+    },
     /// Runs all tests of the package in a directory.
     Tests {
         directory: PathBuf,
@@ -52,6 +57,7 @@ impl Step {
             Step::Features => features::check(),
             Step::Workflows => linters::workflows(),
             Step::Scripts => scripts::check(),
+            Step::Sdk { language, step } => sdks::run_step(&language, &step),
             Step::DocTests => build::doc_tests(),
             Step::Tests { directory } => build::run_tests(&directory, TestKind::All, &[]),
             Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit, &[]),
