@@ -1,0 +1,167 @@
+// The program that the conformance suite drives, with JSON lines on standard input and output.
+
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+
+import * as grpc from "@grpc/grpc-js";
+import { type Client, connect, type Delivery, fromStatus, type SlotEpoch } from "weft-mesh-sdk";
+
+import { bytes, type Command, dataOf, errorJson, eventJson, optionsOf, receiptJson } from "./messages.js";
+
+const clients = new Map<string, Client>();
+const running = new Map<number, { controller: AbortController; done: Promise<void> }>();
+const identity = (message: Buffer) => message;
+
+function print(line: object): void {
+    process.stdout.write(`${JSON.stringify(line, (_, value) => (typeof value === "bigint" ? Number(value) : value))}\n`);
+}
+
+async function consume(client: Client, command: Command, signal: AbortSignal): Promise<void> {
+    const { id, topics, group, concurrency } = command;
+    const options = { group, concurrency: concurrency || undefined, signal };
+    const printStarted = (event: Delivery) => print({ id, started: { ...eventJson(event), attempt: event.attempt } });
+    const printFinished = ({ topic, partition, offset }: Delivery) => print({ id, finished: { topic, partition, offset } });
+    if (command.mode === "iterator") {
+        for await (const delivery of client.consume(topics, options)) {
+            printStarted(delivery);
+            delivery.ack();
+            printFinished(delivery);
+        }
+        return;
+    }
+    await client.consume(topics, options, async (delivery) => {
+        const { headers, attempt, partition, offset } = delivery;
+        printStarted(delivery);
+        if (headers["sleep-ms"] && attempt === 1) {
+            try {
+                await sleep(Number(headers["sleep-ms"]), undefined, { signal: delivery.signal });
+            } catch {
+                return print({ id, cancelled: { partition, offset } });
+            }
+        }
+        if (attempt <= Number(headers["fail-attempts"] ?? 0)) throw new Error(`attempt ${attempt} fails`);
+        if (headers["weft-reply-to"]) await delivery.reply(delivery.data);
+        printFinished(delivery);
+        if (headers.result !== undefined) delivery.ack(headers.result);
+    });
+}
+
+async function serve(client: Client, { id, service }: Command, signal: AbortSignal): Promise<void> {
+    const server = new grpc.Server();
+    const echo: grpc.handleUnaryCall<Buffer, Buffer> = (call, respond) => respond(null, call.request);
+    server.register(`/${service}/Echo`, echo, identity, identity, "unary");
+    const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+    const numbers = (slots: SlotEpoch[]) => slots.map(({ slot }) => slot);
+    const registration = await client.register({
+        service,
+        address: `127.0.0.1:${port}`,
+        onSlotsGained: (slots) => print({ id, slots: { gained: numbers(slots), lost: [] } }),
+        onSlotsLost: (slots) => print({ id, slots: { gained: [], lost: numbers(slots) } }),
+    });
+    print({ id, registered: true });
+    if (!signal.aborted) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+    await registration.drain(server);
+}
+
+function call(client: Client, { service, key, data }: Command): Promise<object> {
+    const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
+    const metadata = new grpc.Metadata();
+    if (key) metadata.set("weft-key", key);
+    return new Promise((resolve, reject) => {
+        stub.makeUnaryRequest(`/${service}/Echo`, identity, identity, bytes(data), metadata, (error, response) => {
+            if (error) reject(fromStatus(error));
+            else resolve({ data: response?.toString("base64") });
+        });
+    });
+}
+
+async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
+    const { id, op, topic, group } = command;
+    if (op === "connect") {
+        const { servers, seeds_only: seedsOnly, token, namespace, tls_ca: ca } = command;
+        const client = await connect({ servers, seedsOnly, token, namespace, tls: ca ? { ca } : undefined });
+        return void clients.set(command.client, client);
+    }
+    if (op === "stop") {
+        running.get(command.target)?.controller.abort();
+        return running.get(command.target)?.done;
+    }
+    const client = clients.get(command.client);
+    if (!client) throw new Error(`unknown client ${command.client}`);
+
+    switch (op) {
+        case "close":
+            return client.close();
+        case "create_topic": {
+            const { partitions, compacted, partitioner } = command;
+            const limits = { eventBytesMax: command.event_bytes_max, dedupWindowMs: command.dedup_window_ms };
+            return void (await client.topics.create(topic, { partitions, compacted, partitioner, ...limits }));
+        }
+        case "describe_topic":
+            return { partitions: (await client.topics.describe(topic)).topic?.partitions };
+        case "create_group": {
+            const settings = { ackDeadlineMs: command.ack_deadline_ms, maxDeliveries: command.max_deliveries };
+            return void (await client.groups.create(topic, group, settings));
+        }
+        case "describe_group":
+            return { ack_deadline_ms: (await client.groups.describe(topic, group)).group?.ackDeadlineMs };
+        case "publish": {
+            const results = command.events.map((event) =>
+                client
+                    .publish(topic, dataOf(event), { ...optionsOf(event), ack: command.ack })
+                    .then(receiptJson, (error) => ({ error: errorJson(error) })),
+            );
+            return { results: await Promise.all(results) };
+        }
+        case "consume":
+            return consume(client, command, signal);
+        case "observe":
+            for await (const event of client.observe(topic, { start: command.start, untilEnd: command.until_end, signal })) {
+                print({ id, event: eventJson(event) });
+            }
+            return;
+        case "request":
+            return { event: eventJson(await client.request(topic, dataOf(command.event), optionsOf(command.event))) };
+        case "kv_get": {
+            const entry = await client.keyValue(topic).get(bytes(command.key));
+            return { found: entry !== undefined, data: entry?.data.toString("base64"), offset: entry?.offset };
+        }
+        case "kv_put": {
+            const ifOffset = command.if_offset === undefined ? undefined : BigInt(command.if_offset);
+            const condition = { ifOffset, ifAbsent: command.if_absent };
+            return { offset: await client.keyValue(topic).put(bytes(command.key), bytes(command.data), condition) };
+        }
+        case "kv_delete":
+            return { offset: await client.keyValue(topic).delete(bytes(command.key)) };
+        case "kv_watch": {
+            const watch = client.keyValue(topic).watch(command.key ? bytes(command.key) : undefined, { signal });
+            for await (const { key, data, offset, deleted } of watch) {
+                print({ id, change: { key: key.toString("base64"), data: data.toString("base64"), offset, deleted } });
+            }
+            return;
+        }
+        case "serve":
+            return serve(client, command, signal);
+        case "call":
+            return call(client, command);
+        default:
+            throw new Error(`unknown operation ${op}`);
+    }
+}
+
+const input = createInterface({ input: process.stdin });
+input.on("line", (line) => {
+    const command = JSON.parse(line) as Command;
+    const { id } = command;
+    const controller = new AbortController();
+    const done = execute(command, controller.signal)
+        .then(
+            (ok) => print({ id, ok: ok ?? {} }),
+            (error) => print({ id, error: errorJson(error) }),
+        )
+        .finally(() => running.delete(id));
+    running.set(id, { controller, done });
+});
+input.on("close", () => process.stdout.write("", () => process.exit(0)));
+print({ ready: true });

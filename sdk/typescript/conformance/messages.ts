@@ -1,0 +1,106 @@
+// The JSON forms of the conformance suite's commands, events and results.
+
+import { type EventOptions, type Receipt, StoredEvent, WeftError, type WeftEvent } from "weft-mesh-sdk";
+
+export interface EventJson {
+    key?: string;
+    data?: string;
+    id?: string;
+    source?: string;
+    type?: string;
+    subject?: string;
+    content_type?: string;
+    time_ms?: number;
+    headers?: Record<string, string>;
+    raw_headers?: { name: string; value?: string | null }[];
+    empty_key?: boolean;
+    null_data?: boolean;
+    delay_ms?: number;
+}
+
+/** The union of all commands' fields. Each operation reads only its own. */
+export interface Command {
+    id: number;
+    op: string;
+    client: string;
+    servers?: string[];
+    seeds_only?: boolean;
+    token?: string;
+    namespace?: string;
+    tls_ca?: string;
+    topic: string;
+    topics: string[];
+    partitions?: number;
+    compacted?: boolean;
+    event_bytes_max?: number;
+    dedup_window_ms?: number;
+    partitioner?: "weft" | "murmur2";
+    group: string;
+    ack_deadline_ms?: number;
+    max_deliveries?: number;
+    events: EventJson[];
+    event: EventJson;
+    ack?: "committed" | "handled";
+    mode?: "handler" | "iterator";
+    concurrency?: number;
+    start?: "earliest" | "now";
+    until_end?: boolean;
+    target: number;
+    key?: string;
+    data?: string;
+    if_offset?: number;
+    if_absent?: boolean;
+    service: string;
+}
+
+export function bytes(base64: string | undefined): Buffer {
+    return Buffer.from(base64 ?? "", "base64");
+}
+
+export function dataOf(event: EventJson): Buffer | null {
+    return event.null_data ? null : bytes(event.data);
+}
+
+export function optionsOf(event: EventJson): EventOptions {
+    return {
+        key: bytes(event.key),
+        id: event.id,
+        source: event.source,
+        type: event.type,
+        subject: event.subject,
+        contentType: event.content_type,
+        timeMs: event.time_ms,
+        headers: event.headers,
+        rawHeaders: event.raw_headers?.map(({ name, value }) => ({ name, value: value == null ? null : bytes(value) })),
+        emptyKey: event.empty_key,
+        delayMs: event.delay_ms,
+    };
+}
+
+export function eventJson(event: WeftEvent): EventJson {
+    return {
+        key: event.key.toString("base64"),
+        data: event.data.toString("base64"),
+        id: event.id,
+        source: event.source,
+        type: event.type,
+        subject: event.subject,
+        content_type: event.contentType,
+        time_ms: event.timeMs,
+        headers: event.headers,
+        raw_headers: event.rawHeaders.map(({ name, value }) => ({ name, value: value?.toString("base64") ?? null })),
+        empty_key: event.emptyKey,
+        null_data: event.nullData,
+        ...(event instanceof StoredEvent && { topic: event.topic, partition: event.partition, offset: event.offset }),
+    };
+}
+
+export function receiptJson({ partition, offset, ticket, duplicate, handled }: Receipt): object {
+    const outcomes = handled.map(({ group, outcome, result }) => ({ group, outcome, result: result.toString("base64") }));
+    return { partition, offset, ticket, duplicate, handled: outcomes };
+}
+
+export function errorJson(error: unknown): object {
+    if (error instanceof WeftError) return { code: error.code, retry: error.retry, message: error.message };
+    return { code: "INTERNAL", retry: "NEVER", message: String(error) };
+}

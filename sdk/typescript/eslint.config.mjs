@@ -1,0 +1,10 @@
+import eslint from "@eslint/js";
+import tseslint from "typescript-eslint";
+
+export default [
+    { ignores: ["dist", "build", "src/generated", "test/guide.mts"] },
+    eslint.configs.recommended,
+    ...tseslint.configs.recommended,
+    ...tseslint.configs.recommendedTypeChecked.map((config) => ({ ...config, files: ["src/**/*.ts"] })),
+    { files: ["src/**/*.ts"], languageOptions: { parserOptions: { projectService: true } } },
+];

@@ -1,0 +1,117 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+
+import type { Connection } from "./connection/connection.js";
+import { type CallOptions, unary } from "./connection/requests.js";
+import { choose, type ErrorCode, WeftError } from "./errors.js";
+import * as pb from "./generated/weft/v1/events_pb.js";
+
+const PARTITIONERS = { weft: pb.Partitioner.UNSPECIFIED, murmur2: pb.Partitioner.MURMUR2 };
+
+/** Options of {@link TopicAdmin.create}. */
+export interface TopicOptions extends CallOptions {
+    /** 1 to 1,024. Defaults to 8. */
+    partitions?: number;
+    /** Keeps only the latest event of each key, as a key-value store requires. */
+    compacted?: boolean;
+    /** The maximum size of an encoded event: at most 8 MiB. Defaults to 1 MiB. */
+    eventBytesMax?: number;
+    /** How long event IDs are remembered for deduplication, in milliseconds. Defaults to 0, which disables it. */
+    dedupWindowMs?: number;
+    /** Defaults to `weft`. With `murmur2`, keys map to partitions as in Kafka. */
+    partitioner?: "weft" | "murmur2";
+    /** By default, events are kept forever. */
+    retention?: Partial<Omit<pb.Retention, "$typeName" | "$unknown">>;
+    /** Returns an existing topic unchanged, instead of rejecting with `TOPIC_EXISTS`. */
+    ifNotExists?: boolean;
+}
+
+/** Options of {@link GroupAdmin.create}, with settings such as `ackDeadlineMs` and `maxDeliveries`. */
+export interface GroupOptions extends CallOptions, Partial<Omit<pb.GroupSettings, "$typeName" | "$unknown">> {
+    /** Defaults to `earliest`. */
+    start?: "earliest" | "now";
+    /** Returns an existing group unchanged, instead of rejecting with `FAILED_PRECONDITION`. */
+    ifNotExists?: boolean;
+}
+
+/** Manages the topics of the client's namespace. */
+export class TopicAdmin {
+    /** @internal */
+    constructor(private readonly connection: Connection) {}
+
+    /** Creates a topic. */
+    async create(name: string, options: TopicOptions = {}): Promise<pb.Topic> {
+        const { partitions, compacted, eventBytesMax, dedupWindowMs, ifNotExists } = options;
+        const request: MessageInitShape<typeof pb.CreateTopicRequestSchema> = {
+            name,
+            namespace: this.connection.settings.namespace,
+            partitions,
+            eventBytesMax,
+            dedupWindowMs,
+            partitioner: choose("partitioner", options.partitioner ?? "weft", PARTITIONERS),
+            retention: compacted ? { ...options.retention, compacted } : options.retention,
+        };
+        const callOptions = { ...options, idempotent: ifNotExists };
+        try {
+            return await unary(this.connection, pb.Topics.method.createTopic, request, callOptions);
+        } catch (error) {
+            const existing = ifNotExists && hasCode(error, "TOPIC_EXISTS") && (await this.describe(name, options)).topic;
+            if (existing) return existing;
+            throw error;
+        }
+    }
+
+    /** Returns a topic with its partitions, groups and observers. */
+    describe(name: string, options: CallOptions = {}): Promise<pb.TopicDescription> {
+        const request = { name, namespace: this.connection.settings.namespace };
+        return unary(this.connection, pb.Topics.method.describeTopic, request, { ...options, idempotent: true });
+    }
+
+    /** Deletes a topic and its events. */
+    async delete(name: string, options: CallOptions = {}): Promise<void> {
+        const request = { name, namespace: this.connection.settings.namespace };
+        await unary(this.connection, pb.Topics.method.deleteTopic, request, options);
+    }
+}
+
+/** Manages the consumer groups of the client's namespace. */
+export class GroupAdmin {
+    /** @internal */
+    constructor(private readonly connection: Connection) {}
+
+    /** Creates a consumer group before its first consumer joins. */
+    async create(topic: string, group: string, options: GroupOptions = {}): Promise<pb.Group> {
+        const { start = "earliest", ifNotExists, signal, timeoutMs, ...settings } = options;
+        const request = {
+            topic,
+            group,
+            namespace: this.connection.settings.namespace,
+            start: choose("start", start, { earliest: pb.StartAt.EARLIEST, now: pb.StartAt.NOW }),
+            settings,
+        };
+        const callOptions = { signal, timeoutMs, idempotent: ifNotExists };
+        try {
+            return await unary(this.connection, pb.Topics.method.createGroup, request, callOptions);
+        } catch (error) {
+            if (!ifNotExists || !hasCode(error, "FAILED_PRECONDITION")) throw error;
+            const existing = await this.describe(topic, group, callOptions).catch(() => undefined);
+            if (existing?.group) return existing.group;
+            throw error;
+        }
+    }
+
+    /** Returns a consumer group with its progress and members. */
+    describe(topic: string, group: string, options: CallOptions = {}): Promise<pb.GroupDescription> {
+        const request = { topic, group, namespace: this.connection.settings.namespace };
+        return unary(this.connection, pb.Topics.method.describeGroup, request, { ...options, idempotent: true });
+    }
+
+    /** Deletes a consumer group and its progress. */
+    async delete(topic: string, group: string, options: CallOptions = {}): Promise<void> {
+        const request = { topic, group, namespace: this.connection.settings.namespace };
+        await unary(this.connection, pb.Topics.method.deleteGroup, request, options);
+    }
+}
+
+function hasCode(error: unknown, code: ErrorCode): boolean {
+    return error instanceof WeftError && error.code === code;
+}

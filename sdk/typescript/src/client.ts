@@ -1,0 +1,217 @@
+import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
+import type { ChannelInterface } from "@grpc/grpc-js";
+
+import { GroupAdmin, TopicAdmin } from "./admin.js";
+import { Connection } from "./connection/connection.js";
+import { type ConnectOptions, resolveOptions } from "./connection/options.js";
+import { type RpcOptions, unary } from "./connection/requests.js";
+import { type ConsumeOptions, Consumer, type Handler } from "./consumer/consumer.js";
+import { checkName, closedError, invalidArgument, toWeftError, WeftError } from "./errors.js";
+import type { Bytes, EventOptions, WeftEvent } from "./event.js";
+import { KeyValueStore } from "./key-value.js";
+import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
+import { type ObserveOptions, Observer } from "./observer.js";
+import { Producer } from "./producer/producer.js";
+import type { AckOptions, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
+import { type RequestOptions, sendReply, sendRequest } from "./request-reply.js";
+import { FailoverChannel } from "./services/channel.js";
+import { type RegisterOptions, Registration } from "./services/registration.js";
+
+/**
+ * Connects to the first node that responds. Rejects with `UNREACHABLE` if none does within the timeout.
+ *
+ * @example
+ * const client = await connect("10.0.0.1:7400,10.0.0.2:7400");
+ * await client.publish("orders", "one espresso", { key: "customer-7" });
+ * await client.close();
+ */
+export async function connect(options: ConnectOptions | string | string[] = {}): Promise<Client> {
+    const isServers = typeof options === "string" || Array.isArray(options);
+    const settings = resolveOptions(isServers ? { servers: options } : options);
+    const connection = new Connection(settings);
+    try {
+        await connection.acquire(undefined, settings.timeoutMs);
+    } catch (error) {
+        connection.close();
+        throw error;
+    }
+    return new Client(connection);
+}
+
+/** A connection to a cluster, created by {@link connect}. It keeps the process running until it is closed. */
+export class Client {
+    /** Creates, describes and deletes topics. */
+    readonly topics: TopicAdmin;
+    /** Creates, describes and deletes consumer groups. */
+    readonly groups: GroupAdmin;
+
+    /** Consumers, observers and registrations. They are closed before the producers, which handlers may still use. */
+    private readonly resources = new Set<Closeable>();
+    private readonly producers = new Set<Producer>();
+    private readonly sharedProducers = new Map<string, Producer>();
+    private closing: Promise<void> | undefined;
+    private acceptsEvents = true;
+
+    /** @internal */
+    constructor(private readonly connection: Connection) {
+        this.topics = new TopicAdmin(connection);
+        this.groups = new GroupAdmin(connection);
+    }
+
+    /** The namespace of the client's topics and services. */
+    get namespace(): string {
+        return this.connection.settings.namespace;
+    }
+
+    /** Publishes an event through a shared producer. See {@link Producer.publish}. */
+    publish(topic: string, data: Bytes | null, options: PublishOptions & AckOptions = {}): Promise<Receipt> {
+        try {
+            return this.sharedProducer(topic, options).publish(data, options);
+        } catch (error) {
+            return Promise.reject(toWeftError(error));
+        }
+    }
+
+    /** Opens a producer with its own settings and buffer. Rejects with `UNKNOWN_TOPIC` if the topic does not exist. */
+    async producer(topic: string, options: ProducerOptions = {}): Promise<Producer> {
+        if (!this.acceptsEvents) throw closedError("client");
+        const onClosed = () => void this.producers.delete(producer);
+        const producer = new Producer(this.connection, topic, options, { onClosed });
+        this.producers.add(producer);
+        try {
+            await producer.open();
+        } catch (error) {
+            await producer.close();
+            throw error;
+        }
+        return producer;
+    }
+
+    /** Joins a consumer group on one or more topics. Iterate over the result, and ack or nack each delivery. */
+    consume(topics: string | readonly string[], options: ConsumeOptions): Consumer;
+    /**
+     * Runs `handler` for each event of a consumer group, until `options.signal` is aborted or the client is closed.
+     * Returning acks the event, and throwing nacks it.
+     *
+     * @example
+     * await client.consume("orders", { group: "billing", concurrency: 8 }, async (order) => {
+     *     await charge(order.json(), order.signal);
+     * });
+     */
+    consume(topics: string | readonly string[], options: ConsumeOptions, handler: Handler): Promise<void>;
+    consume(topics: string | readonly string[], options: ConsumeOptions, handler?: Handler): Consumer | Promise<void> {
+        const join = () => new Consumer(this.whileOpen(), topics, options, this.resources);
+        if (handler === undefined) return join();
+        return new Promise((resolve) => {
+            if (typeof handler !== "function") throw invalidArgument("handler must be a function");
+            resolve(join().run(handler));
+        });
+    }
+
+    /** Reads a topic without a consumer group. */
+    observe(topic: string, options: ObserveOptions = {}): Observer {
+        return new Observer(this.whileOpen(), topic, options, this.resources);
+    }
+
+    /** Publishes a request and returns the first reply. Rejects with `NO_RESPONDER` or `DEADLINE` if there is none. */
+    async request(topic: string, data: Bytes | null, options: RequestOptions = {}): Promise<WeftEvent> {
+        const [reply] = await sendRequest(this.connection, topic, data, 1, options);
+        if (!reply) throw new WeftError("INTERNAL", "the node's response to the request has no reply");
+        return reply;
+    }
+
+    /** Publishes a request, and returns `count` replies or those that arrive before the timeout. */
+    requestMany(topic: string, data: Bytes | null, count: number, options: RequestOptions = {}): Promise<WeftEvent[]> {
+        return sendRequest(this.connection, topic, data, count, options);
+    }
+
+    /** Replies to a request. Rejects with `NOT_FOUND` if the requester is no longer waiting. */
+    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void> {
+        return sendReply(this.connection, request, data, options);
+    }
+
+    /** Returns a compacted topic as a key-value store. */
+    keyValue(topic: string): KeyValueStore {
+        const publish = (data: Bytes, options: PublishOptions) => this.publish(topic, data, options);
+        return new KeyValueStore(this.connection, checkName("topic", topic), publish, this.resources);
+    }
+
+    /**
+     * Registers a service instance until the registration or the client is closed.
+     *
+     * @example
+     * const registration = await client.register({ service: "shop.Cart", address: "10.0.0.7:50051" });
+     * process.once("SIGTERM", () => registration.drain(server).finally(() => client.close()));
+     */
+    async register(options: RegisterOptions): Promise<Registration> {
+        return Registration.open(this.whileOpen(), options, this.resources);
+    }
+
+    /**
+     * Returns a channel for `@grpc/grpc-js` stubs. It follows failovers, and adds the token and the namespace.
+     *
+     * @example
+     * const cart = new CartClient("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
+     */
+    channel(): ChannelInterface {
+        return new FailoverChannel(this.connection);
+    }
+
+    /**
+     * Calls any unary method of Weft's API. Set the request's `namespace` yourself.
+     *
+     * @example
+     * import { Topics } from "weft-mesh-sdk/proto";
+     * const { topics } = await client.rpc(Topics.method.listTopics, { namespace: client.namespace });
+     */
+    rpc<Input extends DescMessage, Output extends DescMessage>(
+        method: DescMethodUnary<Input, Output>,
+        request: MessageInitShape<Input>,
+        options?: RpcOptions,
+    ): Promise<MessageShape<Output>> {
+        return unary(this.connection, method, request, options);
+    }
+
+    /**
+     * Closes consumers, observers and registrations, flushes the producers, and disconnects. Rejects, after
+     * disconnecting, only if an event from `Producer.push` failed and no flush has reported it.
+     */
+    async close(options: CloseOptions = {}): Promise<void> {
+        await (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));
+    }
+
+    /** Closes the client at the end of an `await using` block. */
+    [Symbol.asyncDispose](): Promise<void> {
+        return this.close();
+    }
+
+    private async shutDown(options: CloseOptions): Promise<void> {
+        const warn = (error: unknown) => this.connection.warn(`closing failed: ${toWeftError(error).message}`);
+        await Promise.all([...this.resources].map((resource) => resource.close(options).catch(warn)));
+        this.acceptsEvents = false;
+        const producers = [...this.producers, ...this.sharedProducers.values()];
+        const results = await Promise.allSettled(producers.map((producer) => producer.close(options)));
+        this.connection.close();
+        for (const result of results) {
+            if (result.status === "rejected") throw result.reason;
+        }
+    }
+
+    private whileOpen(): Connection {
+        if (this.closing) throw closedError("client");
+        return this.connection;
+    }
+
+    private sharedProducer(topic: string, { ack, groups, handledTimeoutMs }: AckOptions): Producer {
+        if (!this.acceptsEvents) throw closedError("client");
+        const isDefault = (ack ?? "committed") === "committed" && !groups && !handledTimeoutMs;
+        const key = isDefault ? topic : JSON.stringify([topic, ack, groups, handledTimeoutMs]);
+        let producer = this.sharedProducers.get(key);
+        if (!producer) {
+            const onIdle = () => void this.sharedProducers.delete(key);
+            producer = new Producer(this.connection, topic, { ack, groups, handledTimeoutMs }, { onIdle });
+            this.sharedProducers.set(key, producer);
+        }
+        return producer;
+    }
+}

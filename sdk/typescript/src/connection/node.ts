@@ -1,0 +1,107 @@
+import type { DescMethod } from "@bufbuild/protobuf";
+import { Client as GrpcClient, Metadata, status as GrpcStatus, type StatusObject } from "@grpc/grpc-js";
+
+import { Deferred, ignore } from "../async.js";
+import { connectionLost, fromStatus, toWeftError, type WeftError } from "../errors.js";
+import { isLoopback } from "./address.js";
+import type { ConnectionSettings } from "./options.js";
+
+const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
+const FLOW_CONTROL_WINDOW_BYTES = 2 * 1024 * 1024;
+
+/** A gRPC call of any kind, with encoded messages. Its methods do nothing after it has ended. */
+export interface NodeCall {
+    /** Resolves after the last message, with the error unless the status is OK. Never rejects. */
+    readonly ended: Promise<WeftError | undefined>;
+    write(message: Uint8Array): void;
+    halfClose(): void;
+    pause(): void;
+    resume(): void;
+    cancel(error?: WeftError): void;
+}
+
+/** The channel to one node. Closing a gRPC channel leaves its calls running, so this class cancels them. */
+export class NodeChannel {
+    readonly grpc: GrpcClient;
+    readonly calls = new Set<{ cancel(error: WeftError): void }>();
+    private closeReason: WeftError | undefined;
+
+    constructor(
+        readonly address: string,
+        private readonly settings: ConnectionSettings,
+    ) {
+        this.grpc = new GrpcClient(`dns:${address}`, settings.credentials, {
+            "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
+            "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
+            "grpc-node.flow_control_window": FLOW_CONTROL_WINDOW_BYTES,
+            // A pooled connection would outlive this channel, and be reused after its node has gone silent.
+            "grpc.use_local_subchannel_pool": 1,
+            "grpc.enable_retries": 0,
+            "grpc.enable_channelz": 0,
+            "grpc.service_config_disable_resolution": 1,
+            "grpc.enable_http_proxy": isLoopback(address) ? 0 : 1,
+        });
+    }
+
+    /** Starts a call with its first message. If `onMessage` throws, the call ends with that error. */
+    start(method: DescMethod, first: Uint8Array, onMessage: (message: Buffer) => void, timeoutMs?: number): NodeCall {
+        if (this.closeReason) {
+            const ended = Promise.resolve(this.closeReason);
+            return { ended, write: ignore, halfClose: ignore, pause: ignore, resume: ignore, cancel: ignore };
+        }
+        const metadata = new Metadata();
+        if (this.settings.token) metadata.set("weft-token", this.settings.token);
+        const stream = this.grpc.makeBidiStreamRequest(
+            `/${method.parent.typeName}/${method.name}`,
+            (message: Uint8Array) => Buffer.from(message.buffer, message.byteOffset, message.length),
+            (message) => message,
+            metadata,
+            timeoutMs === undefined ? {} : { deadline: Date.now() + timeoutMs },
+        );
+
+        const ended = new Deferred<WeftError | undefined>();
+        const isWritable = () => this.calls.has(call) && !stream.writableEnded;
+        const finish = (error: WeftError | undefined) => {
+            this.calls.delete(call);
+            ended.resolve(error);
+        };
+        const call: NodeCall = {
+            ended: ended.promise,
+            write: (message) => void (isWritable() && stream.write(message)),
+            halfClose: () => void (isWritable() && stream.end()),
+            pause: () => void stream.pause(),
+            resume: () => void stream.resume(),
+            cancel: (error) => {
+                finish(error ?? connectionLost("the call was cancelled"));
+                stream.cancel();
+            },
+        };
+        this.calls.add(call);
+
+        let failure: WeftError | undefined;
+        stream.on("data", (message: Buffer) => {
+            try {
+                if (this.calls.has(call)) onMessage(message);
+            } catch (error) {
+                call.cancel(toWeftError(error));
+            }
+        });
+        stream.on("error", ignore);
+        stream.on("status", (status: StatusObject) => {
+            if (status.code !== GrpcStatus.OK) failure = fromStatus(status);
+        });
+        stream.on("end", () => finish(failure));
+
+        call.write(first);
+        if (method.methodKind !== "bidi_streaming") call.halfClose();
+        return call;
+    }
+
+    /** Fails all calls with `reason`, and closes the connection. */
+    close(reason: WeftError): void {
+        if (this.closeReason) return;
+        this.closeReason = reason;
+        for (const call of [...this.calls]) call.cancel(reason);
+        this.grpc.close();
+    }
+}

@@ -1,0 +1,117 @@
+import { checkInteger, invalidArgument, WeftError } from "../errors.js";
+import { type Bytes, type EventOptions, StoredEvent, type WeftEvent } from "../event.js";
+import { checkBytes, readEvent } from "../wire/events.js";
+import type { WireReader } from "../wire/primitives.js";
+
+const RESULT_BYTES_MAX = 4096;
+
+/** Options of {@link Delivery.nack}. */
+export interface NackOptions {
+    /** Delay before redelivery, in milliseconds. Defaults to the group's backoff. */
+    delayMs?: number;
+    /** Recorded with the event if it is dead-lettered. */
+    reason?: string;
+}
+
+/** A consumer's event. Its deadline is extended until the first ack, nack or park; later ones are ignored. */
+export interface Delivery extends StoredEvent {
+    /** The delivery count, starting at 1. */
+    readonly attempt: number;
+    /** Aborted when the delivery becomes stale, as after a failover. The event is then redelivered, so stop working. */
+    readonly signal: AbortSignal;
+    /** Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. */
+    ack(result?: Bytes): void;
+    /** Acks and waits for the commit. Rejects with `STALE_EPOCH` if the delivery is stale. */
+    ackConfirmed(result?: Bytes): Promise<void>;
+    /** Requests a redelivery. */
+    nack(options?: NackOptions): void;
+    /** Moves the event to the group's dead-letter topic. */
+    park(reason?: string): void;
+    /** Replies to an event sent with `client.request`. This does not ack it. */
+    reply(data: Bytes | null, options?: EventOptions): Promise<void>;
+}
+
+/** The subscription that a delivery came from. */
+export interface DeliverySource {
+    ack(delivery: HeldDelivery, result: Uint8Array | undefined): void;
+    ackConfirmed(delivery: HeldDelivery, result: Uint8Array | undefined): Promise<void>;
+    nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
+    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void>;
+}
+
+export class HeldDelivery extends StoredEvent implements Delivery {
+    attempt = 0;
+    epoch = 0;
+    dispatch = 0;
+    receivedAt = 0;
+    /** Whether the application has seen the delivery. */
+    isStarted = false;
+    state: "held" | "settled" | "stale" = "held";
+    readonly #source: DeliverySource;
+    /** Created on first use, because an `AbortController` costs more than decoding the event. */
+    #controller: AbortController | undefined;
+
+    /** Reads a length-delimited `weft.v1.Delivery`. */
+    constructor(source: DeliverySource, reader: WireReader) {
+        super();
+        this.#source = source;
+        for (const end = reader.fieldEnd(); reader.position < end; ) {
+            const tag = reader.varint();
+            const field = tag >>> 3;
+            if (field === 1) this.partition = reader.varint();
+            else if (field === 2) this.offset = reader.uint64();
+            else if (field === 3) this.epoch = reader.varint();
+            else if (field === 4) this.attempt = reader.varint();
+            else if (field === 5) readEvent(reader, reader.fieldEnd(), this);
+            else if (field === 6) this.dispatch = reader.varint();
+            else reader.skip(tag);
+        }
+    }
+
+    get signal(): AbortSignal {
+        this.#controller ??= new AbortController();
+        if (this.state === "stale") this.#controller.abort(staleError());
+        return this.#controller.signal;
+    }
+
+    ack(result?: Bytes): void {
+        if (this.state === "held") this.#source.ack(this, resultBytes(result));
+    }
+
+    async ackConfirmed(result?: Bytes): Promise<void> {
+        if (this.state === "stale") throw staleError();
+        if (this.state === "settled") throw new WeftError("FAILED_PRECONDITION", "the delivery is already settled");
+        await this.#source.ackConfirmed(this, resultBytes(result));
+    }
+
+    nack(options: NackOptions = {}): void {
+        if (typeof options !== "object") throw invalidArgument("nack takes options, such as { delayMs: 1000 }");
+        const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0);
+        if (this.state === "held") this.#source.nack(this, { delayMs, reason: options.reason });
+    }
+
+    park(reason?: string): void {
+        if (this.state === "held") this.#source.nack(this, { park: true, reason });
+    }
+
+    reply(data: Bytes | null, options?: EventOptions): Promise<void> {
+        return this.#source.reply(this, data, options);
+    }
+
+    markStale(): void {
+        this.state = "stale";
+        this.#controller?.abort(staleError());
+    }
+}
+
+function staleError(): WeftError {
+    return new WeftError("STALE_EPOCH", "the delivery is stale, and the event will be redelivered");
+}
+
+function resultBytes(result: Bytes | undefined): Uint8Array | undefined {
+    if (result === undefined) return undefined;
+    const bytes = Buffer.from(checkBytes("result", result));
+    if (bytes.length <= RESULT_BYTES_MAX) return bytes;
+    const message = `the result has ${bytes.length} bytes; attach at most ${RESULT_BYTES_MAX} to an ack`;
+    throw new WeftError("TOO_LARGE", message, { limit: "result_bytes_max", limitMax: RESULT_BYTES_MAX });
+}

@@ -1,0 +1,234 @@
+import { fromBinary } from "@bufbuild/protobuf";
+
+import { Deferred, waitAtMost } from "../async.js";
+import type { Connection } from "../connection/connection.js";
+import type { NodeCall, NodeChannel } from "../connection/node.js";
+import { encode, keepStreaming } from "../connection/requests.js";
+import { WeftError } from "../errors.js";
+import type { Bytes, EventOptions, WeftEvent } from "../event.js";
+import * as pb from "../generated/weft/v1/events_pb.js";
+import { sendReply } from "../request-reply.js";
+import { readFrameItems } from "../wire/events.js";
+import { AckTracker, type RequestFrame, toRangeLists } from "./acks.js";
+import { type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
+
+const DELIVERIES_FIELD = 2;
+const ACK_RETRY_MS = 200;
+const REASON_LENGTH_MAX = 1024;
+/** How long closing waits for the last acks, and then for the end of the stream. */
+const LEAVE_MS = 5000;
+
+export interface SubscriptionSettings {
+    group: string;
+    start: pb.StartAt;
+    prefetch: number;
+    ackDeadlineMs: number;
+    filter: string;
+    extendMsMax: number;
+}
+
+/** The consumer that a subscription feeds. */
+export interface DeliverySink {
+    onDelivery(delivery: HeldDelivery): void;
+    onStale(delivery: HeldDelivery): void;
+    onSettled(delivery: HeldDelivery): void;
+    /** Called after each group of calls of `onDelivery` and `onStale`. */
+    onChanged(): void;
+    onFailure(error: WeftError): void;
+}
+
+/** The unsettled deliveries of one partition, which all have the same epoch and dispatch. */
+interface PartitionState {
+    epoch: number;
+    dispatch: number;
+    held: Map<bigint, HeldDelivery>;
+}
+
+/** A group's stream for one topic. It reconnects, extends deadlines and detects stale deliveries. */
+export class Subscription implements DeliverySource {
+    readonly opened = new Deferred();
+
+    private readonly stopping = new AbortController();
+    private readonly partitions = new Map<number, PartitionState>();
+    private readonly acks = new AckTracker();
+    private readonly running: Promise<void>;
+    private call: NodeCall | undefined;
+    private isOpen = false;
+    private topicId = 0;
+    private isFlushScheduled = false;
+    private extendTimer: NodeJS.Timeout | undefined;
+
+    constructor(
+        private readonly connection: Connection,
+        private readonly topic: string,
+        private readonly settings: SubscriptionSettings,
+        private readonly sink: DeliverySink,
+    ) {
+        this.running = this.run();
+    }
+
+    ack(delivery: HeldDelivery, result: Uint8Array | undefined, confirmation?: Deferred): void {
+        this.acks.add(delivery, result, confirmation);
+        this.settle(delivery);
+        if (this.isFlushScheduled) return;
+        this.isFlushScheduled = true;
+        setImmediate(() => {
+            this.isFlushScheduled = false;
+            this.flushAcks();
+        });
+    }
+
+    ackConfirmed(delivery: HeldDelivery, result: Uint8Array | undefined): Promise<void> {
+        const confirmation = new Deferred();
+        this.ack(delivery, result, confirmation);
+        return confirmation.promise;
+    }
+
+    nack(delivery: HeldDelivery, { delayMs, park, reason }: NackOptions & { park?: boolean }): void {
+        const ranges = toRangeLists([delivery]).flat();
+        const text = String(reason ?? "").slice(0, REASON_LENGTH_MAX);
+        this.send({ case: "nack", value: { ranges, delayMs, park, reason: text } });
+        this.settle(delivery);
+    }
+
+    reply(request: WeftEvent, data: Bytes | null, options?: EventOptions): Promise<void> {
+        return sendReply(this.connection, request, data, options);
+    }
+
+    /** Commits the acks, returns the deliveries that the application has not seen, and leaves the group. */
+    async close(): Promise<void> {
+        this.flushAcks();
+        await waitAtMost(LEAVE_MS, this.acks.confirmed());
+        this.stopping.abort();
+        // Releasing any earlier would only make the node deliver the same events to this stream again.
+        for (const ranges of toRangeLists(this.held().filter((delivery) => !delivery.isStarted))) {
+            this.send({ case: "nack", value: { ranges, release: true } });
+        }
+        this.flushAcks();
+        this.call?.halfClose();
+        if (this.isOpen) await waitAtMost(LEAVE_MS, this.running);
+        this.call?.cancel();
+        await this.running;
+    }
+
+    private async run(): Promise<void> {
+        const error = await keepStreaming(this.connection, {
+            description: `consumer of topic ${this.topic}`,
+            stop: this.stopping.signal,
+            open: (node, onOpened) => this.openStream(node, onOpened),
+            onLost: () => this.onStreamLost(),
+        });
+        const message = "the consumer was closed before the node confirmed the request";
+        const reason = error ?? new WeftError("OUTCOME_UNKNOWN", message, { retry: "IF_IDEMPOTENT" });
+        this.acks.abandon(reason);
+        this.opened.reject(reason);
+        if (error) this.sink.onFailure(error);
+    }
+
+    private openStream(node: NodeChannel, onOpened: () => void): NodeCall {
+        const { group, start, prefetch, ackDeadlineMs, filter } = this.settings;
+        const { topic, topicId } = this;
+        const { namespace } = this.connection.settings;
+        const value = { topic, namespace, group, start, prefetch, ackDeadlineMs, filter, topicId, watchSettings: true };
+        const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });
+        this.call = node.start(pb.Events.method.subscribe, open, (message) => {
+            const now = performance.now();
+            const hasDeliveries = readFrameItems(message, DELIVERIES_FIELD, (reader) => {
+                this.onDelivery(new HeldDelivery(this, reader), now);
+            });
+            if (!hasDeliveries) this.onFrame(fromBinary(pb.SubscribeResponseSchema, message).frame, onOpened);
+            this.sink.onChanged();
+        });
+        return this.call;
+    }
+
+    private onFrame(frame: pb.SubscribeResponse["frame"], onOpened: () => void): void {
+        if (frame.case === "opened") {
+            onOpened();
+            this.isOpen = true;
+            this.topicId = frame.value.topic?.id ?? 0;
+            this.scheduleExtensions(frame.value.ackDeadlineMs);
+            this.flushAcks();
+            this.opened.resolve();
+        } else if (frame.case === "settings" && frame.value.group) {
+            this.scheduleExtensions(frame.value.group.ackDeadlineMs);
+            this.extend();
+        } else if (frame.case === "epoch") {
+            this.advance(frame.value.partition, Number(frame.value.epoch), 0);
+        } else if (frame.case === "ack" && this.acks.onAnswer(frame.value)) {
+            setTimeout(() => this.flushAcks(), ACK_RETRY_MS).unref();
+        }
+    }
+
+    private onDelivery(delivery: HeldDelivery, now: number): void {
+        const { epoch, dispatch, held } = this.advance(delivery.partition, delivery.epoch, delivery.dispatch);
+        if (delivery.epoch !== epoch || delivery.dispatch !== dispatch) return;
+        const earlier = held.get(delivery.offset);
+        if (earlier && earlier.attempt > delivery.attempt) return;
+        if (earlier) this.discard(earlier);
+        delivery.topic = this.topic;
+        delivery.receivedAt = now;
+        held.set(delivery.offset, delivery);
+        this.sink.onDelivery(delivery);
+    }
+
+    /** Returns a partition's state, after discarding its deliveries if this epoch and dispatch are newer. */
+    private advance(partition: number, epoch: number, dispatch: number): PartitionState {
+        const known = this.partitions.get(partition);
+        if (known && (epoch < known.epoch || (epoch === known.epoch && dispatch <= known.dispatch))) return known;
+        for (const delivery of known?.held.values() ?? []) this.discard(delivery);
+        const state = { epoch, dispatch, held: new Map<bigint, HeldDelivery>() };
+        this.partitions.set(partition, state);
+        return state;
+    }
+
+    private onStreamLost(): void {
+        this.isOpen = false;
+        clearInterval(this.extendTimer);
+        this.acks.onStreamLost();
+        for (const delivery of this.held()) this.discard(delivery);
+        this.partitions.clear();
+        this.sink.onChanged();
+    }
+
+    private scheduleExtensions(ackDeadlineMs: number): void {
+        clearInterval(this.extendTimer);
+        this.extendTimer = setInterval(() => this.extend(), (ackDeadlineMs || 30_000) / 3);
+    }
+
+    private extend(): void {
+        const oldestAllowed = performance.now() - this.settings.extendMsMax;
+        for (const delivery of this.held()) {
+            if (delivery.receivedAt < oldestAllowed) this.discard(delivery);
+        }
+        for (const ranges of toRangeLists(this.held())) this.send({ case: "extend", value: { ranges } });
+        this.sink.onChanged();
+    }
+
+    private held(): HeldDelivery[] {
+        return [...this.partitions.values()].flatMap((partition) => [...partition.held.values()]);
+    }
+
+    private settle(delivery: HeldDelivery): void {
+        this.partitions.get(delivery.partition)?.held.delete(delivery.offset);
+        delivery.state = "settled";
+        this.sink.onSettled(delivery);
+    }
+
+    private discard(delivery: HeldDelivery): void {
+        // An abort listener of another delivery may have settled this one.
+        if (delivery.state !== "held") return;
+        this.partitions.get(delivery.partition)?.held.delete(delivery.offset);
+        delivery.markStale();
+        this.sink.onStale(delivery);
+    }
+
+    private flushAcks(): void {
+        if (!this.isOpen) return;
+        for (const frame of this.acks.takeFrames()) this.send(frame);
+    }
+
+    private send(frame: RequestFrame): void {
+        this.call?.write(encode(pb.SubscribeRequestSchema, { frame }));
+    }
+}

@@ -1,0 +1,18 @@
+export { GroupAdmin, type GroupOptions, TopicAdmin, type TopicOptions } from "./admin.js";
+export { Client, connect } from "./client.js";
+export type { ConnectOptions, Logger, TlsOptions } from "./connection/options.js";
+export type { CallOptions, RpcOptions } from "./connection/requests.js";
+export { type ConsumeOptions, Consumer, type Handler } from "./consumer/consumer.js";
+export type { Delivery, NackOptions } from "./consumer/delivery.js";
+export { type ErrorCode, type ErrorDetails, fromStatus, type Retry, WeftError } from "./errors.js";
+export { type Bytes, type EventOptions, type RawHeader, StoredEvent, WeftEvent } from "./event.js";
+export type { Group, GroupDescription, Topic, TopicDescription } from "./generated/weft/v1/events_pb.js";
+export { type KeyValueEntry, KeyValueStore, type PutOptions, type WatchOptions } from "./key-value.js";
+export type { CloseOptions } from "./lifecycle.js";
+export { type ObserveOptions, Observer, type ObserveStart } from "./observer.js";
+export { Producer } from "./producer/producer.js";
+export type { AckLevel, AckOptions, HandledOutcome, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
+export type { RequestOptions } from "./request-reply.js";
+export { EpochFence, type SlotCallbacks, type SlotEpoch } from "./services/ownership.js";
+export { type RegisterOptions, Registration } from "./services/registration.js";
+export type { OpenTelemetryApi } from "./tracing.js";

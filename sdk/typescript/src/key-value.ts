@@ -1,0 +1,128 @@
+import { toBinary } from "@bufbuild/protobuf";
+
+import type { Connection } from "./connection/connection.js";
+import { type CallOptions, unary } from "./connection/requests.js";
+import { invalidArgument, WeftError } from "./errors.js";
+import { type Bytes, StoredEvent } from "./event.js";
+import * as pb from "./generated/weft/v1/events_pb.js";
+import type { Closeable } from "./lifecycle.js";
+import { Observer } from "./observer.js";
+import type { PublishOptions, Receipt } from "./producer/types.js";
+import { checkBytes, decodeEvent } from "./wire/events.js";
+
+const TOMBSTONE = "weft.tombstone";
+
+/** A key's value, or its deletion. Pass its `offset` to {@link KeyValueStore.compareAndSet}. */
+export type KeyValueEntry = StoredEvent & {
+    /** Whether the key was deleted. Only a watch returns such entries. */
+    readonly deleted: boolean;
+};
+
+/** The attributes and the condition of a write. */
+export type PutOptions = Omit<PublishOptions, "key" | "emptyKey" | "delayMs" | "deliverAtMs">;
+
+/** Options of {@link KeyValueStore.watch}. */
+export interface WatchOptions {
+    /** Ends the iteration without an error. */
+    signal?: AbortSignal;
+}
+
+/**
+ * A compacted topic as a key-value store. Each write takes effect once, even across a failover, and returns its offset.
+ *
+ * @example
+ * const settings = client.keyValue("settings");
+ * const offset = await settings.create("theme", "dark");
+ * await settings.compareAndSet("theme", "light", offset);
+ */
+export class KeyValueStore {
+    /** @internal */
+    constructor(
+        private readonly connection: Connection,
+        private readonly topic: string,
+        private readonly publish: (data: Bytes, options: PublishOptions) => Promise<Receipt>,
+        private readonly owner: Set<Closeable>,
+    ) {}
+
+    /** Returns the key's latest value, or undefined if it has none. The read is linearizable. */
+    async get(key: Bytes, options: CallOptions = {}): Promise<KeyValueEntry | undefined> {
+        return this.entryOf(await this.lookUp(key, options));
+    }
+
+    /** Sets the key's value. */
+    async put(key: Bytes, value: Bytes, options: PutOptions = {}): Promise<bigint> {
+        const { offset } = await this.publish(value, { ...options, key: checkKey(key) });
+        if (offset === undefined) throw new WeftError("INTERNAL", "the receipt of the write has no offset");
+        return offset;
+    }
+
+    /** Sets the key's value if it has none. Rejects with `CONDITION_FAILED` otherwise. */
+    create(key: Bytes, value: Bytes, options: PutOptions = {}): Promise<bigint> {
+        return this.put(key, value, { ...options, ifAbsent: true });
+    }
+
+    /** Sets the key's value if its latest write has `offset`. Rejects with `CONDITION_FAILED` otherwise. */
+    async compareAndSet(key: Bytes, value: Bytes, offset: bigint, options: PutOptions = {}): Promise<bigint> {
+        if (offset === undefined) throw invalidArgument("offset is undefined; use create for a key without a value");
+        return this.put(key, value, { ...options, ifOffset: offset });
+    }
+
+    /** Deletes the key. */
+    delete(key: Bytes, options: Omit<PutOptions, "type"> = {}): Promise<bigint> {
+        return this.put(key, "", { ...options, type: TOMBSTONE });
+    }
+
+    /** Yields the key's value, if any, and then each change. Without a key, yields every retained and later write. */
+    async *watch(key?: Bytes, { signal }: WatchOptions = {}): AsyncGenerator<KeyValueEntry, void> {
+        const { connection, topic, owner } = this;
+        if (key === undefined) {
+            const observer = new Observer(connection, topic, { start: "earliest", signal }, owner);
+            for await (const event of observer) yield toEntry(event);
+            return;
+        }
+
+        const watchedKey = Buffer.from(checkKey(key));
+        let found;
+        try {
+            found = await this.lookUp(watchedKey, { signal });
+        } catch (error) {
+            if (signal?.aborted) return;
+            throw error;
+        }
+        const start = { offsets: { [found.partition]: found.endOffset } };
+        const observer = new Observer(connection, topic, { start, signal }, owner, found.topicId);
+        try {
+            const current = this.entryOf(found);
+            if (current) yield current;
+            for await (const event of observer) {
+                if (event.key.equals(watchedKey)) yield toEntry(event);
+            }
+        } finally {
+            await observer.close();
+        }
+    }
+
+    private lookUp(key: Bytes, options: CallOptions): Promise<pb.GetKeyResponse> {
+        const { namespace } = this.connection.settings;
+        const request = { topic: this.topic, namespace, key: Buffer.from(checkKey(key)) };
+        return unary(this.connection, pb.Events.method.getKey, request, { ...options, idempotent: true });
+    }
+
+    private entryOf({ latest }: pb.GetKeyResponse): KeyValueEntry | undefined {
+        if (!latest?.event) return undefined;
+        const event = decodeEvent(toBinary(pb.EventSchema, latest.event), new StoredEvent());
+        event.topic = this.topic;
+        event.partition = latest.partition;
+        event.offset = latest.offset;
+        return toEntry(event);
+    }
+}
+
+function toEntry(event: StoredEvent): KeyValueEntry {
+    return Object.assign(event, { deleted: event.type === TOMBSTONE && event.data.length === 0 });
+}
+
+function checkKey(key: Bytes): Bytes {
+    if (checkBytes("key", key).length === 0) throw invalidArgument("key is empty; use at least one byte");
+    return key;
+}

@@ -1,0 +1,118 @@
+// Tests against `weft dev`, which WEFT_BIN or the PATH must provide.
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { after, before, test } from "node:test";
+import { promisify } from "node:util";
+
+import * as grpc from "@grpc/grpc-js";
+import { type Client, connect, EpochFence, type OpenTelemetryApi } from "weft-mesh-sdk";
+import { Balance, Services } from "weft-mesh-sdk/proto";
+import { type DevCluster, startDevCluster } from "weft-mesh-sdk/testing";
+
+import { Deferred } from "#internal/async";
+
+let cluster: DevCluster;
+let client: Client;
+
+before(async () => {
+    cluster = await startDevCluster({ tls: true, access: true });
+    client = await cluster.connect({ timeoutMs: 60_000 });
+});
+after(() => cluster.stop());
+
+test("an untrusted certificate and a missing token are final errors", async () => {
+    const servers = cluster.servers.map((server) => `https://${server}`);
+    await assert.rejects(connect({ servers, timeoutMs: 60_000 }), { retry: "NEVER", message: /TLS failed/ });
+    await assert.rejects(cluster.connect({ token: "", timeoutMs: 60_000 }), { code: "UNAUTHENTICATED" });
+});
+
+test("a group and an observer receive each key's events in order", async () => {
+    await client.topics.create("orders", { partitions: 4 });
+    assert.equal((await client.topics.create("orders", { ifNotExists: true })).partitions, 4);
+    const numbers = Array.from({ length: 200 }, (_, number) => number);
+    await Promise.all(numbers.map((number) => client.publish("orders", `${number}`, { key: `${number % 10}` })));
+    const byKey = (values: number[]) => values.toSorted((a, b) => (a % 10) - (b % 10));
+
+    const consumed: number[] = [];
+    for await (const delivery of client.consume("orders", { group: "billing" })) {
+        if (delivery.attempt === 1) consumed.push(delivery.json());
+        delivery.ack();
+        if (consumed.length === numbers.length) break;
+    }
+    const observed: number[] = [];
+    for await (const event of client.observe("orders", { start: "earliest", untilEnd: true })) observed.push(event.json());
+    assert.deepEqual(byKey(consumed), byKey(numbers));
+    assert.deepEqual(byKey(observed), byKey(numbers));
+});
+
+test("a handler replies, returns a result, and runs in the publisher's trace", async () => {
+    const storage = new AsyncLocalStorage<unknown>();
+    const openTelemetry: OpenTelemetryApi = {
+        context: { active: () => storage.getStore(), with: (context, run) => storage.run(context, run) },
+        propagation: {
+            inject: (context, carrier) => void (context && (carrier.traceparent = String(context))),
+            extract: (_, carrier) => carrier.traceparent,
+        },
+    };
+    const traced = await cluster.connect({ openTelemetry, timeoutMs: 60_000 });
+    await traced.topics.create("prices", { partitions: 1 });
+    const consumer = traced.consume("prices", { group: "pricing" });
+    const done = consumer.run((delivery) =>
+        delivery.text() === "ask" ? delivery.reply("2.80") : delivery.ack(String(storage.getStore())),
+    );
+    await consumer.ready();
+
+    const traceId = "1".repeat(32);
+    const publish = () => traced.publish("prices", "", { ack: "handled" });
+    const { handled } = await storage.run(`00-${traceId}-${"2".repeat(16)}-00`, publish);
+    assert.deepEqual(handled.map(({ outcome, result }) => [outcome, result.includes(traceId)]), [["ACKED", true]]);
+    assert.equal((await traced.request("prices", "ask", { timeoutMs: 60_000 })).text(), "2.80");
+    await traced.close();
+    await done;
+});
+
+test("a key-value store compares, sets and watches", async () => {
+    await client.topics.create("settings", { compacted: true });
+    const store = client.keyValue("settings");
+    const created = await store.create("theme", "dark");
+    const watch = store.watch("theme");
+    assert.equal((await watch.next()).value?.text(), "dark");
+    await assert.rejects(store.create("theme", "blue"), { code: "CONDITION_FAILED" });
+    const updated = await store.compareAndSet("theme", "light", created);
+    await assert.rejects(store.compareAndSet("theme", "blue", created), { code: "CONDITION_FAILED" });
+    assert.equal((await store.get("theme"))?.offset, updated);
+    await store.delete("theme");
+    assert.equal(await store.get("theme"), undefined);
+    assert.equal((await watch.next()).value?.text(), "light");
+    assert.equal((await watch.next()).value?.deleted, true);
+    await watch.return();
+});
+
+test("a registered server is called through the channel, behind its fence", async (context) => {
+    const service = "shop.Cart";
+    const fence = new EpochFence();
+    const server = new grpc.Server({ interceptors: [fence.interceptor] });
+    context.after(() => server.forceShutdown());
+    const identity = (bytes: Buffer) => bytes;
+    const echo: grpc.handleUnaryCall<Buffer, Buffer> = (call, respond) => respond(null, call.request);
+    server.register(`/${service}/Echo`, echo, identity, identity, "unary");
+    const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+    await client.rpc(Services.method.configureService, { service, create: true, balance: Balance.OWNED });
+    const gained = new Deferred<unknown>();
+    const registration = await client.register({ service, address: `127.0.0.1:${port}`, onSlotsGained: gained.resolve });
+    await gained.promise;
+
+    const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
+    const metadata = grpc.Metadata.fromHttp2Headers({ "weft-key": "customer-7" });
+    const call = () =>
+        new Promise((resolve) => {
+            stub.makeUnaryRequest(`/${service}/Echo`, identity, identity, Buffer.from("hi"), metadata, (error, response) =>
+                resolve(error?.code ?? response?.toString()),
+            );
+        });
+    assert.equal(await call(), "hi");
+    fence.revoke(Array.from({ length: 4096 }, (_, slot) => ({ slot, epoch: 2n ** 63n })));
+    assert.equal(await call(), grpc.status.ABORTED);
+    await registration.drain(server);
+});

@@ -1,0 +1,107 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import * as grpc from "@grpc/grpc-js";
+import { EpochFence, type SlotEpoch } from "weft-mesh-sdk";
+import * as pb from "weft-mesh-sdk/proto";
+
+import { Deferred } from "#internal/async";
+
+import { FakeNode } from "./fake-node.js";
+
+test("a silent node fails its calls, and only idempotent ones move to the next node", async (context) => {
+    const first = await FakeNode.start(context);
+    const second = await FakeNode.start(context);
+    first.memberAddresses = [second.address];
+    const client = await first.connect(context);
+    first.isSilent = true;
+    const created = assert.rejects(client.topics.create("orders"), { code: "UNREACHABLE", retry: "IF_IDEMPOTENT" });
+    const described = client.topics.describe("orders");
+    (await second.accept(pb.Topics.method.describeTopic)).respond({ topic: { id: 7 } });
+    assert.equal((await described).topic?.id, 7);
+    await created;
+});
+
+test("an older node is skipped, and a cluster of older nodes is rejected", async (context) => {
+    const older = await FakeNode.start(context);
+    const newer = await FakeNode.start(context);
+    older.heartbeatMs = 0;
+    await assert.rejects(older.connect(context), { code: "FEATURE_LEVEL" });
+    const client = await older.connect(context, { servers: [older.address, newer.address] });
+    assert.equal(client.channel().getTarget(), newer.address);
+});
+
+test("a revoked token fails pending and later operations", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context, { token: "weft_secret" });
+    const pending = [client.publish("orders", "a"), client.consume("orders", { group: "billing" }, () => {})];
+    const failed = pending.map((operation) => assert.rejects(operation, { code: "UNAUTHENTICATED" }));
+    assert.deepEqual(node.memberWatch?.stream.metadata.get("weft-token"), ["weft_secret"]);
+    node.memberWatch?.fail("UNAUTHENTICATED", "NEVER");
+    await Promise.all(failed);
+    await assert.rejects(client.publish("orders", "b"), { code: "UNAUTHENTICATED" });
+});
+
+test("a draining node finishes a stub's call, and the next call goes to another node", async (context) => {
+    const first = await FakeNode.start(context);
+    const second = await FakeNode.start(context);
+    first.memberAddresses = [second.address];
+    const client = await first.connect(context, { token: "weft_secret", namespace: "shop" });
+    const channel = client.channel();
+    const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: channel });
+    const identity = (bytes: Buffer) => bytes;
+    const callStub = () =>
+        new Promise((resolve) => stub.makeUnaryRequest("/weft.v1.Topics/CreateTopic", identity, identity, Buffer.of(), resolve));
+
+    const earlier = callStub();
+    const draining = await first.accept(pb.Topics.method.createTopic);
+    first.memberWatch?.fail("NOT_READY", "SAME");
+    await new Promise((resolve) => channel.watchConnectivityState(grpc.connectivityState.READY, Date.now() + 500, resolve));
+    draining.respond({});
+    assert.equal(await earlier, null);
+
+    const later = callStub();
+    const call = await second.accept(pb.Topics.method.createTopic);
+    const { "weft-token": token, "weft-namespace": namespace } = call.stream.metadata.getMap();
+    assert.deepEqual([token, namespace], ["weft_secret", "shop"]);
+    call.respond({});
+    assert.equal(await later, null);
+});
+
+test("an expired instance registers again, and its slots are compared after a reconnect", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const changes: string[] = [];
+    const moved = new Deferred();
+    const record = (kind: string) => (slots: SlotEpoch[]) => {
+        if (changes.push(`${kind} ${slots.map(({ slot, epoch }) => `${slot}@${epoch}`)}`) === 3) moved.resolve();
+    };
+    const callbacks = { onSlotsGained: record("gained"), onSlotsLost: record("lost") };
+    const registering = client.register({ service: "shop.Cart", address: "127.0.0.1:1", ...callbacks });
+    (await node.accept(pb.Services.method.registerInstance)).respond({ instance: 1n, ttlMs: 30 });
+    const registration = await registering;
+    (await node.accept(pb.Services.method.renewInstance)).fail("NOT_FOUND", "NEVER");
+    (await node.accept(pb.Services.method.registerInstance)).respond({ instance: 2n, ttlMs: 30 });
+    assert.equal((await (await node.accept(pb.Services.method.renewInstance)).read()).instance, 2n);
+
+    (await node.accept(pb.Ownership.method.watchSlots)).respond({ gained: [1, 2].map((slot) => ({ slot, epoch: 7n })) });
+    (await node.accept(pb.Ownership.method.watchSlots)).write({ gained: [{ slot: 1, epoch: 7n }, { slot: 2, epoch: 9n }] });
+    await moved.promise;
+    const closed = registration.close();
+    (await node.accept(pb.Services.method.deregisterInstance)).respond({});
+    await closed;
+    assert.deepEqual(changes, ["gained 1@7,2@7", "lost 2@7", "gained 2@9", "lost 1@7,2@9"]);
+});
+
+test("the fence rejects older and revoked epochs of a slot", () => {
+    const fence = new EpochFence();
+    const check = (slot: string, epoch: string) =>
+        fence.check(grpc.Metadata.fromHttp2Headers({ "weft-slot": slot, "weft-epoch": epoch }));
+    assert.equal(fence.check(new grpc.Metadata()), undefined);
+    assert.deepEqual(check("3", "8"), { slot: 3, epoch: 8n });
+    assert.throws(() => check("3", "7"), { code: "STALE_EPOCH" });
+    assert.deepEqual(check("4", "7"), { slot: 4, epoch: 7n });
+    fence.revoke([{ slot: 3, epoch: 8n }]);
+    assert.throws(() => check("3", "8"), { code: "STALE_EPOCH" });
+    assert.throws(() => check("4096", "1"), { code: "INVALID_ARGUMENT" });
+});

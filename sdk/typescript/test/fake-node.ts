@@ -1,0 +1,110 @@
+// A gRPC server on loopback whose responses each test scripts.
+
+import { EventEmitter, on, once } from "node:events";
+import type { TestContext } from "node:test";
+import { promisify } from "node:util";
+
+import { create, type DescMessage, type DescMethod, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { MessageInitShape, MessageShape } from "@bufbuild/protobuf";
+import * as grpc from "@grpc/grpc-js";
+import { type Client, connect, type ConnectOptions } from "weft-mesh-sdk";
+import * as pb from "weft-mesh-sdk/proto";
+
+type Method<Input, Output> = DescMethod & { input: Input; output: Output };
+
+export const silentLogger = { warn() {} };
+
+/** The server side of one call. */
+export class ScriptedCall<Input extends DescMessage, Output extends DescMessage> {
+    readonly halfClosed: Promise<unknown>;
+    private readonly requests: AsyncIterator<Buffer[]>;
+
+    constructor(
+        private readonly method: Method<Input, Output>,
+        readonly stream: grpc.ServerDuplexStream<Buffer, Uint8Array>,
+    ) {
+        const received = new EventEmitter();
+        this.requests = on(received, "message") as AsyncIterator<Buffer[]>;
+        this.halfClosed = once(received, "end");
+        stream.on("data", (message) => received.emit("message", message));
+        stream.on("end", () => received.emit("end"));
+    }
+
+    async read(): Promise<MessageShape<Input>> {
+        return fromBinary<Input>(this.method.input, (await this.requests.next()).value[0]);
+    }
+
+    write(response: MessageInitShape<Output>): void {
+        this.stream.write(toBinary<Output>(this.method.output, create<Output>(this.method.output, response)));
+    }
+
+    respond(response: MessageInitShape<Output>): void {
+        this.write(response);
+        this.stream.end();
+    }
+
+    fail(code: string, retry: string): void {
+        const metadata = new grpc.Metadata();
+        metadata.set("weft-code", code);
+        metadata.set("weft-retry", retry);
+        this.stream.emit("error", { code: grpc.status.UNKNOWN, details: `scripted ${code}`, metadata });
+    }
+}
+
+export class FakeNode {
+    address = "";
+    /** The `heartbeat_ms` of member responses; 0 imitates an older release. */
+    heartbeatMs = 500;
+    isSilent = false;
+    memberAddresses: string[] = [];
+    memberWatch: ScriptedCall<DescMessage, DescMessage> | undefined;
+    readonly server = new grpc.Server();
+    private readonly calls = new Map<DescMethod, AsyncIterator<unknown[]>>();
+    private producers = 0n;
+
+    static async start(context: TestContext): Promise<FakeNode> {
+        const node = new FakeNode();
+        node.handle(pb.Cluster.method.watchMembers, (call) => {
+            const members = node.memberAddresses.map((clientAddress) => ({ clientAddress }));
+            node.memberWatch = call;
+            call.write({ heartbeatMs: node.heartbeatMs, members });
+            const timer = setInterval(() => node.isSilent || call.write({ heartbeat: true }), 100).unref();
+            call.stream.on("close", () => clearInterval(timer));
+        });
+        node.handle(pb.Events.method.openProducer, (call) => call.respond({ producerId: ++node.producers }));
+        const { publishStream, subscribe } = pb.Events.method;
+        const { registerInstance, renewInstance, deregisterInstance } = pb.Services.method;
+        const others = [pb.Topics.method.createTopic, pb.Topics.method.describeTopic, pb.Ownership.method.watchSlots];
+        for (const method of [publishStream, subscribe, registerInstance, renewInstance, deregisterInstance, ...others]) {
+            const arrivals = new EventEmitter();
+            node.calls.set(method, on(arrivals, "call"));
+            node.handle<DescMessage, DescMessage>(method, (call) => arrivals.emit("call", call));
+        }
+        const bind = promisify(node.server.bindAsync.bind(node.server));
+        node.address = `127.0.0.1:${await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure())}`;
+        context.after(() => node.server.forceShutdown());
+        return node;
+    }
+
+    /** Waits for the next call of a method. */
+    async accept<Input extends DescMessage, Output extends DescMessage>(
+        method: Method<Input, Output>,
+    ): Promise<ScriptedCall<Input, Output>> {
+        return (await this.calls.get(method)?.next())?.value[0];
+    }
+
+    async connect(context: TestContext, options: ConnectOptions = {}): Promise<Client> {
+        const client = await connect({ servers: this.address, timeoutMs: 60_000, logger: silentLogger, ...options });
+        context.after(() => client.close({ timeoutMs: 0 }));
+        return client;
+    }
+
+    private handle<Input extends DescMessage, Output extends DescMessage>(
+        method: Method<Input, Output>,
+        handler: (call: ScriptedCall<Input, Output>) => void,
+    ): void {
+        const accept = (stream: grpc.ServerDuplexStream<Buffer, Uint8Array>) => handler(new ScriptedCall(method, stream));
+        const path = `/${method.parent.typeName}/${method.name}`;
+        this.server.register(path, accept, (bytes: Uint8Array) => Buffer.from(bytes), (bytes) => bytes, "bidi");
+    }
+}

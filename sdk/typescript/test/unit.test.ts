@@ -1,0 +1,7 @@
+// These tests need no weft binary. They share one process, because loading gRPC costs more than running them.
+
+import "./connection.js";
+import "./consumer.js";
+import "./encoding.js";
+import "./partition-queue.js";
+import "./producer.js";
