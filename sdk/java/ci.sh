@@ -20,7 +20,7 @@ trap clean_up EXIT
 maven() {
   local group
   mkdir -p "$build/repository"
-  for group in com commons-codec commons-io io jakarta javax junit org; do
+  for group in com commons-{beanutils,codec,collections,io,logging} io jakarta javax junit net org; do
     mkdir -p "$HOME/.m2/repository/$group"
     ln -sfn "$HOME/.m2/repository/$group" "$build/repository/$group"
   done

@@ -10,7 +10,8 @@ public final class RunExample {
     try (DevCluster cluster = DevCluster.start()) {
       String classPath = System.getProperty("java.class.path");
       ProcessBuilder command =
-          new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classPath, "Example");
+          new ProcessBuilder(
+              "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classPath, "Example");
       command.environment().put("WEFT_SERVER", String.join(",", cluster.servers()));
       Process example = command.inheritIO().start();
       if (!example.waitFor(3, TimeUnit.MINUTES) || example.exitValue() != 0) {

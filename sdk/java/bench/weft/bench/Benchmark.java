@@ -43,13 +43,15 @@ public final class Benchmark {
           case "nats" -> nats(arguments[1], events);
           default -> throw new IllegalArgumentException("the system must be weft or nats");
         };
-    System.out.println("{\"publish_per_s\":" + rates.publish() + ",\"consume_per_s\":" + rates.consume() + "}");
+    System.out.println(
+        "{\"publish_per_s\":" + rates.publish() + ",\"consume_per_s\":" + rates.consume() + "}");
   }
 
   private static Rates weft(String address, int events) throws InterruptedException {
     try (WeftClient client = WeftClient.connect(address)) {
       long published =
-          publish(events, index -> client.publish(NAME, WeftEvent.of(KEYS[index % KEYS.length], DATA)));
+          publish(
+              events, index -> client.publish(NAME, WeftEvent.of(KEYS[index % KEYS.length], DATA)));
 
       long startNanos = System.nanoTime();
       CountDownLatch remaining = new CountDownLatch(events);
@@ -70,7 +72,11 @@ public final class Benchmark {
       long startNanos = System.nanoTime();
       CountDownLatch remaining = new CountDownLatch(events);
       ConsumerConfiguration durable =
-          ConsumerConfiguration.builder().durable(NAME).ackPolicy(AckPolicy.Explicit).maxAckPending(-1).build();
+          ConsumerConfiguration.builder()
+              .durable(NAME)
+              .ackPolicy(AckPolicy.Explicit)
+              .maxAckPending(-1)
+              .build();
       MessageConsumer consumer =
           stream
               .getStreamContext(NAME)

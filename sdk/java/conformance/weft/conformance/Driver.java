@@ -52,7 +52,8 @@ public final class Driver {
   /** Serves commands until the input ends. */
   public static void main(String[] arguments) throws IOException {
     Driver driver = new Driver();
-    BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+    BufferedReader input =
+        new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
     print(Map.of("ready", true));
     for (String line = input.readLine(); line != null; line = input.readLine()) {
       driver.accept(new Json(JsonParser.parseString(line).getAsJsonObject()));
@@ -74,13 +75,16 @@ public final class Driver {
     CompletableFuture<Map<String, Object>> result;
     if (command.text("op").equals("publish")) {
       Executor publisher =
-          publishers.computeIfAbsent(command.text("client"), name -> Executors.newSingleThreadExecutor());
-      result = CompletableFuture.supplyAsync(() -> publish(command), publisher).thenCompose(all -> all);
+          publishers.computeIfAbsent(
+              command.text("client"), name -> Executors.newSingleThreadExecutor());
+      result =
+          CompletableFuture.supplyAsync(() -> publish(command), publisher).thenCompose(all -> all);
     } else {
       result = CompletableFuture.supplyAsync(() -> run(command), threads);
     }
     result.whenCompleteAsync(
-        (ok, error) -> emit(command, error == null ? "ok" : "error", error == null ? ok : Codec.error(error)),
+        (ok, error) ->
+            emit(command, error == null ? "ok" : "error", error == null ? ok : Codec.error(error)),
         threads);
   }
 
@@ -94,7 +98,10 @@ public final class Driver {
       case "stop" -> stopSignal(command.number("target")).complete(null);
       case "create_topic" -> client.topics().create(topic, request -> configure(command, request));
       case "create_group" ->
-          client.topics().createGroup(topic, group, request -> configure(command, request.getSettingsBuilder()));
+          client
+              .topics()
+              .createGroup(
+                  topic, group, request -> configure(command, request.getSettingsBuilder()));
       case "consume" -> consume(client, command);
       case "observe" -> observe(client, command);
       case "kv_watch" -> watch(client.keyValue(topic), command);
@@ -114,16 +121,29 @@ public final class Driver {
       case "describe_group" ->
           Map.of(
               "ack_deadline_ms",
-              client.topics().describeGroup(topic, command.text("group")).getGroup().getAckDeadlineMs());
+              client
+                  .topics()
+                  .describeGroup(topic, command.text("group"))
+                  .getGroup()
+                  .getAckDeadlineMs());
       case "request" ->
-          Map.of("event", Codec.event(client.request(topic, Codec.event(command.child("event"))).join(), OK));
+          Map.of(
+              "event",
+              Codec.event(client.request(topic, Codec.event(command.child("event"))).join(), OK));
       case "kv_get" ->
-          client.keyValue(topic).get(command.bytes("key")).join().map(Driver::entry).orElse(Map.of("found", false));
+          client
+              .keyValue(topic)
+              .get(command.bytes("key"))
+              .join()
+              .map(Driver::entry)
+              .orElse(Map.of("found", false));
       case "kv_put" -> Map.of("offset", put(client.keyValue(topic), command).join());
-      case "kv_delete" -> Map.of("offset", client.keyValue(topic).delete(command.bytes("key")).join());
+      case "kv_delete" ->
+          Map.of("offset", client.keyValue(topic).delete(command.bytes("key")).join());
       case "call" -> {
         EchoService service = new EchoService(command.text("service"));
-        byte[] response = service.call(client.channel(), command.bytes("data"), command.text("key"));
+        byte[] response =
+            service.call(client.channel(), command.bytes("data"), command.text("key"));
         yield Map.of("data", Json.base64(response));
       }
       default -> throw new IllegalArgumentException("unknown op " + command.text("op"));
@@ -176,10 +196,15 @@ public final class Driver {
     AckLevel ack = command.text("ack").equals("handled") ? AckLevel.HANDLED : AckLevel.COMMITTED;
     List<CompletableFuture<Map<String, Object>>> results =
         command.children("events").stream()
-            .map(event -> client.publish(command.text("topic"), Codec.event(event), ack).handle(Codec::result))
+            .map(
+                event ->
+                    client
+                        .publish(command.text("topic"), Codec.event(event), ack)
+                        .handle(Codec::result))
             .toList();
     return CompletableFuture.allOf(results.toArray(CompletableFuture<?>[]::new))
-        .thenApply(done -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
+        .thenApply(
+            done -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
   }
 
   private void consume(WeftClient client, Json command) {
@@ -257,7 +282,8 @@ public final class Driver {
         command,
         builder.open(),
         stored -> {
-          Map<String, Object> position = Codec.position(stored.topic(), stored.partition(), stored.offset());
+          Map<String, Object> position =
+              Codec.position(stored.topic(), stored.partition(), stored.offset());
           emit(command, "event", Codec.event(stored.event(), position));
         });
   }
@@ -272,7 +298,8 @@ public final class Driver {
   }
 
   private void watch(KeyValueStore store, Json command) {
-    EventStream<ObservedEvent> changes = command.has("key") ? store.watch(command.bytes("key")) : store.watch();
+    EventStream<ObservedEvent> changes =
+        command.has("key") ? store.watch(command.bytes("key")) : store.watch();
     read(command, changes, change -> emit(command, "change", entry(change)));
   }
 
@@ -291,10 +318,16 @@ public final class Driver {
     Consumer<SlotChange> listener =
         change -> {
           fence.apply(change);
-          emit(command, "slots", Map.of("gained", slots(change.gained()), "lost", slots(change.lost())));
+          emit(
+              command,
+              "slots",
+              Map.of("gained", slots(change.gained()), "lost", slots(change.lost())));
         };
     ServiceRegistration registration =
-        client.instance(command.text("service"), "127.0.0.1:" + server.getPort()).onSlotChange(listener).register();
+        client
+            .instance(command.text("service"), "127.0.0.1:" + server.getPort())
+            .onSlotChange(listener)
+            .register();
     emit(command, "registered", true);
     stopSignal(command.number("id")).join();
     registration.drain(server, Duration.ofSeconds(10));

@@ -32,13 +32,14 @@ final class EchoService implements MethodDescriptor.Marshaller<byte[]> {
           responses.onNext(request);
           responses.onCompleted();
         };
-    Server server = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
-        .addService(
-            ServerServiceDefinition.builder(name)
-                .addMethod(method(), ServerCalls.asyncUnaryCall(echo))
-                .build())
-        .intercept(fence)
-        .build();
+    Server server =
+        NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+            .addService(
+                ServerServiceDefinition.builder(name)
+                    .addMethod(method(), ServerCalls.asyncUnaryCall(echo))
+                    .build())
+            .intercept(fence)
+            .build();
     try {
       return server.start();
     } catch (IOException error) {

@@ -156,7 +156,8 @@ final class ConnectionManager {
 
   private void endRound() {
     if (onlyOldNodes && !hasConnected) {
-      fail(Errors.permanent(Code.FEATURE_LEVEL, "the nodes are too old for this SDK; upgrade them"));
+      fail(
+          Errors.permanent(Code.FEATURE_LEVEL, "the nodes are too old for this SDK; upgrade them"));
       return;
     }
     if (hasConnected && failedRounds % 30 == 0) {

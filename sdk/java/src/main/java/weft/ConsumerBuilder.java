@@ -99,7 +99,8 @@ public final class ConsumerBuilder {
 
   private GroupConsumer join() {
     open.setPrefetch(Math.max(prefetch, concurrency));
-    List<SubscribeOpen> requests = topics.stream().map(topic -> open.setTopic(topic).build()).toList();
+    List<SubscribeOpen> requests =
+        topics.stream().map(topic -> open.setTopic(topic).build()).toList();
     GroupConsumer consumer =
         new GroupConsumer(client, requests, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
     client.track(client.consumers, consumer).join();

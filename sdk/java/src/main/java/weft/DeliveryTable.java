@@ -156,7 +156,9 @@ final class DeliveryTable {
   }
 
   private boolean needsWorker(int workersMax) {
-    return workers < workersMax && workers - runningHandlers < waiting.size() && next(false) != null;
+    return workers < workersMax
+        && workers - runningHandlers < waiting.size()
+        && next(false) != null;
   }
 
   synchronized void releaseWorker() {
@@ -187,7 +189,8 @@ final class DeliveryTable {
   }
 
   private ReceivedEvent next(boolean takes) {
-    for (Iterator<ReceivedEvent> candidates = waiting.iterator(); !isStopped && candidates.hasNext(); ) {
+    for (Iterator<ReceivedEvent> candidates = waiting.iterator();
+        !isStopped && candidates.hasNext(); ) {
       ReceivedEvent delivery = candidates.next();
       if (!cancelled.isEmpty() && cancelled.stream().anyMatch(old -> conflicts(old, delivery))) {
         continue;
@@ -206,7 +209,9 @@ final class DeliveryTable {
     ByteString key = running.event().proto().getKey();
     return running.stream == next.stream
         && running.partition() == next.partition()
-        && (key.isEmpty() ? running.offset() == next.offset() : key.equals(next.event().proto().getKey()));
+        && (key.isEmpty()
+            ? running.offset() == next.offset()
+            : key.equals(next.event().proto().getKey()));
   }
 
   synchronized CompletableFuture<Void> ack(ReceivedEvent delivery, ByteString result) {

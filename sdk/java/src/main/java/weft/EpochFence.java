@@ -70,7 +70,8 @@ public final class EpochFence implements ServerInterceptor {
       return reject(call, Status.ABORTED.withDescription(text));
     }
     SlotEpoch current = SlotEpoch.newBuilder().setSlot((int) slot).setEpoch(epoch).build();
-    return Contexts.interceptCall(Context.current().withValue(CURRENT, current), call, headers, next);
+    return Contexts.interceptCall(
+        Context.current().withValue(CURRENT, current), call, headers, next);
   }
 
   private static long number(String text) {

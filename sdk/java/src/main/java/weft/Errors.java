@@ -125,7 +125,8 @@ final class Errors {
 
   /** Converts a duration to milliseconds, and checks its range. */
   static int millis(String name, Duration value, int min, int max) {
-    if (value.compareTo(Duration.ofMillis(min)) < 0 || value.compareTo(Duration.ofMillis(max)) > 0) {
+    if (value.compareTo(Duration.ofMillis(min)) < 0
+        || value.compareTo(Duration.ofMillis(max)) > 0) {
       throw invalid(name + " is " + value + "; use a duration from " + min + " to " + max + " ms");
     }
     return (int) value.toMillis();

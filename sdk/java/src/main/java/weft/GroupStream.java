@@ -179,7 +179,8 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
       List<ReceivedEvent> rejected = new ArrayList<>();
       List<ReceivedEvent> others = new ArrayList<>();
       for (ReceivedEvent delivery : committed) {
-        boolean isRejected = !refusal.hasRange() || OffsetRanges.contains(refusal.getRange(), delivery);
+        boolean isRejected =
+            !refusal.hasRange() || OffsetRanges.contains(refusal.getRange(), delivery);
         (isRejected ? rejected : others).add(delivery);
       }
       committed = others;

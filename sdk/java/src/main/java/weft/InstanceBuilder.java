@@ -14,7 +14,11 @@ public final class InstanceBuilder {
 
   InstanceBuilder(WeftClient client, String service, String address) {
     this.client = client;
-    request.setService(service).setAddress(address).setNamespace(client.namespace()).setTtlMs(10_000);
+    request
+        .setService(service)
+        .setAddress(address)
+        .setNamespace(client.namespace())
+        .setTtlMs(10_000);
   }
 
   /** Sets the lease, from 1 s to 1 h, after which a dead instance is removed. Defaults to 10 s. */
@@ -62,7 +66,8 @@ public final class InstanceBuilder {
    * @throws WeftException if a setting is invalid or no node accepts the registration
    */
   public ServiceRegistration register() {
-    ServiceRegistration registration = new ServiceRegistration(client, request.build(), slotListener);
+    ServiceRegistration registration =
+        new ServiceRegistration(client, request.build(), slotListener);
     client.track(client.registrations, registration).register();
     return registration;
   }

@@ -20,7 +20,8 @@ record NodeConnection(ServerAddress address, ManagedChannel channel) {
   static NodeConnection create(ServerAddress address, ClientSettings settings) {
     NettyChannelBuilder builder;
     if (ServerAddress.isUriHost(address.host())) {
-      builder = NettyChannelBuilder.forAddress(address.host(), address.port(), settings.credentials());
+      builder =
+          NettyChannelBuilder.forAddress(address.host(), address.port(), settings.credentials());
     } else {
       InetSocketAddress resolved = new InetSocketAddress(address.host(), address.port());
       builder = NettyChannelBuilder.forAddress(resolved, settings.credentials());

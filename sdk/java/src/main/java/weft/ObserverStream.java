@@ -39,8 +39,12 @@ final class ObserverStream extends EventStream<ObservedEvent> {
 
   /** Opens a stream that yields {@code first}, and then the observed events that pass a filter. */
   static ObserverStream open(
-      WeftClient client, SubscribeOpen.Builder open, List<StoredEvent> first, Predicate<Event> filter) {
-    ObserverStream stream = client.track(client.observers, new ObserverStream(client, open, filter));
+      WeftClient client,
+      SubscribeOpen.Builder open,
+      List<StoredEvent> first,
+      Predicate<Event> filter) {
+    ObserverStream stream =
+        client.track(client.observers, new ObserverStream(client, open, filter));
     stream.append(first);
     Reader reader = stream.reader;
     reader.loop.execute(reader::start);

@@ -164,11 +164,17 @@ final class PartitionQueue {
       pending.receipt =
           new PublishReceipt(
               partition,
-              receipt.hasOffset() ? OptionalLong.of(receipt.getOffset() + stored) : OptionalLong.empty(),
-              receipt.hasTicket() ? OptionalLong.of(receipt.getTicket() + stored) : OptionalLong.empty(),
+              receipt.hasOffset()
+                  ? OptionalLong.of(receipt.getOffset() + stored)
+                  : OptionalLong.empty(),
+              receipt.hasTicket()
+                  ? OptionalLong.of(receipt.getTicket() + stored)
+                  : OptionalLong.empty(),
               AckLevel.fromProto(receipt.getAck()),
               receipt.getDuplicate(),
-              outcomes.isEmpty() ? List.of() : List.copyOf(outcomes.subList(outcomesStart, outcomesEnd)));
+              outcomes.isEmpty()
+                  ? List.of()
+                  : List.copyOf(outcomes.subList(outcomesStart, outcomesEnd)));
       stored++;
     }
 
@@ -235,9 +241,11 @@ final class PartitionQueue {
     if (error.code() == Code.UNKNOWN_TOPIC) {
       return error;
     }
+    String text = "the event may or may not be stored: ";
+    if (error.isAccessError()) {
+      return Errors.permanent(error.code(), text + error.detail());
+    }
     return new WeftException(
-        error.isAccessError() ? error.code() : Code.OUTCOME_UNKNOWN,
-        RetryClass.IF_IDEMPOTENT,
-        "the event may or may not be stored: " + error.getMessage());
+        Code.OUTCOME_UNKNOWN, RetryClass.IF_IDEMPOTENT, text + error.getMessage());
   }
 }

@@ -22,7 +22,8 @@ import weft.v1.PublishStreamResponse;
 import weft.v1.Topic;
 
 /** One producer ID and epoch, with its stream and partitions. Confined to the event loop. */
-final class ProducerSession extends ReconnectingStream<PublishStreamRequest, PublishStreamResponse> {
+final class ProducerSession
+    extends ReconnectingStream<PublishStreamRequest, PublishStreamResponse> {
   private static final int FRAME_BYTES = 4 << 20;
   private static final int FRAME_BATCHES_MAX = 1024;
   private static final int LAST_ANSWERS_MS = 2000;

@@ -81,8 +81,8 @@ public final class ReceivedEvent {
   }
 
   /**
-   * Acks the event. Waiting for the future is optional: it completes when the ack is committed,
-   * and fails with {@code STALE_EPOCH} if the delivery is stale.
+   * Acks the event. Waiting for the future is optional: it completes when the ack is committed, and
+   * fails with {@code STALE_EPOCH} if the delivery is stale.
    */
   public CompletableFuture<Void> ack() {
     return ack(new byte[0]);

@@ -60,7 +60,9 @@ public final class ServiceRegistration implements AutoCloseable {
   public void drain(Server server, Duration timeout) {
     close();
     try {
-      server.shutdown().awaitTermination(TimeUnit.NANOSECONDS.convert(timeout), TimeUnit.NANOSECONDS);
+      server
+          .shutdown()
+          .awaitTermination(TimeUnit.NANOSECONDS.convert(timeout), TimeUnit.NANOSECONDS);
     } catch (InterruptedException interrupted) {
       Thread.currentThread().interrupt();
     } finally {
@@ -129,7 +131,8 @@ public final class ServiceRegistration implements AutoCloseable {
       return;
     }
     boolean isRenewal = !mustRegister;
-    RenewInstanceRequest renewal = RenewInstanceRequest.newBuilder().setInstance(instanceId).build();
+    RenewInstanceRequest renewal =
+        RenewInstanceRequest.newBuilder().setInstance(instanceId).build();
     operation =
         isRenewal
             ? UnaryCall.idempotent(connections, ServicesGrpc.getRenewInstanceMethod(), renewal)
@@ -143,7 +146,8 @@ public final class ServiceRegistration implements AutoCloseable {
           if (isRenewal && isNotFound(error)) {
             refresh();
           } else {
-            EventLoop.LOG.log(Level.WARNING, describe() + " was not renewed: " + error.getMessage());
+            EventLoop.LOG.log(
+                Level.WARNING, describe() + " was not renewed: " + error.getMessage());
           }
         });
   }

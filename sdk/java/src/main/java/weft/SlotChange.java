@@ -20,7 +20,8 @@ public record SlotChange(List<SlotEpoch> lost, List<SlotEpoch> gained) {
     return slots.entrySet().stream()
         .filter(slot -> !slot.getValue().equals(other.get(slot.getKey())))
         .sorted(Map.Entry.comparingByKey())
-        .map(slot -> SlotEpoch.newBuilder().setSlot(slot.getKey()).setEpoch(slot.getValue()).build())
+        .map(
+            slot -> SlotEpoch.newBuilder().setSlot(slot.getKey()).setEpoch(slot.getValue()).build())
         .toList();
   }
 }

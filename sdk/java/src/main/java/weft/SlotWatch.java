@@ -23,7 +23,8 @@ final class SlotWatch extends ReconnectingStream<WatchSlotsRequest, SlotsUpdate>
   private boolean isListenerRunning;
   private boolean isDeregistered;
 
-  SlotWatch(ConnectionManager connections, WatchSlotsRequest request, Consumer<SlotChange> listener) {
+  SlotWatch(
+      ConnectionManager connections, WatchSlotsRequest request, Consumer<SlotChange> listener) {
     super(connections, OwnershipGrpc.getWatchSlotsMethod());
     this.request = request;
     this.listener = listener;

@@ -70,8 +70,11 @@ public final class TopicAdmin {
     return createGroup(topic, group, request -> {});
   }
 
-  /** Creates a group with options: {@code group -> group.getSettingsBuilder().setMaxDeliveries(5)}. */
-  public Group createGroup(String topic, String group, Consumer<CreateGroupRequest.Builder> options) {
+  /**
+   * Creates a group with options: {@code group -> group.getSettingsBuilder().setMaxDeliveries(5)}.
+   */
+  public Group createGroup(
+      String topic, String group, Consumer<CreateGroupRequest.Builder> options) {
     CreateGroupRequest.Builder request =
         CreateGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     options.accept(request);
@@ -82,7 +85,11 @@ public final class TopicAdmin {
   /** Returns a consumer group with its progress and members. Fails with {@code UNKNOWN_GROUP}. */
   public GroupDescription describeGroup(String topic, String group) {
     DescribeGroupRequest request =
-        DescribeGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace).build();
+        DescribeGroupRequest.newBuilder()
+            .setTopic(topic)
+            .setGroup(group)
+            .setNamespace(namespace)
+            .build();
     return EventLoop.await(
         UnaryCall.idempotent(connections, TopicsGrpc.getDescribeGroupMethod(), request));
   }

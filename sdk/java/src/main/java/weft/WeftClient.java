@@ -145,9 +145,9 @@ public final class WeftClient implements AutoCloseable {
   }
 
   /**
-   * Publishes a request, and returns the first reply. The future fails with {@code NO_RESPONDER}
-   * if the topic has no subscriber, and with {@code DEADLINE} after the timeout of up to 10
-   * minutes. The request is retried only if no subscriber can have received it.
+   * Publishes a request, and returns the first reply. The future fails with {@code NO_RESPONDER} if
+   * the topic has no subscriber, and with {@code DEADLINE} after the timeout of up to 10 minutes.
+   * The request is retried only if no subscriber can have received it.
    */
   public CompletableFuture<WeftEvent> request(String topic, WeftEvent event, Duration timeout) {
     int timeoutMs = Errors.millis("timeout", timeout, 1, 600_000);
@@ -160,7 +160,11 @@ public final class WeftClient implements AutoCloseable {
             .build();
     return connections.loop.expose(
         new UnaryCall<>(
-                connections, EventsGrpc.getRequestMethod(), request, false, timeoutMs + REPLY_MARGIN_MS)
+                connections,
+                EventsGrpc.getRequestMethod(),
+                request,
+                false,
+                timeoutMs + REPLY_MARGIN_MS)
             .start()
             .thenApply(response -> new WeftEvent(response.getReplies(0))));
   }
@@ -244,7 +248,8 @@ public final class WeftClient implements AutoCloseable {
 
   private static <T> CompletableFuture<Void> all(
       Set<T> resources, Function<T, CompletableFuture<Void>> step) {
-    return CompletableFuture.allOf(resources.stream().map(step).toArray(CompletableFuture<?>[]::new));
+    return CompletableFuture.allOf(
+        resources.stream().map(step).toArray(CompletableFuture<?>[]::new));
   }
 
   /** Adds a resource to those that the client closes. */

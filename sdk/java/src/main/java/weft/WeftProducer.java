@@ -60,7 +60,8 @@ public final class WeftProducer implements AutoCloseable {
    * Submits an event. Blocks only while the buffer is full.
    *
    * <p>The future fails with a {@link WeftException}, whose code is {@code OUTCOME_UNKNOWN} if the
-   * event may have been stored. Cancelling the future does not withdraw the event. Its callbacks
+   * event may have been stored. If access is revoked, events in flight fail with the access error
+   * and may also have been stored. Cancelling the future does not withdraw the event. Its callbacks
    * run on a pool of the client, and delay the other receipts of the same response.
    */
   public CompletableFuture<PublishReceipt> publish(WeftEvent event) {

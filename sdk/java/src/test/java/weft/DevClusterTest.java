@@ -45,7 +45,12 @@ public class DevClusterTest {
   public void aHandledPublishReturnsTheResult() {
     client.topics().create("orders", topic -> topic.setPartitions(2));
     client.consumer("orders", "billing").start(order -> order.ack(order.event().data()));
-    WeftProducer producer = client.producer("orders").handledBy("billing").handledTimeout(Duration.ofMinutes(2)).build();
+    WeftProducer producer =
+        client
+            .producer("orders")
+            .handledBy("billing")
+            .handledTimeout(Duration.ofMinutes(2))
+            .build();
     PublishReceipt receipt = producer.publish(WeftEvent.of("key", "espresso")).join();
     assertEquals("espresso", receipt.handled().get(0).getResult().toStringUtf8());
   }
@@ -59,13 +64,16 @@ public class DevClusterTest {
         .start(
             request -> {
               if (!request.event().id().isEmpty()) {
-                client.reply(request.event(), WeftEvent.of("", Span.current().getSpanContext().getTraceId()));
+                client.reply(
+                    request.event(),
+                    WeftEvent.of("", Span.current().getSpanContext().getTraceId()));
               }
             });
     // A handled event shows that the partition's leader knows the consumer.
     client.publish("prices", WeftEvent.of("", ""), AckLevel.HANDLED).join();
 
-    WeftEvent request = WeftEvent.builder().id("7").traceparent("00-" + traceId + "-0123456789abcdef-01").build();
+    WeftEvent request =
+        WeftEvent.builder().id("7").traceparent("00-" + traceId + "-0123456789abcdef-01").build();
     WeftEvent reply = client.request("prices", request, Duration.ofMinutes(2)).join();
     assertEquals(traceId, reply.text());
     assertEquals("7", reply.headers().get("weft-correlation-id"));
@@ -79,7 +87,9 @@ public class DevClusterTest {
     long version = flags.create("checkout", "off".getBytes(UTF_8)).join();
     Iterator<ObservedEvent> changes = flags.watch("checkout").iterator();
     flags.compareAndSet("checkout", version, "on".getBytes(UTF_8)).join();
-    assertEquals(Code.CONDITION_FAILED, failure(flags.compareAndSet("checkout", version, new byte[0])).code());
+    assertEquals(
+        Code.CONDITION_FAILED,
+        failure(flags.compareAndSet("checkout", version, new byte[0])).code());
     assertEquals("on", flags.get("checkout").join().orElseThrow().event().text());
     flags.delete("checkout").join();
 
@@ -91,8 +101,11 @@ public class DevClusterTest {
 
   @Test
   public void anUnknownTopicIsATypedError() {
-    assertEquals(Code.UNKNOWN_TOPIC, failure(client.publish("missing", WeftEvent.of("", ""))).code());
-    assertEquals(Code.UNKNOWN_TOPIC, assertThrows(WeftException.class, client.consumer("missing", "g")::open).code());
+    assertEquals(
+        Code.UNKNOWN_TOPIC, failure(client.publish("missing", WeftEvent.of("", ""))).code());
+    assertEquals(
+        Code.UNKNOWN_TOPIC,
+        assertThrows(WeftException.class, client.consumer("missing", "g")::open).code());
   }
 
   @Test

@@ -19,7 +19,8 @@ import weft.v1.Receipt;
 
 public class PartitionQueueTest {
   private static final WeftException GAP = Errors.permanent(Code.SEQUENCE_GAP, "gap");
-  private static final WeftException BUSY = new WeftException(Code.OVERLOADED, RetryClass.SAME, "busy");
+  private static final WeftException BUSY =
+      new WeftException(Code.OVERLOADED, RetryClass.SAME, "busy");
 
   private PartitionQueue queue = new PartitionQueue(0, 20);
 

@@ -11,7 +11,9 @@ import weft.v1.Partitioner;
 public class PartitioningTest {
   private static List<Integer> partitions(String key) {
     return Stream.of(1, 2, 8, 64, 1024)
-        .map(count -> Partitioning.partition(Partitioner.PARTITIONER_WEFT, key.getBytes(UTF_8), count))
+        .map(
+            count ->
+                Partitioning.partition(Partitioner.PARTITIONER_WEFT, key.getBytes(UTF_8), count))
         .toList();
   }
 
@@ -27,6 +29,7 @@ public class PartitioningTest {
     assertEquals(-973932308, Partitioning.murmur2("21".getBytes(UTF_8)));
     assertEquals(-790332482, Partitioning.murmur2("foobar".getBytes(UTF_8)));
     assertEquals(479470107, Partitioning.murmur2("abc".getBytes(UTF_8)));
-    assertEquals(340, Partitioning.partition(Partitioner.PARTITIONER_MURMUR2, "21".getBytes(UTF_8), 1000));
+    assertEquals(
+        340, Partitioning.partition(Partitioner.PARTITIONER_MURMUR2, "21".getBytes(UTF_8), 1000));
   }
 }

@@ -71,7 +71,10 @@ public class ProducerTest {
   }
 
   private void answer(EventBatch batch, PublishAnswer.Builder answer) {
-    stream.send(PublishStreamResponse.newBuilder().addAnswers(answer.setRequestId(batch.getRequestId())).build());
+    stream.send(
+        PublishStreamResponse.newBuilder()
+            .addAnswers(answer.setRequestId(batch.getRequestId()))
+            .build());
   }
 
   @Test
@@ -82,8 +85,13 @@ public class ProducerTest {
     }
     accept(node);
     PublishAnswer.Builder answer = receipt(40);
-    answer.addRejectedBuilder().setIndex(1).getErrorBuilder().setCode(ErrorCode.ERROR_CODE_SCHEMA_MISMATCH);
-    Handled outcome = answer.getReceiptBuilder().addHandledBuilder().setEvent(1).setGroup("billing").build();
+    answer
+        .addRejectedBuilder()
+        .setIndex(1)
+        .getErrorBuilder()
+        .setCode(ErrorCode.ERROR_CODE_SCHEMA_MISMATCH);
+    Handled outcome =
+        answer.getReceiptBuilder().addHandledBuilder().setEvent(1).setGroup("billing").build();
     answer(nextBatch(), answer);
 
     assertEquals(40, results.get(0).join().offset().orElseThrow());
@@ -172,7 +180,8 @@ public class ProducerTest {
 
   @Test
   public void failsAfterTheDeliveryTimeout() {
-    WeftProducer producer = client.producer("orders").deliveryTimeout(Duration.ofMillis(100)).build();
+    WeftProducer producer =
+        client.producer("orders").deliveryTimeout(Duration.ofMillis(100)).build();
     node.close();
     assertEquals(WeftException.RetryClass.SAME, failure(producer.publish(EVENT)).retry());
   }
@@ -189,6 +198,7 @@ public class ProducerTest {
   @Test
   public void rejectsNodesOfAnEarlierRelease() {
     node.heartbeatMs = 0;
-    assertEquals(Code.FEATURE_LEVEL, assertThrows(WeftException.class, node.client()::connect).code());
+    assertEquals(
+        Code.FEATURE_LEVEL, assertThrows(WeftException.class, node.client()::connect).code());
   }
 }

@@ -132,7 +132,8 @@ final class ScriptedNode implements AutoCloseable {
 
   private final class Members extends ClusterGrpc.ClusterImplBase {
     @Override
-    public void watchMembers(WatchMembersRequest request, StreamObserver<WatchMembersResponse> out) {
+    public void watchMembers(
+        WatchMembersRequest request, StreamObserver<WatchMembersResponse> out) {
       // The task ends when it throws, which it does once the stream is closed.
       Runnable heartbeat =
           () -> {
@@ -148,13 +149,16 @@ final class ScriptedNode implements AutoCloseable {
 
   private final class Events extends EventsGrpc.EventsImplBase {
     @Override
-    public void openProducer(OpenProducerRequest request, StreamObserver<OpenProducerResponse> out) {
-      out.onNext(OpenProducerResponse.newBuilder().setProducerId(producerIds.incrementAndGet()).build());
+    public void openProducer(
+        OpenProducerRequest request, StreamObserver<OpenProducerResponse> out) {
+      out.onNext(
+          OpenProducerResponse.newBuilder().setProducerId(producerIds.incrementAndGet()).build());
       out.onCompleted();
     }
 
     @Override
-    public StreamObserver<PublishStreamRequest> publishStream(StreamObserver<PublishStreamResponse> out) {
+    public StreamObserver<PublishStreamRequest> publishStream(
+        StreamObserver<PublishStreamResponse> out) {
       Stream<PublishStreamRequest, PublishStreamResponse> stream = new Stream<>(out);
       publishers.add(stream);
       return stream;

@@ -16,20 +16,25 @@ public class SettingsTest {
   @Test
   public void parsesAddresses() {
     assertEquals(new ServerAddress("", "a_b", 80), ServerAddress.parse(" a_b:80"));
-    assertEquals(new ServerAddress("https", "[::1]", 7400), ServerAddress.parse("https://[::1]:7400/"));
-    for (String text : List.of("a", "a:+80", "a:0", "a:65536", ":80", "::1:80", "[a]:80", "a/b:80", "a b:80")) {
+    assertEquals(
+        new ServerAddress("https", "[::1]", 7400), ServerAddress.parse("https://[::1]:7400/"));
+    for (String text :
+        List.of("a", "a:+80", "a:0", "a:65536", ":80", "::1:80", "[a]:80", "a/b:80", "a b:80")) {
       assertThrows(text, WeftException.class, () -> ServerAddress.parse(text));
     }
   }
 
   @Test
   public void randomAddressesRoundTripOrAreRejected() {
-    List<String> pieces = List.of("a", ":", ":80", "[::1]", "[", "]", "/", "https://", "0", "99999", " ", "@");
+    List<String> pieces =
+        List.of("a", ":", ":80", "[::1]", "[", "]", "/", "https://", "0", "99999", " ", "@");
     Random random = new Random(1);
     int accepted = 0;
     for (int round = 0; round < 5000; round++) {
       StringBuilder text = new StringBuilder();
-      random.ints(random.nextInt(5), 0, pieces.size()).forEach(index -> text.append(pieces.get(index)));
+      random
+          .ints(random.nextInt(5), 0, pieces.size())
+          .forEach(index -> text.append(pieces.get(index)));
       ServerAddress address;
       try {
         address = ServerAddress.parse(text.toString());
@@ -46,7 +51,8 @@ public class SettingsTest {
 
   @Test
   public void optionsOverrideTheEnvironment() {
-    ClientBuilder builder = new ClientBuilder(Map.of("WEFT_SERVER", "b:2, a:1", "WEFT_TOKEN", "weft_x\n"));
+    ClientBuilder builder =
+        new ClientBuilder(Map.of("WEFT_SERVER", "b:2, a:1", "WEFT_TOKEN", "weft_x\n"));
     assertEquals("[b:2, a:1]", builder.settings().seeds().toString());
     assertEquals("weft_x", builder.settings().token());
     ClientSettings settings = builder.servers("c:3").token("eyJy").settings();
@@ -56,10 +62,14 @@ public class SettingsTest {
 
   @Test
   public void rejectsInvalidSettingsWithoutShowingTheToken() {
-    assertThrows(WeftException.class, new ClientBuilder(Map.of()).servers("http://a:1", "https://b:1")::settings);
-    assertThrows(WeftException.class, new ClientBuilder(Map.of("WEFT_TLS_KEY", "key.pem"))::settings);
+    assertThrows(
+        WeftException.class,
+        new ClientBuilder(Map.of()).servers("http://a:1", "https://b:1")::settings);
+    assertThrows(
+        WeftException.class, new ClientBuilder(Map.of("WEFT_TLS_KEY", "key.pem"))::settings);
     ClientBuilder builder = new ClientBuilder(Map.of()).token("secret");
-    assertFalse(assertThrows(WeftException.class, builder::settings).getMessage().contains("secret"));
+    assertFalse(
+        assertThrows(WeftException.class, builder::settings).getMessage().contains("secret"));
   }
 
   @Test

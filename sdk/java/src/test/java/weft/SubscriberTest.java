@@ -86,12 +86,21 @@ public class SubscriberTest {
   }
 
   private static List<OffsetRange> range(long epoch, long first, long last) {
-    return List.of(OffsetRange.newBuilder().setEpoch(epoch).setDispatch(2).setFirst(first).setLast(last).build());
+    return List.of(
+        OffsetRange.newBuilder()
+            .setEpoch(epoch)
+            .setDispatch(2)
+            .setFirst(first)
+            .setLast(last)
+            .build());
   }
 
   private AckFrame confirmAck() {
     AckFrame ack = stream.next().getAck();
-    stream.send(SubscribeResponse.newBuilder().setAck(AckAnswer.newBuilder().setRequestId(ack.getRequestId())).build());
+    stream.send(
+        SubscribeResponse.newBuilder()
+            .setAck(AckAnswer.newBuilder().setRequestId(ack.getRequestId()))
+            .build());
     return ack;
   }
 
@@ -151,7 +160,9 @@ public class SubscriberTest {
 
     stream.endAfterHalfClose();
     deliveries.close();
-    assertEquals(NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, 1, 2)).build(), stream.next().getNack());
+    assertEquals(
+        NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, 1, 2)).build(),
+        stream.next().getNack());
     assertFalse(deliveries.iterator().hasNext());
   }
 

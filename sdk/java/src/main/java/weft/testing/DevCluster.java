@@ -49,7 +49,9 @@ public final class DevCluster implements AutoCloseable {
           binary + " cannot be started; set WEFT_BIN or add weft to the PATH", error);
     }
     servers =
-        IntStream.range(0, nodes).mapToObj(node -> "127.0.0.1:" + (basePort + node * PORT_STRIDE)).toList();
+        IntStream.range(0, nodes)
+            .mapToObj(node -> "127.0.0.1:" + (basePort + node * PORT_STRIDE))
+            .toList();
     exitHook = new Thread(this::stop);
     Runtime.getRuntime().addShutdownHook(exitHook);
     Thread reader = new Thread(this::readOutput, "weft-dev-output");
@@ -79,7 +81,8 @@ public final class DevCluster implements AutoCloseable {
       }
       cluster.close();
       if (attempt == START_ATTEMPTS) {
-        throw new UncheckedIOException(new IOException("weft dev did not start:\n" + cluster.output));
+        throw new UncheckedIOException(
+            new IOException("weft dev did not start:\n" + cluster.output));
       }
     }
   }
