@@ -9,6 +9,7 @@ mod check;
 mod cluster;
 mod context;
 mod file;
+mod get;
 mod group;
 mod handler;
 mod namespace;
@@ -42,6 +43,7 @@ pub(crate) use check::{Check, SupportBundle, Top};
 pub(crate) use cluster::{Cluster, Recover, Upgrade};
 pub(crate) use context::Context;
 pub(crate) use file::{File, Upload};
+pub(crate) use get::Get;
 pub(crate) use group::{
     ConfigureGroup, CreateGroup, Group, GroupFlags, GroupStart, Order, Parked, ParkedEvents, SeekGroup,
 };
@@ -162,6 +164,8 @@ pub(crate) enum Command {
     /// Without --group, the subscriber is an observer: it receives every event and acknowledges nothing. With --group,
     /// the members of the consumer group share the events, and each event is acknowledged after it is printed.
     Subscribe(Subscribe),
+    /// Print the latest event of a key in a compacted topic.
+    Get(Get),
     /// Upload, list and download files stored in topics.
     #[command(subcommand)]
     File(File),

@@ -43,6 +43,11 @@ impl Failure {
         Failure::new("FAILED_PRECONDITION", "NEVER", message)
     }
 
+    /// The requested object does not exist.
+    pub(crate) fn not_found(message: impl Into<String>) -> Failure {
+        Failure::new("NOT_FOUND", "NEVER", message)
+    }
+
     /// Nobody owns what is asked for.
     pub(crate) fn no_owner(message: impl Into<String>) -> Failure {
         Failure::new("NO_OWNER", "SAME", message)

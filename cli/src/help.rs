@@ -10,7 +10,7 @@ pub(crate) const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Run nodes", &["dev", "start", "config"]),
     (
         "Events",
-        &["topic", "publish", "subscribe", "group", "handler", "request", "schedule", "event", "schema", "file"],
+        &["topic", "publish", "subscribe", "get", "group", "handler", "request", "schedule", "event", "schema", "file"],
     ),
     ("Services", &["service", "call", "thrift"]),
     ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),

@@ -28,6 +28,7 @@ mod event;
 mod failure;
 mod file;
 mod flow;
+mod get;
 mod group;
 mod handler;
 mod health;
@@ -189,6 +190,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Schedule(command) => schedule::run(command, &target, &mut output).await?,
         Command::Request(request) => request::run(request, &target, &mut output).await?,
         Command::Subscribe(subscribe) => subscribe::run(subscribe, &target, &mut output).await?,
+        Command::Get(get) => get::run(get, &target, &mut output).await?,
         Command::File(command) => file::run(command, &target, &mut output).await?,
         Command::Apply(args) => apply::run(args, &target, &mut output).await?,
         Command::Export(args) => apply::export(args, &target, &mut output).await?,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
+use weft_sdk::key_value::Expected;
 use weft_sdk::schema_definition::Kind;
 use weft_sdk::{Ack, Client, Event, EventReceipt, Handled, HandledAs, Pending, Producer, Published};
 
@@ -54,6 +55,10 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
     // Files are looked at before the cluster is: a wrong name is told at once.
     let single = single(&publish, &defaults)?;
     let client = target.connect_within(timeout).await?;
+    let expected = publish.if_offset.map(Expected::Offset).or(publish.if_absent.then_some(Expected::Absent(true)));
+    if let (Some(expected), Some(event)) = (expected, &single) {
+        return conditional(&client, &publish, event.clone(), expected, output).await;
+    }
     let producer = client.producer(&publish.topic);
     let groups: Vec<&str> = publish.groups.iter().map(String::as_str).collect();
     let producer = match publish.ack {
@@ -151,14 +156,44 @@ fn outcome_name(handled: &Handled) -> String {
     handled.outcome().as_str_name().trim_start_matches("HANDLED_AS_").to_ascii_lowercase()
 }
 
+/// Publishes the event of `--if-offset` or `--if-absent`.
+async fn conditional(
+    client: &Client,
+    publish: &Publish,
+    event: Event,
+    expected: Expected,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let ack = match publish.ack {
+        AckLevel::Accepted => return Err(Failure::invalid("a conditional publish cannot use --ack accepted")),
+        AckLevel::Committed => Ack::Committed,
+        AckLevel::Handled => Ack::Handled,
+    };
+    let batch = client.publish_if(&publish.topic, event.clone(), expected, ack).await?;
+    let receipt = EventReceipt {
+        partition: batch.partition,
+        offset: batch.offset,
+        ticket: batch.ticket,
+        epoch: batch.epoch,
+        handled: batch.handled.clone(),
+        batch: batch.into(),
+    };
+    print_receipt(&event, receipt, ack == Ack::Handled, output)
+}
+
 async fn one(producer: &Producer, event: Event, waits: bool, output: &mut Output) -> Result<(), Failure> {
-    let (key, deliver_at_ms) = (event.key.clone(), event.deliver_at_ms);
-    let receipt = producer.send(event).await?.await?;
+    let receipt = producer.send(event.clone()).await?.await?;
     producer.close().await?;
+    print_receipt(&event, receipt, waits, output)
+}
+
+/// Prints the receipt of a single event. `waits` is true with `--ack handled`.
+fn print_receipt(event: &Event, receipt: EventReceipt, waits: bool, output: &mut Output) -> Result<(), Failure> {
+    let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
         let sentence =
-            format!("ticket {}/{ticket}: the event will be delivered at {}", receipt.partition, date(deliver_at_ms));
-        return output.say(&line(1, &key, &Ok(receipt)), sentence);
+            format!("ticket {}/{ticket}: the event will be delivered at {}", receipt.partition, date(*deliver_at_ms));
+        return output.say(&line(1, key, &Ok(receipt)), sentence);
     }
     let offset = receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let nodes = receipt.batch.fsynced_nodes.join(", ");
@@ -176,7 +211,7 @@ async fn one(producer: &Producer, event: Event, waits: bool, output: &mut Output
     }
     let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(outcome);
     let lines: Vec<String> = std::iter::once(sentence).chain(outcomes).collect();
-    output.say_lines(&line(1, &key, &Ok(receipt)), &lines)
+    output.say_lines(&line(1, key, &Ok(receipt)), &lines)
 }
 
 /// One line of `--json`.

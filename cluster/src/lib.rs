@@ -22,6 +22,7 @@ pub mod hashing;
 pub mod home;
 pub mod ids;
 pub mod keepalive;
+pub mod key_index;
 pub mod lineage;
 pub mod link;
 pub mod membership;

@@ -76,6 +76,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         for topic in ["orders", "salaries"].into_iter().chain(doors::TOPICS) {
             ask(&["topic", "create", topic])?;
         }
+        ask(&["topic", "create", doors::KEYED, "--compacted"])?;
+        ask(&["publish", doors::KEYED, "--key", "k", "--data", "v"])?;
         ask(&["role", "set", "reader", "--allow", "subscribe", "--topic", "ord*"])?;
         let token = ask(&["token", "create", "cart", "--role", "reader"])?.trim().to_owned();
         refused_tokens_change_nothing(&ask, report)?;

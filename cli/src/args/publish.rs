@@ -10,6 +10,10 @@ use encoding_rs::Encoding;
 use super::parse_time;
 use super::time::parse_date;
 
+/// The flags that a conditional publish does not support.
+const CONDITION_CONFLICTS: [&str; 7] =
+    ["csv", "json_lines", "lines", "delay", "deliver_at", "groups", "handled_timeout"];
+
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   weft publish orders --key customer-7 --data 'one espresso'
@@ -41,6 +45,12 @@ pub(crate) struct Publish {
     /// Event ID. A topic with --dedup-window stores each ID once, so the command can be repeated safely.
     #[arg(long, conflicts_with_all = ["csv", "json_lines", "lines"], value_parser = NonEmptyStringValueParser::new())]
     pub(crate) id: Option<String>,
+    /// Publish only if the key's value has this offset (compare-and-set). Requires a compacted topic.
+    #[arg(long, value_name = "OFFSET", requires = "key", conflicts_with_all = CONDITION_CONFLICTS)]
+    pub(crate) if_offset: Option<u64>,
+    /// Publish only if the key has no value. Requires a compacted topic.
+    #[arg(long, requires = "key", conflicts_with = "if_offset", conflicts_with_all = CONDITION_CONFLICTS)]
+    pub(crate) if_absent: bool,
     /// Publish one event with this text as its data.
     #[arg(long)]
     pub(crate) data: Option<String>,

@@ -73,9 +73,9 @@ pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Se
     (enough || has_waited).then_some(last.end)
 }
 
-/// What compaction has to know of an event: some fields of `weft.v1.Event`.
+/// The fields of `weft.v1.Event` that compaction and key indexes need.
 #[derive(Clone, PartialEq, Message)]
-struct Keyed {
+pub(crate) struct Keyed {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -85,16 +85,16 @@ struct Keyed {
 }
 
 impl Keyed {
-    /// `None`: it has no key, or is no event that could be read.
-    fn read(record: Bytes) -> Option<Keyed> {
+    /// Returns `None` if the record has no key or is not a valid event.
+    pub(crate) fn read(record: Bytes) -> Option<Keyed> {
         Keyed::decode(record).ok().filter(|event| !event.key.is_empty())
     }
 
-    fn hash(&self) -> u128 {
+    pub(crate) fn hash(&self) -> u128 {
         xxh3_128(&self.key)
     }
 
-    fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         self.data.is_empty() && self.kind == TOMBSTONE.as_bytes()
     }
 }

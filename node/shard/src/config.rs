@@ -11,6 +11,9 @@ const RETENTION_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// With less, compaction would never be done.
 const COMPACTION_BYTES_MIN: ByteSize = ByteSize::mib(1);
 
+/// Enough for the index of a partition with about 1,000 keys.
+const KEY_INDEX_BYTES_MIN: ByteSize = ByteSize::kib(64);
+
 /// Limits of shard leaders.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -31,6 +34,8 @@ pub struct ShardConfig {
     pub retention_interval: Duration,
     /// Maximum bytes per second that log compaction reads.
     pub compaction_bytes_per_second: ByteSize,
+    /// Maximum memory of the key indexes that serve key lookups and conditional publishes, across all partitions.
+    pub key_index_bytes_max: ByteSize,
 }
 
 impl Default for ShardConfig {
@@ -43,6 +48,7 @@ impl Default for ShardConfig {
             tail_bytes_max: ByteSize::mib(64),
             retention_interval: Duration::from_secs(5),
             compaction_bytes_per_second: ByteSize::mib(16),
+            key_index_bytes_max: ByteSize::mib(256),
         }
     }
 }
@@ -69,6 +75,10 @@ impl ShardConfig {
         if self.compaction_bytes_per_second < COMPACTION_BYTES_MIN {
             let (bytes, min) = (self.compaction_bytes_per_second, COMPACTION_BYTES_MIN);
             return Err(format!("shards.compaction_bytes_per_second is {bytes}; use at least {min}"));
+        }
+        if self.key_index_bytes_max < KEY_INDEX_BYTES_MIN {
+            let bytes = self.key_index_bytes_max;
+            return Err(format!("shards.key_index_bytes_max is {bytes}; use at least {KEY_INDEX_BYTES_MIN}"));
         }
         Ok(())
     }

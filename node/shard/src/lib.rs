@@ -17,6 +17,8 @@ mod replica;
 mod machine;
 
 mod compaction;
+mod conditions;
+mod keys;
 mod owner;
 mod progress;
 mod retention;
@@ -46,6 +48,7 @@ use tokio::sync::watch;
 use weft_cluster::caller::Caller;
 use weft_cluster::errors::reason;
 use weft_cluster::ids::{LogPosition, Millis, NodeId, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster::shard::Appended;
 use weft_cluster::view::ClusterView;
 use weft_host::{BoxFuture, Host, Stage, Tasks, Workers};
 use weft_link::Links;
@@ -63,6 +66,7 @@ pub use metrics::ShardMetrics;
 pub use stalls::StallTracker;
 
 use cache::TailCache;
+use keys::KeyIndexes;
 use queue::NodeRoom;
 use replica::ShardReplica;
 
@@ -77,6 +81,7 @@ struct Shared {
     tracer: Tracer,
     tasks: Tasks,
     cache: TailCache,
+    keys: KeyIndexes,
     /// Bytes that may still wait over all shards.
     room: Arc<NodeRoom>,
     /// Some outbox has something to send.
@@ -141,6 +146,7 @@ impl ShardManager {
     ) -> ShardManager {
         let metrics = ShardMetrics::new(telemetry.label_sets_max);
         let cache = TailCache::new(bytes_of(config.tail_bytes_max), metrics.tail_bytes.clone());
+        let keys = KeyIndexes::new(bytes_of(config.key_index_bytes_max), metrics.key_index_bytes.clone());
         let room = NodeRoom::new(Shared::room_bytes(&config));
         let outboxes = watch::Sender::new(());
         let tracer = telemetry.tracer;
@@ -156,6 +162,7 @@ impl ShardManager {
             tracer,
             tasks,
             cache,
+            keys,
             room,
             outboxes,
             stalls,
@@ -228,7 +235,7 @@ impl ShardManager {
     ///
     /// The batch is queued before this function returns, so call it in the order of a producer's batches. The future resolves when the
     /// batch is committed or, with ACCEPTED, queued.
-    pub fn append(&self, caller: &Caller, append: ForwardAppend) -> BoxFuture<'static, Result<v1::Receipt, v1::Error>> {
+    pub fn append(&self, caller: &Caller, append: ForwardAppend) -> BoxFuture<'static, Result<Appended, v1::Error>> {
         let shard = append.shard;
         let replica = self.replica(ShardId(shard));
         let admit = |replica| Stage::Owner.run(|| admission::append(&replica, append));
@@ -281,9 +288,7 @@ impl ShardManager {
     /// `NOT_OWNER`, `UNKNOWN_GROUP`, `OUTCOME_UNKNOWN`, or `OVERLOADED` if too many events wait for redelivery.
     pub async fn settle(&self, caller: &Caller, settle: Settle) -> Result<u64, v1::Error> {
         let id = PartitionId { topic: TopicId(settle.topic), index: settle.partition };
-        let shard = self.inner.shared.view().shard_of(id);
-        let replica =
-            shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
+        let replica = self.replica_of(id)?;
         let (group, settlement) = (settle.group, settle.settlement());
         tracing::info!(%caller, partition = %id, group, ?settlement, "settling events of a consumer group");
         dispatch::settle(&replica, id, settle).await
@@ -359,6 +364,11 @@ impl ShardManager {
         let replica = self.replica(shard).ok_or_else(|| weft_cluster::rejections::elsewhere(None))?;
         replica.acting()?;
         Ok(replica)
+    }
+
+    fn replica_of(&self, partition: PartitionId) -> Result<Arc<ShardReplica>, v1::Error> {
+        let shard = self.inner.shared.view().shard_of(partition);
+        shard.and_then(|shard| self.replica(shard)).ok_or_else(|| weft_cluster::rejections::elsewhere(None))
     }
 
     fn replica(&self, shard: ShardId) -> Option<Arc<ShardReplica>> {

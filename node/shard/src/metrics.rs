@@ -35,6 +35,10 @@ pub struct ShardMetrics {
     pub queued_bytes: Gauge,
     /// Bytes in the tail cache.
     pub tail_bytes: Gauge,
+    /// Bytes in key indexes.
+    pub key_index_bytes: Gauge,
+    /// Key indexes that were dropped because they alone exceeded the memory limit.
+    pub key_index_oversized: Counter,
     /// Reads that the tail cache answered.
     pub tail_hits: Counter,
     /// Reads that went to the segments.
@@ -93,6 +97,8 @@ impl ShardMetrics {
             unconfirmed: Counter::default(),
             queued_bytes: Gauge::default(),
             tail_bytes: Gauge::default(),
+            key_index_bytes: Gauge::default(),
+            key_index_oversized: Counter::default(),
             tail_hits: Counter::default(),
             tail_misses: Counter::default(),
             deliver_streams: Gauge::default(),
@@ -155,6 +161,11 @@ impl ShardMetrics {
             "Number of reads that missed the tail cache and used segments",
             &self.tail_misses,
         );
+        add(
+            "weft_shard_key_index_oversized",
+            "Number of key indexes that exceeded shards.key_index_bytes_max",
+            &self.key_index_oversized,
+        );
         add("weft_shard_deliveries", "Number of events delivered to consumers in groups", &self.deliveries);
         add("weft_shard_acks", "Number of ack commands committed", &self.acks);
         add("weft_shard_parked", "Number of events dead-lettered by consumer groups", &self.parked);
@@ -177,6 +188,7 @@ impl ShardMetrics {
             registry.register(name, help, gauge.clone());
         };
         gauge("weft_shard_queued_bytes", "Bytes of batches queued or being committed", &self.queued_bytes);
+        gauge("weft_shard_key_index_bytes", "Bytes in key indexes", &self.key_index_bytes);
         gauge("weft_shard_tail_bytes", "Bytes in the tail cache", &self.tail_bytes);
         gauge(
             "weft_shard_deliver_streams",

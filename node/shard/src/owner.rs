@@ -15,19 +15,19 @@ use weft_cluster::errors;
 use weft_cluster::ids::{Epoch, NodeId};
 use weft_cluster::registry;
 use weft_cluster::rejections;
-use weft_cluster::shard::{AppendResult, Outcome, Refusal};
+use weft_cluster::shard::{AppendResult, Appended, Outcome, Refusal};
 use weft_cluster::view::ClusterView;
 use weft_host::{BoxFuture, Stage};
-use weft_proto::internal::v1::{Append as AppendCommand, ShardEntry};
-use weft_proto::v1::{Ack as AckLevel, Error, Receipt, RestoreProgress};
+use weft_proto::internal::v1::{Append as AppendCommand, ShardEntry, Skipped};
+use weft_proto::v1::{Ack as AckLevel, Error, ErrorCode, Receipt, RestoreProgress};
 use weft_raft::{Command, Committed, Leadership, ProposeError, RaftReplica};
 
-use super::bytes_of;
 use super::queue::{Ack, Append, OutboxProgress, Restore, Timed, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::state_gauges::Held;
 use super::topic_metrics::Topics;
+use super::{bytes_of, conditions};
 
 /// How long those wait whose outcome is open when leadership is lost. Callers do not wait where it is safe to send again.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -85,7 +85,19 @@ impl Owner {
         }
         self.replica.acts(leadership.epoch);
         while self.has_room() {
-            let (entry, round) = self.gather(leadership.epoch);
+            let mut works = self.replica.queue.take(bytes_of(self.replica.shared.config.proposal_bytes_max));
+            if works.iter().any(Work::is_conditional) {
+                // Conditions are evaluated against the applied state, which lacks the proposals in flight.
+                if !self.under_way.0.is_empty() {
+                    self.replica.queue.put_back(works);
+                    break;
+                }
+                works = Box::pin(conditions::evaluate(&self.replica, works)).await;
+                if works.is_empty() {
+                    continue;
+                }
+            }
+            let (entry, round) = self.gather(leadership.epoch, works);
             if round.is_empty() {
                 return self.wait(true).await;
             }
@@ -160,11 +172,9 @@ impl Owner {
         true
     }
 
-    /// All that waits and fits, as an entry.
-    fn gather(&mut self, epoch: Epoch) -> (ShardEntry, Round) {
+    /// Combines work and pending settings into an entry.
+    fn gather(&mut self, epoch: Epoch, works: Vec<Work>) -> (ShardEntry, Round) {
         let view = self.view.borrow_and_update().clone();
-        let bytes_max = bytes_of(self.replica.shared.config.proposal_bytes_max);
-        let works = self.replica.queue.take(bytes_max);
         let mut settings = 0;
         let mut entry = ShardEntry::default();
         let previous;
@@ -197,6 +207,8 @@ impl Owner {
                         accepted: append.reply.is_none(),
                         awaited: append.awaited.clone(),
                         dedup_delayed: append.dedup_delayed,
+                        verdict: append.condition.as_ref().map(|condition| condition.verdict),
+                        skipped: append.skipped.as_deref().cloned(),
                     });
                 }
                 Work::Ack(ack) => entry.acks.push(ack.command.clone()),
@@ -312,7 +324,7 @@ impl Round {
         outcome.trimmed.iter().for_each(|trimmed| metrics.trimmed(trimmed));
         for work in self.works {
             match work {
-                Work::Append(append) => {
+                Work::Append(mut append) => {
                     let result = appends.next().expect("an outcome for each append");
                     if let AppendResult::Stored(stored) = &result {
                         metrics.batches.inc();
@@ -321,7 +333,9 @@ impl Round {
                         metrics.plain_bytes.inc_by(append.plain_bytes);
                         self.topics.stored(append.partition.topic, stored.count, append.packed.len());
                     }
-                    append.answer(|| receipt(result, &witnesses));
+                    let skipped = append.skipped.take();
+                    let failure = append.condition.take().and_then(|condition| condition.failure);
+                    append.answer(|| receipt(result, skipped, &witnesses).map_err(|error| explained(error, failure)));
                 }
                 Work::Ack(ack) => {
                     metrics.acks.inc();
@@ -360,20 +374,26 @@ impl Witnesses {
     }
 }
 
-fn receipt(result: AppendResult, witnesses: &Witnesses) -> Result<Receipt, Error> {
+/// Returns the response to an append. `skipped` is what the append itself asked to skip.
+fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>, witnesses: &Witnesses) -> Result<Appended, Error> {
     let (partition, offset, count, epoch, duplicate, ticket) = match result {
         AppendResult::Stored(stored) => (stored.partition, stored.base_offset, stored.count, stored.epoch, false, None),
-        AppendResult::Duplicate { partition, base_offset, count, epoch, ticket } => {
+        AppendResult::Duplicate { partition, base_offset, count, epoch, ticket, skipped: original } => {
+            skipped = original;
             (partition, base_offset, count, epoch, true, ticket)
         }
         AppendResult::Delayed { partition, ticket, stored } => {
             (partition, stored.base_offset, stored.count, stored.epoch, false, Some(ticket))
         }
+        AppendResult::Skipped { partition, epoch, skipped: all } => {
+            skipped = Some(all);
+            (partition, Default::default(), 0, epoch, false, None)
+        }
         AppendResult::Refused(refusal) => return Err(refused(refusal)),
     };
-    Ok(Receipt {
+    let receipt = Receipt {
         partition: partition.index,
-        offset: ticket.is_none().then_some(offset.0),
+        offset: (ticket.is_none() && count > 0).then_some(offset.0),
         count,
         epoch: epoch.0,
         ack: AckLevel::Committed.into(),
@@ -382,7 +402,13 @@ fn receipt(result: AppendResult, witnesses: &Witnesses) -> Result<Receipt, Error
         duplicate,
         ticket,
         handled: Vec::new(),
-    })
+    };
+    Ok(Appended { receipt, skipped })
+}
+
+/// Replaces the rejection of a void verdict with the reason why the condition could not be evaluated.
+fn explained(rejection: Error, failure: Option<Error>) -> Error {
+    failure.filter(|_| rejection.code() == ErrorCode::NotReady).unwrap_or(rejection)
 }
 
 fn refused(refusal: Refusal) -> Error {
@@ -400,7 +426,7 @@ fn refuse(replica: &ShardReplica, hint: Option<NodeId>) {
 }
 
 impl Work {
-    fn refuse(self, error: &Error) {
+    pub(super) fn refuse(self, error: &Error) {
         match self {
             Work::Append(append) => append.answer(|| Err(error.clone())),
             Work::Ack(ack) => ack.answer(Err(error.clone())),
@@ -414,7 +440,7 @@ impl Work {
 
 impl Append {
     // The room is given back before the answer, so that whoever sees the answer finds the room.
-    fn answer(self, result: impl FnOnce() -> Result<Receipt, Error>) {
+    fn answer(self, result: impl FnOnce() -> Result<Appended, Error>) {
         drop(self.permit);
         if let Some(reply) = self.reply {
             // A caller that has gone does not want to know.

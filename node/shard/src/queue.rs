@@ -10,10 +10,13 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_cluster::ids::PartitionId;
+use weft_cluster::shard::Appended;
 use weft_proto::internal::v1::{
-    AckCommand, Awaited, OutboxRoute, OutboxSent, RestoreCommand, TimedCommands, TrimPartition,
+    AckCommand, Awaited, OutboxRoute, OutboxSent, RestoreCommand, Skipped, TimedCommands, TrimPartition,
 };
-use weft_proto::v1::{Error, Receipt, RestoreProgress};
+use weft_proto::v1::{Error, RestoreProgress};
+
+use super::conditions::QueuedCondition;
 
 /// What an ack command counts against the limits, in bytes.
 const ACK_BYTES: usize = 256;
@@ -57,8 +60,12 @@ pub(super) struct Append {
     pub(super) awaited: Option<Awaited>,
     /// Whether replicas deduplicate the event even if it is delayed.
     pub(super) dedup_delayed: bool,
+    /// Set for a conditional publish.
+    pub(super) condition: Option<Box<QueuedCondition>>,
+    /// The events that use a sequence number but are not in `packed`.
+    pub(super) skipped: Option<Box<Skipped>>,
     /// `None` with ACCEPTED: answered already.
-    pub(super) reply: Option<oneshot::Sender<Result<Receipt, Error>>>,
+    pub(super) reply: Option<oneshot::Sender<Result<Appended, Error>>>,
     /// `None` until there is room.
     pub(super) permit: Option<Permit>,
 }
@@ -112,8 +119,13 @@ pub(super) struct Restore {
 }
 
 impl Work {
+    pub(super) fn is_conditional(&self) -> bool {
+        matches!(self, Work::Append(append) if append.condition.is_some())
+    }
+
     fn bytes(&self) -> usize {
         match self {
+            Work::Append(append) if append.packed.is_empty() => ACK_BYTES,
             Work::Append(append) => append.packed.len(),
             Work::Ack(_) | Work::Outbox(_) | Work::Trim(_) => ACK_BYTES,
             Work::Timed(timed) => ACK_BYTES + timed.packed_bytes(),
@@ -319,6 +331,14 @@ impl Queue {
         works
     }
 
+    /// Returns taken work to the front of the queue, in its order.
+    pub(super) fn put_back(&self, works: Vec<Work>) {
+        let mut state = self.lock();
+        works.into_iter().rev().for_each(|work| state.waiting.push_front(work));
+        drop(state);
+        self.notify.notify_one();
+    }
+
     /// All that waits, with room or without.
     pub(super) fn take_all(&self) -> Vec<Work> {
         let mut state = self.lock();
@@ -409,6 +429,8 @@ mod tests {
             plain_bytes: 0,
             awaited: None,
             dedup_delayed: false,
+            condition: None,
+            skipped: None,
             reply: None,
             permit: None,
         })

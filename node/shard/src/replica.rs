@@ -190,6 +190,7 @@ impl ShardReplica {
         };
         for (partition, _) in &ends {
             self.shared.cache.forget(*partition);
+            self.shared.keys.forget(*partition);
         }
         self.publish(ends);
     }
@@ -197,6 +198,7 @@ impl ShardReplica {
     /// Forgets a partition that was dropped.
     pub(super) fn drop_partition(&self, partition: PartitionId) -> io::Result<()> {
         self.shared.cache.forget(partition);
+        self.shared.keys.forget(partition);
         let tail = self.tails().remove(&partition);
         if let Some(tail) = tail {
             tail.end.store(0, Ordering::Release);
@@ -254,7 +256,7 @@ impl ShardReplica {
     }
 
     /// A group counts what has gone as handled, so nothing else may be missing between what was read.
-    fn check_gaps(&self, partition: PartitionId, from: u64, batches: &[Bytes]) -> io::Result<()> {
+    pub(super) fn check_gaps(&self, partition: PartitionId, from: u64, batches: &[Bytes]) -> io::Result<()> {
         let (mut next, mut gap) = (from, None);
         for batch in batches {
             let header = Header::read(batch).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

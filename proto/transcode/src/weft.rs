@@ -23,6 +23,7 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/topics/{topic}/schema:check", "Schemas/CheckSchema"),
     Route::post("/v1/topics/{topic}:publish", "Events/Publish"),
     Route::post("/v1/topics/{topic}:request", "Events/Request"),
+    Route::post("/v1/topics/{topic}:lookup", "Events/GetKey"),
     Route::post("/v1/replies", "Events/Reply"),
     Route::post("/v1/producers", "Events/OpenProducer"),
     Route::get("/v1/groups", "Topics/ListGroups"),

@@ -8,6 +8,7 @@ mod deliver;
 mod fanout;
 mod frames;
 mod handled;
+mod keys;
 mod metrics;
 mod observers;
 mod peer_requests;
@@ -24,6 +25,7 @@ use weft_link::Links;
 use weft_shard::ShardManager;
 use weft_telemetry::Tracer;
 
+pub(crate) use attempt::AppendOptions;
 pub use config::ForwardConfig;
 pub use deliver::{DeliverySpec, DeliveryStreams, end_of, room_of};
 pub use metrics::ForwardMetrics;

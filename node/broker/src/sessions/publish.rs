@@ -12,6 +12,7 @@ use weft_api::checks;
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
+use weft_cluster::key_index::check_conditional;
 use weft_cluster::rejections;
 use weft_host::Stage;
 use weft_proto::v1::{
@@ -19,7 +20,7 @@ use weft_proto::v1::{
 };
 
 use super::budget::EVENT_BYTES;
-use super::packing::{Packed, Packing};
+use super::packing::{Packed, Packing, check_level};
 use super::quota::makes_room;
 use super::{SessionManager, named, traces};
 use crate::forward::BatchPublisher;
@@ -40,6 +41,10 @@ pub(super) async fn publish(
     let ack = checks::ack(request.ack)?;
     let topic = events.topic(&request.namespace, &request.topic).await?;
     events.check(&caller, Permission::Publish, On::Topic(&topic.namespace, &topic.name))?;
+    let view = events.inner.forward.view();
+    if let Some(condition) = &request.condition {
+        check_conditional(&topic, &view.registry, condition, &request.events, ack)?;
+    }
     // A client that waits for less is told in time, too: half of that is for the publish itself.
     let wait_max = events.inner.config.publish_timeout.min(timeout.map_or(Duration::MAX, |timeout| timeout / 2));
     let makes_room = makes_room(&topic, &request.events);
@@ -63,11 +68,11 @@ pub(super) async fn publish(
     let mut violations = events.validate_events(TopicId(topic.id), &request.events).finish().await;
     let mut packing = Packing::new(topic, BATCH_BYTES_MAX, events.compression(), turn);
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
-    let mut publisher = events.inner.forward.publisher(caller).waits_for(groups);
+    let mut publisher = events.inner.forward.publisher(caller).waits_for(groups).conditional(request.condition);
     let mut results: Vec<Option<Result<Receipt, Error>>> = vec![None; request.events.len()];
     let now = events.inner.host.wall();
     for (index, event) in request.events.iter().enumerate() {
-        if let Some(error) = violations.remove(&index) {
+        if let Some(error) = violations.remove(&index).or_else(|| check_level(&view.registry, event).err()) {
             results[index] = Some(Err(error));
             continue;
         }
@@ -100,7 +105,7 @@ pub(super) async fn publish(
         }
     }
     // What is stored takes no room here while groups are waited for.
-    drop((request, reserved));
+    drop((request, reserved, view));
     while let Some((names, receipt)) = under_way.next().await {
         answer(names, Ok(receipt));
     }
@@ -132,7 +137,8 @@ pub(super) fn each(mut outcome: Result<Receipt, Error>) -> impl FnMut(usize) -> 
         handled.entry(one.event as usize).or_default().push(Handled { event: 0, ..one });
     }
     move |place| {
-        let mut receipt = outcome.clone()?;
+        // An index would refer to a batch that the client has never seen.
+        let mut receipt = outcome.clone().map_err(|error| Error { event_index: None, ..error })?;
         receipt.offset = receipt.offset.map(|first| first + place as u64);
         receipt.ticket = receipt.ticket.map(|first| first + place as u64);
         receipt.count = 1;

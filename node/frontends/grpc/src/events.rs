@@ -3,18 +3,20 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use weft_api::WriteTimeoutWaiver;
 use weft_broker::sessions::{RESPONSES_WAITING_MAX, SessionManager};
 use weft_host::{BoxFuture, Subtask, Tasks};
 use weft_net::http2;
+use weft_proto::v1::subscribe_request::Frame as SubscribeFrame;
 use weft_proto::v1::{
-    OpenProducerRequest, OpenProducerResponse, PublishRequest, PublishResponse, PublishStreamRequest,
-    PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies, SubscribeRequest, SubscribeResponse,
-    events_server,
+    GetKeyRequest, GetKeyResponse, OpenProducerRequest, OpenProducerResponse, PublishRequest, PublishResponse,
+    PublishStreamRequest, PublishStreamResponse, ReplyAnswer, ReplyEvent, RequestEvent, RequestReplies,
+    SubscribeRequest, SubscribeResponse, events_server,
 };
 
 /// Implements `weft.v1.Events`. Wrap it in an `EventsServer`.
@@ -73,6 +75,11 @@ impl events_server::Events for EventsService {
         replied.map(|()| Response::new(ReplyAnswer {})).map_err(weft_api::status)
     }
 
+    async fn get_key(&self, request: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
+        let caller = weft_api::caller(&request);
+        self.sessions.get_key(&caller, request.into_inner()).await.map(Response::new).map_err(weft_api::status)
+    }
+
     type SubscribeStream = ReceiverStream<Result<SubscribeResponse, Status>>;
 
     async fn subscribe(
@@ -81,12 +88,20 @@ impl events_server::Events for EventsService {
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
         let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
+        let waiver = WriteTimeoutWaiver::default();
+        let mut response = Response::new(ReceiverStream::new(responses_out));
+        response.extensions_mut().insert(waiver.clone());
+        let requests = request.into_inner().inspect_ok(move |request| {
+            if matches!(&request.frame, Some(SubscribeFrame::Open(open)) if open.plain) {
+                waiver.grant();
+            }
+        });
         self.tasks.spawn("subscription", async move {
-            if let Err(status) = sessions.subscribe(caller, request.into_inner(), &responses).await {
+            if let Err(status) = sessions.subscribe(caller, requests, &responses).await {
                 let _ = responses.send(Err(status)).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(responses_out)))
+        Ok(response)
     }
 }
 

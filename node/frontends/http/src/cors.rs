@@ -9,7 +9,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
-use http::header::{HOST, ORIGIN, RETRY_AFTER, UPGRADE, USER_AGENT};
+use http::header::{ETAG, HOST, ORIGIN, RETRY_AFTER, UPGRADE, USER_AGENT};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
@@ -46,7 +46,7 @@ pub(super) fn guard(routes: Router, origins: &[String]) -> Router {
         .allow_origin(allow)
         .allow_methods(AllowMethods::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([LAST_EVENT_ID, RETRY_AFTER].into_iter().chain(files::SHOWN).collect::<Vec<_>>());
+        .expose_headers([ETAG, LAST_EVENT_ID, RETRY_AFTER].into_iter().chain(files::SHOWN).collect::<Vec<_>>());
     guarded.layer(cors)
 }
 

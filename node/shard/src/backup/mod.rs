@@ -3,18 +3,12 @@
 mod export;
 mod restore;
 
-use std::sync::Arc;
-
-use weft_cluster::ids::PartitionId;
-use weft_cluster::rejections;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{ExportQuery, RestoreCommand};
-use weft_proto::v1::Error;
 
 pub(super) use restore::store;
 
 use super::ShardManager;
-use super::replica::ShardReplica;
 
 impl ShardManager {
     /// Serves a backup request that another node forwarded. Returns `None` if there is none.
@@ -25,10 +19,5 @@ impl ShardManager {
             (None, None) => return None,
         };
         Some(response.unwrap_or_else(Response::Error))
-    }
-
-    fn replica_of(&self, partition: PartitionId) -> Result<Arc<ShardReplica>, Error> {
-        let shard = self.inner.shared.view().shard_of(partition);
-        shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))
     }
 }

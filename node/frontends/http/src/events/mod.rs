@@ -1,7 +1,9 @@
-//! Events over HTTP: publishing, observing by pages or server-sent events, polling consumers, and WebSocket subscriptions.
+//! Events over HTTP: publishing, key lookups, observing by pages or server-sent events, polling consumers, and
+//! WebSocket subscriptions.
 
 mod accept;
 mod consume;
+mod keys;
 mod observe;
 pub(super) mod publish;
 mod start;
@@ -50,6 +52,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(events: Events) -> Router
     let next = get(consume::next).post(consume::next).head(page::other_method);
     Router::new()
         .route("/v1/topics/{topic}/events", post(publish::publish).get(observe::observe))
+        .route("/v1/topics/{topic}/keys/{key}", get(keys::get))
         .route("/v1/topics/{topic}/ws", get(websocket::observe))
         .route("/v1/topics/{topic}/groups/{group}/ws", get(websocket::consume))
         .route("/v1/topics/{topic}/groups/{group}/next", next)

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 use weft_api::checks::PUBLISH_EVENTS_MAX;
@@ -18,7 +18,7 @@ use weft_cluster::registry::names::shown;
 use weft_formats::cloudevents::{self, JSON_BATCH, Unreadable};
 use weft_proto::v1::{Ack, ErrorCode, Event, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
-use super::{Events, json_of};
+use super::{Events, json_of, keys};
 use crate::body::without_bom;
 use crate::request::{RequestContext, invalid};
 
@@ -31,6 +31,7 @@ pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, bod
     let ack = ack(asked.get("ack"))?;
     let timeout = asked.duration("timeout", TIMEOUT_MAX)?;
     let groups = asked.get("groups").unwrap_or_default().split(',').filter(|name| !name.is_empty());
+    let condition = keys::condition(&asked.headers)?;
     asked.check_encoding()?;
     let body = node.read(body).await?;
     let media_type = asked.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -49,10 +50,14 @@ pub(super) async fn publish(With(node): With<Events>, asked: RequestContext, bod
         events,
         groups: groups.map(str::to_owned).collect(),
         handled_timeout_ms: handled.map_or(0, |ms| ms.unwrap_or(u32::MAX)),
+        condition,
     };
     let published = node.sessions.publish(asked.caller, request, timeout).await?;
     let results: Vec<Result<Value, Problem>> = published.results.into_iter().map(|it| result(it.result)).collect();
-    answer(results, is_batch)
+    let new_offset = condition.and_then(|_| results.first()?.as_ref().ok()?["offset"].as_u64());
+    let mut response = answer(results, is_batch)?;
+    response.headers_mut().extend(new_offset.map(|offset| (ETAG, keys::entity_tag(offset))));
+    Ok(response)
 }
 
 /// Gives events without a key the value of `weft-key`, and events without an ID the value of `Idempotency-Key`.

@@ -1,0 +1,19 @@
+//! `weft get`.
+
+use super::args::Get;
+use super::encode;
+use super::failure::Failure;
+use super::output::Output;
+use super::server::Target;
+use super::subscribe::{Form, Line, print};
+
+pub(crate) async fn run(get: Get, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let client = target.connect().await?;
+    let Some(entry) = client.key_value(&get.topic).get(get.key.clone()).await? else {
+        let key = encode::show(get.key.as_bytes());
+        return Err(Failure::not_found(format!("key {key} has no value in topic {}", get.topic)));
+    };
+    let line =
+        Line { partition: entry.partition, offset: entry.offset, epoch: None, attempt: None, event: &entry.event };
+    print(&line, if get.raw { &Form::Raw } else { &Form::Whole }, output)
+}

@@ -1,0 +1,142 @@
+//! Key lookups in compacted partitions.
+
+mod load;
+mod table;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use weft_batch::{Batch, BatchError};
+use weft_cluster::errors::error;
+use weft_cluster::ids::{Offset, PartitionId, TopicId};
+use weft_cluster::key_index::KeyDigest;
+use weft_cluster::rejections;
+use weft_proto::internal::v1::KeyQuery;
+use weft_proto::v1::{Error, ErrorCode, Event, GetKeyResponse, StoredEvent};
+
+pub(super) use load::{KeyIndexes, LOAD_WAIT_MAX, still_loading};
+
+use super::ShardManager;
+use super::replica::ShardReplica;
+use table::RetainedEvents;
+
+/// How long a lookup waits for its index before the forwarder has to ask again.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The offsets of a partition in the applied state.
+struct PartitionBounds {
+    retained: RetainedEvents,
+    end: Offset,
+    /// Compaction may have removed tombstones below this offset.
+    tombstones_below: Offset,
+    /// No event is missing from this offset on.
+    whole_from: Offset,
+}
+
+/// The state of a key after the events below `end`.
+struct KeyPosition {
+    /// The offset of its value.
+    latest: Option<Offset>,
+    end: Offset,
+}
+
+impl ShardManager {
+    /// Returns the latest event of a key as the shard leader. The result reflects all commits before the call.
+    ///
+    /// # Errors
+    ///
+    /// `NOT_OWNER`, `NOT_READY` while the index loads, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
+    pub async fn get_key(&self, query: KeyQuery) -> Result<GetKeyResponse, Error> {
+        let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let replica = self.replica_of(partition)?;
+        replica.confirm().await?;
+        let lookup = replica.latest_event(partition, KeyDigest::of(&query.key));
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+        let (latest, end) = lookup.map_err(|_| still_loading(partition))??;
+        Ok(GetKeyResponse { latest, partition: query.partition, end_offset: end.0, topic_id: query.topic })
+    }
+}
+
+impl ShardReplica {
+    /// Returns the offset of a key's value in the applied state.
+    pub(super) async fn latest_offset(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        key: KeyDigest,
+    ) -> Result<Option<Offset>, Error> {
+        let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
+        // Compaction may have removed a later tombstone before the index read it. It removes the value first.
+        let tombstones_below = self.bounds(partition)?.tombstones_below;
+        if position.latest.is_none_or(|offset| offset >= tombstones_below) {
+            return Ok(position.latest);
+        }
+        let (latest, _) = self.latest_event(partition, key).await?;
+        Ok(latest.map(|latest| Offset(latest.offset)))
+    }
+
+    /// Returns a key's value, and the end offset at which it is the latest.
+    async fn latest_event(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        key: KeyDigest,
+    ) -> Result<(Option<StoredEvent>, Offset), Error> {
+        loop {
+            let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
+            let Some(offset) = position.latest else { return Ok((None, position.end)) };
+            let event = self.read_event(partition, offset).await.map_err(|error| unreadable(partition, &error))?;
+            if event.is_some() {
+                return Ok((Some(StoredEvent { partition: partition.index, offset: offset.0, event }), position.end));
+            }
+            let whole_from = self.bounds(partition)?.whole_from;
+            if offset >= whole_from {
+                return Err(rejections::corrupt(format!("event {offset} of partition {partition} is missing")));
+            }
+            // If the index covers all deletions, no later value caused this one. Otherwise it has to catch up first.
+            if whole_from <= position.end {
+                return Ok((None, position.end));
+            }
+        }
+    }
+
+    /// Reads one event. Returns `None` if retention or compaction has deleted it.
+    async fn read_event(&self, partition: PartitionId, offset: Offset) -> io::Result<Option<Event>> {
+        let _permit = self.shared.keys.reads.acquire().await;
+        let Some(batch) = self.segments.read(partition, offset, 1).await?.into_iter().next() else { return Ok(None) };
+        let decode = move || {
+            let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
+            let batch = Batch::parse(batch).map_err(damaged)?;
+            let mut records = batch.records().map_err(damaged)?.zip(batch.header().base_offset..);
+            let Some(((_, record), _)) = records.find(|(_, at)| *at == offset.0) else { return Ok(None) };
+            // Decoding a slice copies the event, so that the response does not keep its whole batch in memory.
+            Event::decode(&record[..]).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        };
+        self.shared.host.run_blocking(decode).await
+    }
+
+    fn bounds(&self, id: PartitionId) -> Result<PartitionBounds, Error> {
+        let state = self.state();
+        let Some(partition) = state.shard.partition(id) else {
+            return Err(match state.shard.dropped(id.topic) {
+                true => error(ErrorCode::UnknownTopic, format!("topic {} was deleted", id.topic)),
+                false => error(ErrorCode::NotReady, format!("the shard does not have partition {id} yet")),
+            });
+        };
+        let compaction = partition.compaction();
+        Ok(PartitionBounds {
+            retained: RetainedEvents { start: partition.start(), compacted_below: compaction.rewritten },
+            end: partition.end(),
+            tombstones_below: compaction.tombstones_below,
+            whole_from: partition.whole_from(),
+        })
+    }
+}
+
+fn unreadable(partition: PartitionId, cause: &io::Error) -> Error {
+    let message = format!("cannot read partition {partition}: {cause}");
+    match cause.kind() {
+        io::ErrorKind::InvalidData => rejections::corrupt(message),
+        _ => error(ErrorCode::NotReady, message),
+    }
+}
