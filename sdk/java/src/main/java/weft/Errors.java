@@ -57,6 +57,9 @@ final class Errors {
 
   private static WeftException fromTransport(Status status) {
     String text = status.getDescription() == null ? "the stream ended" : status.getDescription();
+    if (text.contains("INADEQUATE_SECURITY")) {
+      return permanent(Code.TLS, "the node requires TLS; use https:// or set WEFT_TLS_CA");
+    }
     boolean isTlsFailure = false;
     for (Throwable cause = status.getCause(); cause != null; cause = cause.getCause()) {
       isTlsFailure |= isTlsFailure(cause);
