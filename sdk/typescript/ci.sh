@@ -53,7 +53,8 @@ lint)
     ;;
 test)
     prepare
-    [[ ${WEFT_BIN:-} != */* || $WEFT_BIN == /* ]] || export WEFT_BIN=$PWD/$WEFT_BIN
+    export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repository/target}/debug/weft}
+    [[ $WEFT_BIN != */* || $WEFT_BIN == /* ]] || export WEFT_BIN=$PWD/$WEFT_BIN
     unset WEFT_TOKEN WEFT_TOKEN_FILE WEFT_TLS_CA WEFT_TLS_CERT WEFT_TLS_KEY
     clone=$(mktemp -d)
     trap 'rm -rf "$clone"' EXIT
@@ -69,7 +70,7 @@ bench)
     prepare
     cd "$package/bench"
     [[ -d node_modules ]] || install_dependencies . >&2
-    [[ -d ../build/bench ]] || { ../node_modules/.bin/tsc >&2; }
+    [[ -d ../build/bench ]] || ../node_modules/.bin/tsc >&2
     NODE_PATH=$PWD/node_modules exec node ../build/bench/main.js "${@:2}"
     ;;
 *)

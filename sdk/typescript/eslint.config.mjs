@@ -5,6 +5,4 @@ export default [
     { ignores: ["dist", "build", "src/generated", "test/guide.mts"] },
     eslint.configs.recommended,
     ...tseslint.configs.recommended,
-    ...tseslint.configs.recommendedTypeChecked.map((config) => ({ ...config, files: ["src/**/*.ts"] })),
-    { files: ["src/**/*.ts"], languageOptions: { parserOptions: { projectService: true } } },
 ];

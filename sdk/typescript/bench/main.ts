@@ -73,7 +73,9 @@ async function main([system, address, count]: string[]): Promise<void> {
     const publishInTurn = async () => {
         while (published < events) await subject.publish(published++);
     };
-    const publishRate = await perSecond(events, () => Promise.all(Array.from({ length: PUBLISH_WINDOW }, publishInTurn)));
+    const publishRate = await perSecond(events, () =>
+        Promise.all(Array.from({ length: PUBLISH_WINDOW }, publishInTurn)),
+    );
     const consumeRate = await perSecond(events, () => subject.consume(events));
     await subject.close();
     console.log(JSON.stringify({ publish_per_s: publishRate, consume_per_s: consumeRate }));

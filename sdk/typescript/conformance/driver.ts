@@ -14,14 +14,17 @@ const running = new Map<number, { controller: AbortController; done: Promise<voi
 const identity = (message: Buffer) => message;
 
 function print(line: object): void {
-    process.stdout.write(`${JSON.stringify(line, (_, value) => (typeof value === "bigint" ? Number(value) : value))}\n`);
+    process.stdout.write(
+        `${JSON.stringify(line, (_, value) => (typeof value === "bigint" ? Number(value) : value))}\n`,
+    );
 }
 
 async function consume(client: Client, command: Command, signal: AbortSignal): Promise<void> {
     const { id, topics, group, concurrency } = command;
     const options = { group, concurrency: concurrency || undefined, signal };
     const printStarted = (event: Delivery) => print({ id, started: { ...eventJson(event), attempt: event.attempt } });
-    const printFinished = ({ topic, partition, offset }: Delivery) => print({ id, finished: { topic, partition, offset } });
+    const printFinished = ({ topic, partition, offset }: Delivery) =>
+        print({ id, finished: { topic, partition, offset } });
     if (command.mode === "iterator") {
         for await (const delivery of client.consume(topics, options)) {
             printStarted(delivery);
@@ -117,7 +120,11 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         case "consume":
             return consume(client, command, signal);
         case "observe":
-            for await (const event of client.observe(topic, { start: command.start, untilEnd: command.until_end, signal })) {
+            for await (const event of client.observe(topic, {
+                start: command.start,
+                untilEnd: command.until_end,
+                signal,
+            })) {
                 print({ id, event: eventJson(event) });
             }
             return;

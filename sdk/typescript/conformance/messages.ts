@@ -96,7 +96,11 @@ export function eventJson(event: WeftEvent): EventJson {
 }
 
 export function receiptJson({ partition, offset, ticket, duplicate, handled }: Receipt): object {
-    const outcomes = handled.map(({ group, outcome, result }) => ({ group, outcome, result: result.toString("base64") }));
+    const outcomes = handled.map(({ group, outcome, result }) => ({
+        group,
+        outcome,
+        result: result.toString("base64"),
+    }));
     return { partition, offset, ticket, duplicate, handled: outcomes };
 }
 

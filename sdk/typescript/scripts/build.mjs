@@ -15,4 +15,5 @@ if (!existsSync(compiler)) {
     execSync("npm ci --prefix . --global=false --dry-run=false --include=dev --ignore-scripts --no-audit", options);
 }
 rmSync(join(root, "dist"), { recursive: true, force: true });
-execFileSync(process.execPath, [compiler], options);
+// Type checking doubles the time of an install, and ci.sh does it.
+execFileSync(process.execPath, [compiler, "--noCheck"], options);

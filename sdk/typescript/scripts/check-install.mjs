@@ -33,7 +33,10 @@ async function check(name, ...installArguments) {
     await writeFile(join(project, "package.json"), "{}");
     await writeFile(join(project, "example.mjs"), example);
     await run(project, "npm", "install", "--no-audit", ...installArguments);
-    assert.match(await run(project, process.execPath, "example.mjs"), /^published at offset \d+\nreceived one espresso\n$/);
+    assert.match(
+        await run(project, process.execPath, "example.mjs"),
+        /^published at offset \d+\nreceived one espresso\n$/,
+    );
     assert.equal(await run(project, process.execPath, "--input-type=commonjs", "--eval", COMMON_JS), "closed\n");
     process.stdout.write(`the README's example runs after installing from the ${name}\n`);
 }

@@ -54,7 +54,8 @@ export class TopicAdmin {
         try {
             return await unary(this.connection, pb.Topics.method.createTopic, request, callOptions);
         } catch (error) {
-            const existing = ifNotExists && hasCode(error, "TOPIC_EXISTS") && (await this.describe(name, options)).topic;
+            const existing =
+                ifNotExists && hasCode(error, "TOPIC_EXISTS") && (await this.describe(name, options)).topic;
             if (existing) return existing;
             throw error;
         }

@@ -11,7 +11,14 @@ export { type KeyValueEntry, KeyValueStore, type PutOptions, type WatchOptions }
 export type { CloseOptions } from "./lifecycle.js";
 export { type ObserveOptions, Observer, type ObserveStart } from "./observer.js";
 export { Producer } from "./producer/producer.js";
-export type { AckLevel, AckOptions, HandledOutcome, ProducerOptions, PublishOptions, Receipt } from "./producer/types.js";
+export type {
+    AckLevel,
+    AckOptions,
+    HandledOutcome,
+    ProducerOptions,
+    PublishOptions,
+    Receipt,
+} from "./producer/types.js";
 export type { RequestOptions } from "./request-reply.js";
 export { EpochFence, type SlotCallbacks, type SlotEpoch } from "./services/ownership.js";
 export { type RegisterOptions, Registration } from "./services/registration.js";

@@ -41,7 +41,8 @@ test("a group and an observer receive each key's events in order", async () => {
         if (consumed.length === numbers.length) break;
     }
     const observed: number[] = [];
-    for await (const event of client.observe("orders", { start: "earliest", untilEnd: true })) observed.push(event.json());
+    for await (const event of client.observe("orders", { start: "earliest", untilEnd: true }))
+        observed.push(event.json());
     assert.deepEqual(byKey(consumed), byKey(numbers));
     assert.deepEqual(byKey(observed), byKey(numbers));
 });
@@ -66,7 +67,10 @@ test("a handler replies, returns a result, and runs in the publisher's trace", a
     const traceId = "1".repeat(32);
     const publish = () => traced.publish("prices", "", { ack: "handled" });
     const { handled } = await storage.run(`00-${traceId}-${"2".repeat(16)}-00`, publish);
-    assert.deepEqual(handled.map(({ outcome, result }) => [outcome, result.includes(traceId)]), [["ACKED", true]]);
+    assert.deepEqual(
+        handled.map(({ outcome, result }) => [outcome, result.includes(traceId)]),
+        [["ACKED", true]],
+    );
     assert.equal((await traced.request("prices", "ask", { timeoutMs: 60_000 })).text(), "2.80");
     await traced.close();
     await done;
@@ -100,15 +104,24 @@ test("a registered server is called through the channel, behind its fence", asyn
     const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
     await client.rpc(Services.method.configureService, { service, create: true, balance: Balance.OWNED });
     const gained = new Deferred<unknown>();
-    const registration = await client.register({ service, address: `127.0.0.1:${port}`, onSlotsGained: gained.resolve });
+    const registration = await client.register({
+        service,
+        address: `127.0.0.1:${port}`,
+        onSlotsGained: gained.resolve,
+    });
     await gained.promise;
 
     const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
     const metadata = grpc.Metadata.fromHttp2Headers({ "weft-key": "customer-7" });
     const call = () =>
         new Promise((resolve) => {
-            stub.makeUnaryRequest(`/${service}/Echo`, identity, identity, Buffer.from("hi"), metadata, (error, response) =>
-                resolve(error?.code ?? response?.toString()),
+            stub.makeUnaryRequest(
+                `/${service}/Echo`,
+                identity,
+                identity,
+                Buffer.from("hi"),
+                metadata,
+                (error, response) => resolve(error?.code ?? response?.toString()),
             );
         });
     assert.equal(await call(), "hi");

@@ -1,5 +1,10 @@
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
 import { EpochFence, type SlotEpoch } from "weft-mesh-sdk";
@@ -20,6 +25,17 @@ test("a silent node fails its calls, and only idempotent ones move to the next n
     (await second.accept(pb.Topics.method.describeTopic)).respond({ topic: { id: 7 } });
     assert.equal((await described).topic?.id, 7);
     await created;
+});
+
+test("a TLS handshake that never completes does not keep the process running", async (context) => {
+    const server = createServer((socket) => socket.resume().on("error", () => {})).listen(0, "127.0.0.1");
+    context.after(() => server.close());
+    await once(server, "listening");
+    const options = { servers: `https://127.0.0.1:${(server.address() as AddressInfo).port}`, timeoutMs: 300 };
+    const program = `require(${JSON.stringify(require.resolve("weft-mesh-sdk"))})
+        .connect(${JSON.stringify(options)}).catch((error) => console.log(error.code))`;
+    const { stdout } = await promisify(execFile)(process.execPath, ["--eval", program], { timeout: 120_000 });
+    assert.equal(stdout, "UNREACHABLE\n");
 });
 
 test("an older node is skipped, and a cluster of older nodes is rejected", async (context) => {
@@ -51,12 +67,14 @@ test("a draining node finishes a stub's call, and the next call goes to another 
     const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: channel });
     const identity = (bytes: Buffer) => bytes;
     const callStub = () =>
-        new Promise((resolve) => stub.makeUnaryRequest("/weft.v1.Topics/CreateTopic", identity, identity, Buffer.of(), resolve));
+        new Promise((resolve) =>
+            stub.makeUnaryRequest("/weft.v1.Topics/CreateTopic", identity, identity, Buffer.of(), resolve),
+        );
 
     const earlier = callStub();
     const draining = await first.accept(pb.Topics.method.createTopic);
     first.memberWatch?.fail("NOT_READY", "SAME");
-    await new Promise((resolve) => channel.watchConnectivityState(grpc.connectivityState.READY, Date.now() + 500, resolve));
+    while (channel.getTarget() !== second.address) await sleep(5, undefined, { signal: context.signal });
     draining.respond({});
     assert.equal(await earlier, null);
 
@@ -84,8 +102,15 @@ test("an expired instance registers again, and its slots are compared after a re
     (await node.accept(pb.Services.method.registerInstance)).respond({ instance: 2n, ttlMs: 30 });
     assert.equal((await (await node.accept(pb.Services.method.renewInstance)).read()).instance, 2n);
 
-    (await node.accept(pb.Ownership.method.watchSlots)).respond({ gained: [1, 2].map((slot) => ({ slot, epoch: 7n })) });
-    (await node.accept(pb.Ownership.method.watchSlots)).write({ gained: [{ slot: 1, epoch: 7n }, { slot: 2, epoch: 9n }] });
+    (await node.accept(pb.Ownership.method.watchSlots)).respond({
+        gained: [1, 2].map((slot) => ({ slot, epoch: 7n })),
+    });
+    (await node.accept(pb.Ownership.method.watchSlots)).write({
+        gained: [
+            { slot: 1, epoch: 7n },
+            { slot: 2, epoch: 9n },
+        ],
+    });
     await moved.promise;
     const closed = registration.close();
     (await node.accept(pb.Services.method.deregisterInstance)).respond({});

@@ -27,8 +27,10 @@ async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> 
     const read = async (confirms = true) => {
         const { frame } = await call.read();
         assert.ok(frame.case === "ack" || frame.case === "nack" || frame.case === "extend");
-        if (frame.case === "ack" && confirms) call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
-        const kind = frame.case !== "nack" ? frame.case : frame.value.release ? "release" : `nack(${frame.value.reason})`;
+        if (frame.case === "ack" && confirms)
+            call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
+        const kind =
+            frame.case !== "nack" ? frame.case : frame.value.release ? "release" : `nack(${frame.value.reason})`;
         return [kind, ...frame.value.ranges.map((r) => `${r.first}-${r.last}@${r.epoch}.${r.dispatch}`)].join(" ");
     };
     return { call, open: frame.value, deliver, read };
@@ -57,7 +59,11 @@ test("throwing nacks with the message, and returning acks", async (context) => {
     await done;
 });
 
-for (const [cause, newer] of Object.entries({ epoch: { epoch: 2n }, dispatch: { dispatch: 2 }, attempt: { attempt: 2 } })) {
+for (const [cause, newer] of Object.entries({
+    epoch: { epoch: 2n },
+    dispatch: { dispatch: 2 },
+    attempt: { attempt: 2 },
+})) {
     test(`a newer ${cause} cancels the handler, and its key waits until it has returned`, async (context) => {
         const node = await FakeNode.start(context);
         const client = await node.connect(context);

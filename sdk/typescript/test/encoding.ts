@@ -67,7 +67,10 @@ test("events encode and decode as the generated code does", () => {
             rawHeaders: rawHeaders.map(({ name, value }) => ({ name, value: value ?? undefined })),
         });
         const expected = toBinary(EventSchema, message);
-        assert.deepEqual(toBinary(EventSchema, fromBinary(EventSchema, encodeEvent(data, options, deliverAtMs))), expected);
+        assert.deepEqual(
+            toBinary(EventSchema, fromBinary(EventSchema, encodeEvent(data, options, deliverAtMs))),
+            expected,
+        );
         assert.deepEqual({ ...decodeEvent(expected, new WeftEvent()) }, { ...options, ...decodedFields, deliverAtMs });
     }
 });
@@ -94,7 +97,19 @@ test("addresses are host and port", () => {
         { target: "[::1]:80", tls: undefined },
         { target: "10.0.0.1:7400", tls: false },
     ]);
-    for (const text of ["", "a", "a:+80", "a:0", "a:65536", ":80", "::1:80", "[name]:80", "[]:80", "a/b:80", "a b:80"]) {
+    for (const text of [
+        "",
+        "a",
+        "a:+80",
+        "a:0",
+        "a:65536",
+        ":80",
+        "::1:80",
+        "[name]:80",
+        "[]:80",
+        "a/b:80",
+        "a b:80",
+    ]) {
         assert.throws(() => parseServers(text), { code: "INVALID_ARGUMENT", message: /127.0.0.1:7400/ }, text);
     }
 });

@@ -75,7 +75,14 @@ export class FakeNode {
         const { publishStream, subscribe } = pb.Events.method;
         const { registerInstance, renewInstance, deregisterInstance } = pb.Services.method;
         const others = [pb.Topics.method.createTopic, pb.Topics.method.describeTopic, pb.Ownership.method.watchSlots];
-        for (const method of [publishStream, subscribe, registerInstance, renewInstance, deregisterInstance, ...others]) {
+        for (const method of [
+            publishStream,
+            subscribe,
+            registerInstance,
+            renewInstance,
+            deregisterInstance,
+            ...others,
+        ]) {
             const arrivals = new EventEmitter();
             node.calls.set(method, on(arrivals, "call"));
             node.handle<DescMessage, DescMessage>(method, (call) => arrivals.emit("call", call));
@@ -103,8 +110,15 @@ export class FakeNode {
         method: Method<Input, Output>,
         handler: (call: ScriptedCall<Input, Output>) => void,
     ): void {
-        const accept = (stream: grpc.ServerDuplexStream<Buffer, Uint8Array>) => handler(new ScriptedCall(method, stream));
+        const accept = (stream: grpc.ServerDuplexStream<Buffer, Uint8Array>) =>
+            handler(new ScriptedCall(method, stream));
         const path = `/${method.parent.typeName}/${method.name}`;
-        this.server.register(path, accept, (bytes: Uint8Array) => Buffer.from(bytes), (bytes) => bytes, "bidi");
+        this.server.register(
+            path,
+            accept,
+            (bytes: Uint8Array) => Buffer.from(bytes),
+            (bytes) => bytes,
+            "bidi",
+        );
     }
 }

@@ -71,6 +71,10 @@ test("every event is stored once and in order, whatever is rejected, reordered o
             }
         }
         assert.ok(queue.isIdle, `seed ${seed}`);
-        assert.deepEqual(log, Array.from({ length: 100 }, (_, index) => `${index}`), `seed ${seed}`);
+        assert.deepEqual(
+            log,
+            Array.from({ length: 100 }, (_, index) => `${index}`),
+            `seed ${seed}`,
+        );
     }
 });

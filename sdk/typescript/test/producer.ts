@@ -30,7 +30,10 @@ test("rejected and oversized events fail alone, and the others get consecutive o
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
     const results = ["a", "b", "x".repeat(3000), "c"].map((data) =>
-        client.publish("orders", data).then((receipt) => receipt.offset, (error) => error.code),
+        client.publish("orders", data).then(
+            (receipt) => receipt.offset,
+            (error) => error.code,
+        ),
     );
     const stream = await acceptProducer(node);
     stream.commit(await stream.readBatch(), 10n, [1]);

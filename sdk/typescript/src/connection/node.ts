@@ -1,13 +1,16 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Client as GrpcClient, Metadata, status as GrpcStatus, type StatusObject } from "@grpc/grpc-js";
 
-import { Deferred, ignore } from "../async.js";
+import { Deferred, ignore, sharedController } from "../async.js";
 import { connectionLost, fromStatus, toWeftError, type WeftError } from "../errors.js";
 import { isLoopback } from "./address.js";
 import type { ConnectionSettings } from "./options.js";
+import { RESOLVER_SCHEME, SOCKET_SIGNAL_OPTION } from "./resolver.js";
 
 const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
 const FLOW_CONTROL_WINDOW_BYTES = 2 * 1024 * 1024;
+/** A socket that has not closed gracefully after this long is destroyed. */
+const SOCKET_CLOSE_MS = 100;
 
 /** A gRPC call of any kind, with encoded messages. Its methods do nothing after it has ended. */
 export interface NodeCall {
@@ -24,13 +27,14 @@ export interface NodeCall {
 export class NodeChannel {
     readonly grpc: GrpcClient;
     readonly calls = new Set<{ cancel(error: WeftError): void }>();
+    private readonly sockets = sharedController();
     private closeReason: WeftError | undefined;
 
     constructor(
         readonly address: string,
         private readonly settings: ConnectionSettings,
     ) {
-        this.grpc = new GrpcClient(`dns:${address}`, settings.credentials, {
+        this.grpc = new GrpcClient(`${RESOLVER_SCHEME}:${address}`, settings.credentials, {
             "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
             "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
             "grpc-node.flow_control_window": FLOW_CONTROL_WINDOW_BYTES,
@@ -39,6 +43,7 @@ export class NodeChannel {
             "grpc.enable_retries": 0,
             "grpc.enable_channelz": 0,
             "grpc.service_config_disable_resolution": 1,
+            [SOCKET_SIGNAL_OPTION]: this.sockets.signal,
             "grpc.enable_http_proxy": isLoopback(address) ? 0 : 1,
         });
     }
@@ -103,5 +108,6 @@ export class NodeChannel {
         this.closeReason = reason;
         for (const call of [...this.calls]) call.cancel(reason);
         this.grpc.close();
+        setTimeout(() => this.sockets.abort(), SOCKET_CLOSE_MS).unref();
     }
 }

@@ -96,7 +96,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         await Promise.all(this.subscriptions.map((subscription) => subscription.opened.promise));
     }
 
-    /** Runs `handler` for each delivery until the consumer is closed. Rejects on a final error such as `UNKNOWN_TOPIC`. */
+    /** Runs `handler` for each delivery until the consumer is closed. Rejects on an error such as `UNKNOWN_TOPIC`. */
     async run(handler: Handler): Promise<void> {
         if (typeof handler !== "function") throw invalidArgument("handler must be a function");
         if (this.handler) throw invalidArgument("the consumer already has a handler; create another consumer");
@@ -185,11 +185,11 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     private dispatch(): void {
         const { handler } = this;
-        for (let delivery; handler && this.inbox.running.size < this.concurrency && (delivery = this.take()); ) {
+        for (let delivery; handler && this.inbox.running.size < this.concurrency && (delivery = this.take());) {
             this.inbox.running.add(delivery);
             void this.handle(handler, delivery);
         }
-        for (let delivery; this.readers.length > 0 && (delivery = this.take()); ) {
+        for (let delivery; this.readers.length > 0 && (delivery = this.take());) {
             this.iterated = delivery;
             this.readers.shift()?.resolve({ done: false, value: delivery });
         }

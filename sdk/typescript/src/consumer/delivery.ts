@@ -55,7 +55,7 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     constructor(source: DeliverySource, reader: WireReader) {
         super();
         this.#source = source;
-        for (const end = reader.fieldEnd(); reader.position < end; ) {
+        for (const end = reader.fieldEnd(); reader.position < end;) {
             const tag = reader.varint();
             const field = tag >>> 3;
             if (field === 1) this.partition = reader.varint();

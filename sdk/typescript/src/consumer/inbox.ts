@@ -32,7 +32,7 @@ export class Inbox {
 
     /** Removes and returns the oldest delivery that may start. */
     take(): HeldDelivery | undefined {
-        for (let delivery; (delivery = this.waiting.shift()); ) {
+        for (let delivery; (delivery = this.waiting.shift());) {
             if (delivery.state !== "held") continue;
             if (this.blockedKeys.size === 0 || !this.blockedKeys.has(orderingKey(delivery))) {
                 delivery.isStarted = true;

@@ -10,12 +10,13 @@ const WINDOW_BATCHES = 16;
 export class PartitionQueue {
     /** When the partition last received a receipt or stopped being idle. */
     progressAt = 0;
+    /** The number of retries since the last receipt. */
+    failures = 0;
 
     private readonly unnumbered = new Queue<Batch>();
     /** The numbered batches, from the oldest unresolved one to the newest. */
     private readonly window: Batch[] = [];
     private nextSequence = 0;
-    private failures = 0;
     /** When to resend the window; undefined unless a batch has failed. */
     private retryAt: number | undefined;
 
@@ -50,7 +51,7 @@ export class PartitionQueue {
                 if (batch.state === "unsent") ready.push(this.markSent(batch));
             }
         }
-        for (let batch; this.window.length < WINDOW_BATCHES && (batch = this.unnumbered.first); ) {
+        for (let batch; this.window.length < WINDOW_BATCHES && (batch = this.unnumbered.first);) {
             const canGather = this.window.length > 0 && this.unnumbered.length === 1 && !batch.isFull;
             if (canGather && now < batch.createdAt + lingerMs) return batch.createdAt + lingerMs;
             this.unnumbered.shift();

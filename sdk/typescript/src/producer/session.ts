@@ -16,6 +16,8 @@ import { loadWeftPartitioner, murmur2Partitioner, type PartitionFunction } from 
 const LAST_RESPONSES_MS = 5000;
 /** An unnamed session ends after this long without events, which releases its stream. */
 const IDLE_MS = 300_000;
+/** A shard can be briefly unready on a healthy node, so the client leaves the node only after this many retries. */
+const NOT_READY_RETRIES = 2;
 
 export interface SessionSettings {
     topic: string;
@@ -141,10 +143,8 @@ export class ProducerSession {
         this.call = node.start(pb.Events.method.publishStream, open, (message) => {
             const { opened, answers } = fromBinary(pb.PublishStreamResponseSchema, message);
             if (opened?.topic) onTopic(opened.topic);
-            const errors = answers.map((answer) => this.onAnswer(answer));
+            for (const answer of answers) this.onAnswer(answer);
             if (this.endReason && this.inFlight.size === 0) this.abort(this.endReason);
-            const notReady = errors.find((error) => error?.code === "NOT_READY");
-            if (notReady) this.call?.cancel(notReady);
         });
         return this.call;
     }
@@ -157,9 +157,9 @@ export class ProducerSession {
         for (const queue of this.queues.values()) this.activate(queue);
     }
 
-    private onAnswer(answer: pb.PublishAnswer): WeftError | undefined {
+    private onAnswer(answer: pb.PublishAnswer): void {
         const batch = this.inFlight.get(Number(answer.requestId));
-        if (!batch) return undefined;
+        if (!batch) return;
         this.inFlight.delete(batch.requestId);
         const queue = this.queue(batch.partition);
         this.activate(queue);
@@ -167,12 +167,12 @@ export class ProducerSession {
         if (answer.result.case === "receipt") {
             queue.onReceipt(batch, this.activeAt);
             batch.complete(answer.result.value, answer.rejected);
-            return undefined;
+            return;
         }
         const error = fromProto(answer.result.value);
         if (!queue.onError(batch, error, this.activeAt)) this.end(error);
         else if (error.code !== "SEQUENCE_GAP") this.lastError = error;
-        return error;
+        if (error.code === "NOT_READY" && queue.failures >= NOT_READY_RETRIES) this.call?.cancel(error);
     }
 
     private onStreamLost(error: WeftError): void {

@@ -114,7 +114,8 @@ export class EpochFence {
                             this.check(metadata);
                         } catch (thrown) {
                             const error = toWeftError(thrown);
-                            const code = error.code === "STALE_EPOCH" ? GrpcStatus.ABORTED : GrpcStatus.INVALID_ARGUMENT;
+                            const code =
+                                error.code === "STALE_EPOCH" ? GrpcStatus.ABORTED : GrpcStatus.INVALID_ARGUMENT;
                             return call.sendStatus({ code, details: error.message });
                         }
                         next(metadata);

@@ -64,7 +64,9 @@ export class Registration {
     static async open(connection: Connection, options: RegisterOptions, owner: Set<Closeable>): Promise<Registration> {
         const registered = await register(connection, options);
         if (!registered.healthy) {
-            connection.warn(`instance ${options.address} of ${options.service} is not healthy yet: ${registered.reason}`);
+            connection.warn(
+                `instance ${options.address} of ${options.service} is not healthy yet: ${registered.reason}`,
+            );
         }
         return new Registration(connection, options, registered, owner);
     }

@@ -112,7 +112,7 @@ export function decodeEvent<Target extends WeftEvent>(encoded: Uint8Array, event
 
 function readHeader(reader: WireReader): RawHeader {
     const header: RawHeader = { name: "", value: null };
-    for (const end = reader.fieldEnd(); reader.position < end; ) {
+    for (const end = reader.fieldEnd(); reader.position < end;) {
         const tag = reader.varint();
         if (tag >>> 3 === 1) header.name = reader.string();
         else if (tag >>> 3 === 2) header.value = reader.bytes();
@@ -129,7 +129,7 @@ function setHeader(headers: Record<string, string>, header: RawHeader): void {
 
 /** Reads a length-delimited `weft.v1.StoredEvent`. */
 export function readStoredEvent(reader: WireReader, event: StoredEvent): StoredEvent {
-    for (const end = reader.fieldEnd(); reader.position < end; ) {
+    for (const end = reader.fieldEnd(); reader.position < end;) {
         const tag = reader.varint();
         if (tag >>> 3 === 1) event.partition = reader.varint();
         else if (tag >>> 3 === 2) event.offset = reader.uint64();
@@ -146,7 +146,7 @@ export function readFrameItems(response: Buffer, frameField: number, readItem: (
     if (response[0] !== ((frameField << 3) | 2)) return false;
     const reader = new WireReader(response);
     reader.position = 1;
-    for (const end = reader.fieldEnd(); reader.position < end; ) {
+    for (const end = reader.fieldEnd(); reader.position < end;) {
         const tag = reader.varint();
         if (tag === FIRST_FIELD_TAG) readItem(reader);
         else reader.skip(tag);
