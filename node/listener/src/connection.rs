@@ -17,6 +17,7 @@ use weft_cluster::connection_health::{ConnectionHealth, Limits, Seen, Verdict};
 use weft_host::{Bundle, Stage, YieldOnce, hang_up};
 use weft_net::http2::{IoStats, MeteredIo, WriteBuffer};
 
+use super::authority_list::AuthorityListIo;
 use super::budget::{Share, bytes};
 use super::handshake::{Client, Peer};
 use super::metrics::Ending;
@@ -33,7 +34,7 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let Client { io, peer, first, .. } = client;
     let remote = peer.remote;
     debug_assert_eq!(first.bytes(), PREFACE);
-    let wire = MeteredIo::new(io).after(first.bytes()).of_http2_client();
+    let wire = MeteredIo::new(Box::new(AuthorityListIo::new(io))).after(first.bytes()).of_http2_client();
     let (stats, mut outbox) = (wire.stats(), wire.outbox());
     let handshake = builder(&listener.config, &share).handshake::<_, Bytes>(wire);
     let connection = match tokio::time::timeout(listener.config.handshake_timeout, handshake).await {

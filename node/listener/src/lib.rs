@@ -4,6 +4,7 @@
 //! request through [`ClientRoutes`]: to Weft's own gRPC services, to the [`CallHandler`] for any other gRPC path, or to the HTTP
 //! router.
 
+mod authority_list;
 mod body;
 mod budget;
 pub mod builtin;
