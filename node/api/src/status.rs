@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 use weft_cluster::errors::{code_of, error, reason, retry_name, retry_of, row_of};
@@ -26,14 +27,17 @@ pub(super) fn retry_after(error: &Error) -> Duration {
 ///
 /// The details hold an ErrorInfo: reason (the code's name without its prefix), domain "weft", metadata `retry`
 /// (NEVER, SAME or IF_IDEMPOTENT) and, where it is known, `owner` (the node's id in hex), or `limit` and `limit_max`
-/// (the name and the value of the limit that was hit). Where the same request may be sent again there is a RetryInfo
-/// too.
+/// (the name and the value of the limit that was hit). If the same request may be sent again, there is also a RetryInfo.
+///
+/// The trailers `weft-code`, `weft-retry`, `weft-limit`, `weft-limit-max` and `weft-retry-after-ms` repeat these values for clients
+/// that do not decode details.
 pub fn status(error: Error) -> Status {
     let (row, after) = (row_of(error.code()), retry_after(&error));
     let retry = match error.retry() {
         Retry::Unspecified => row.retry,
         retry => retry,
     };
+    let trailers = plain_trailers(&error, row.code, retry);
     let mut metadata = HashMap::from([("retry".to_string(), retry_name(retry).to_string())]);
     if error.owner != 0 {
         metadata.insert("owner".into(), format!("{:016x}", error.owner));
@@ -46,7 +50,27 @@ pub fn status(error: Error) -> Status {
     if retry == Retry::Same {
         details.set_retry_info(Some(after));
     }
-    Status::with_error_details(Code::from_i32(row.grpc as i32), error.message, details)
+    Status::with_error_details_and_metadata(Code::from_i32(row.grpc as i32), error.message, details, trailers)
+}
+
+fn plain_trailers(error: &Error, code: ErrorCode, retry: Retry) -> MetadataMap {
+    let mut trailers = MetadataMap::new();
+    let mut insert = |name: &'static str, value: &str| {
+        // The name of a limit can come from another node. The details still have one that is not a valid header value.
+        if let Ok(value) = value.parse() {
+            trailers.insert(name, value);
+        }
+    };
+    insert("weft-code", reason(code));
+    insert("weft-retry", retry_name(retry));
+    if !error.limit.is_empty() {
+        insert("weft-limit", &error.limit);
+        insert("weft-limit-max", &error.limit_max.to_string());
+    }
+    if error.retry_after_ms != 0 {
+        insert("weft-retry-after-ms", &error.retry_after_ms.to_string());
+    }
+    trailers
 }
 
 /// Extracts the error from a gRPC status. A status from a proxy or the transport becomes `OUTCOME_UNKNOWN`, because the request may
@@ -108,6 +132,20 @@ mod tests {
             let retry_info = status.get_details_retry_info().is_some();
             assert_eq!(retry_info, row.retry == Retry::Same, "{:?}", row.code);
         }
+    }
+
+    #[test]
+    fn plain_trailers_repeat_the_details() {
+        let trailers = |error: Error| {
+            let status = status(error);
+            let names = ["weft-code", "weft-retry", "weft-limit", "weft-limit-max", "weft-retry-after-ms"];
+            names
+                .map(|name| status.metadata().get(name).and_then(|value| value.to_str().ok()).unwrap_or("-").to_owned())
+        };
+        assert_eq!(trailers(error(ErrorCode::UnknownTopic, "")), ["UNKNOWN_TOPIC", "NEVER", "-", "-", "-"]);
+        let overloaded =
+            Error { limit: "a.b".into(), limit_max: 7, retry_after_ms: 90, ..error(ErrorCode::Overloaded, "") };
+        assert_eq!(trailers(overloaded), ["OVERLOADED", "SAME", "a.b", "7", "90"]);
     }
 
     #[test]
