@@ -124,6 +124,12 @@ impl Dispatcher {
         self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
     }
 
+    /// Returns the dispatch number with which a partition was last opened. It changes only when the partition's earlier deliveries
+    /// become stale.
+    pub fn dispatch_number(&self, partition: u32) -> Option<u32> {
+        self.windows.get(&partition).map(Window::dispatch)
+    }
+
     /// Whether an event must reach its consumer alone.
     pub fn is_suspect(&self, partition: u32, offset: u64) -> bool {
         self.config.max_deliveries.is_some()

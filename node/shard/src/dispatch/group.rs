@@ -129,7 +129,7 @@ struct Task {
     topic: TopicId,
     group: GroupId,
     epoch: Epoch,
-    /// Of what is given out now.
+    /// The dispatch number of the partitions that were opened last.
     number: u32,
     core: Dispatcher,
     effects: Vec<Effect>,
@@ -532,7 +532,7 @@ impl Task {
                 epoch: self.epoch.0,
                 attempt: delivery.attempt,
                 event,
-                dispatch: self.number,
+                dispatch: self.core.dispatch_number(delivery.partition).unwrap_or(self.number),
                 suspect: self.core.is_suspect(delivery.partition, delivery.offset),
             });
         }
