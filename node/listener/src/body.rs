@@ -104,6 +104,7 @@ pub(super) async fn send(
     timeout: Duration,
 ) -> Result<(), BodySendError> {
     let (head, body) = answer.into_parts();
+    let waiver = head.extensions.get::<weft_api::WriteTimeoutWaiver>().cloned();
     let end = body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), end)?;
     if end {
@@ -118,7 +119,12 @@ pub(super) async fn send(
         });
         match frame.await? {
             Some(Ok(frame)) => match frame.into_data() {
-                Ok(data) => out.data(data, false).await?,
+                Ok(data) => {
+                    if waiver.as_ref().is_some_and(|waiver| waiver.is_granted()) {
+                        out.remove_timeout();
+                    }
+                    out.data(data, false).await?;
+                }
                 Err(frame) => match frame.into_trailers() {
                     Ok(trailers) => return out.trailers(trailers),
                     Err(_) => continue,

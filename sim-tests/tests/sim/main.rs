@@ -25,6 +25,7 @@ mod observers;
 mod old_disks;
 mod overload;
 mod owned_serial;
+mod prefetch;
 mod quotas;
 mod requests;
 mod restores;

@@ -38,7 +38,7 @@ pub struct SessionMetrics {
     pub errors: Counter,
     /// Events rejected for violating their topic's schema.
     pub misfits: Counter,
-    /// Stored records that polling observers skipped because they are not events.
+    /// Stored records that observers skipped because they are not events.
     pub unreadable: Counter,
     /// HANDLED batches acknowledged with the groups' results.
     pub handled: Counter,
@@ -140,7 +140,7 @@ impl SessionMetrics {
         );
         registry.register(
             "weft_events_unreadable",
-            "Number of times an HTTP or Thrift observer skipped a stored record that is not a valid event",
+            "Number of times the node, decoding for an observer, skipped a stored record that is not a valid event",
             self.unreadable.clone(),
         );
         registry.register(

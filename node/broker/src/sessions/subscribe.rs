@@ -7,26 +7,27 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
-use weft_api::ProtocolError;
-use weft_api::checks;
-use weft_cluster::access::{self, On};
+use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
+use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
 use weft_cluster::delivery::Config;
 use weft_cluster::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster::outbox::DEAD_LETTERS_LEVEL;
 use weft_cluster::registry::State;
-use weft_cluster::view::ClusterView;
 use weft_proto::internal::v1::{
     CreateGroup, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
 };
 use weft_proto::v1::{
     Error, ErrorCode, GroupSettings, Permission, StartAt, SubscribeOpen, SubscribeOpened, SubscribeRequest,
-    SubscribeResponse, Topic, subscribe_request, subscribe_response,
+    SubscribeResponse, subscribe_request, subscribe_response,
 };
 
 use super::credit::Split;
 use super::feed::{self, Feed};
+use super::plain_events::PlainEvents;
+use super::prefetch::PrefetchWindow;
 use super::subscription::Subscription;
+use super::subscription_watch::SubscriptionWatch;
 use super::{SessionManager, first_frame};
 use crate::forward::DeliverySpec;
 
@@ -69,8 +70,11 @@ pub(super) async fn serve<E: ProtocolError>(
         let message = "the first frame of a subscription must be `open`";
         return Err(E::of(weft_api::error(ErrorCode::InvalidArgument, message)));
     };
+    let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::of)?;
+    let watch_settings = open.watch_settings;
     let (mut subscription, opened) = open_boxed(events, caller.clone(), open).await.map_err(E::of)?;
-    let outcome = relay(events, caller, &mut subscription, opened, requests, responses).await;
+    subscription.announces_settings = watch_settings;
+    let outcome = relay(events, caller, &mut subscription, opened, heartbeat, requests, responses).await;
     // Earlier releases would take this for a clean leave. They see a crash when the streams are dropped.
     if events.inner.forward.view().registry.level() >= DEAD_LETTERS_LEVEL {
         let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
@@ -84,18 +88,22 @@ async fn relay<E: ProtocolError>(
     caller: Caller,
     subscription: &mut Subscription,
     opened: SubscribeOpened,
+    mut heartbeat: HeartbeatTimer,
     mut requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
     responses: &Responses<E>,
 ) -> Result<(), E> {
-    let topic = opened.topic.clone().unwrap_or_default();
+    let mut watch = SubscriptionWatch::new(events.inner.registry.view(), caller, &opened);
     let mut opened = Some(opened);
     let opened_by = Instant::now() + GROUP_TIMEOUT;
     let mut reading = true;
     let mut leaving: Option<Leaving> = None;
     loop {
-        // Here too, for where much comes it is never the turn of `gone`.
+        // Outside the `select!`, whose last branches get no turn on a busy stream.
+        if let Some(settings) = watch.check().map_err(E::of)? {
+            subscription.settings_changed(settings);
+        }
         if !events.inner.is_open {
-            allowed(&events.inner.forward.view(), &caller, &topic).map_err(E::of)?;
+            watch.authorize(&events.inner.forward.view()).map_err(E::of)?;
         }
         if let Some(error) = subscription.missed.take() {
             return Err(E::of(error));
@@ -105,7 +113,7 @@ async fn relay<E: ProtocolError>(
             subscription.outbox.push_front(SubscribeResponse { frame });
         }
         if opened.is_none() {
-            subscription.fill();
+            subscription.fill().map_err(E::of)?;
             if subscription.is_over() && subscription.outbox.is_empty() {
                 return leaving.map_or(Ok(()), |leaving| leaving.outcome.map_err(E::of));
             }
@@ -120,7 +128,9 @@ async fn relay<E: ProtocolError>(
                 let Ok(permit) = permit else { return Ok(()) };
                 let response = subscription.next_response().expect("it is not empty");
                 permit.send(Ok(response));
+                heartbeat.restart();
             }
+            () = heartbeat.due(), if opened.is_none() && !may_send => subscription.heartbeat(),
             () = subscription.deliveries.request_capacity(), if !has_capacity => {}
             request = requests.next(), if reading && has_capacity && subscription.reads() => match request.transpose()? {
                 Some(request) => {
@@ -161,8 +171,7 @@ async fn relay<E: ProtocolError>(
             }
             () = tokio::time::sleep_until(opened_by), if opened.is_some() => {}
             () = tokio::time::sleep_until(release_at.unwrap_or(opened_by)), if release_at.is_some() => subscription.release(),
-            // The end of the topic, of the group, or of what the caller may do is the subscription's.
-            error = gone(events, &caller, &topic, subscription.group) => return Err(E::of(error)),
+            () = watch.changed() => {}
         }
     }
 }
@@ -195,33 +204,6 @@ impl Leaving {
     }
 }
 
-fn allowed(view: &ClusterView, caller: &Caller, topic: &Topic) -> Result<(), Error> {
-    access::check(view, caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))
-}
-
-/// Resolves when the topic or the group is no longer in the registry, or the caller may not have its events any more.
-async fn gone(events: &SessionManager, caller: &Caller, topic: &Topic, group: Option<GroupId>) -> Error {
-    let mut view = events.inner.registry.view();
-    loop {
-        {
-            let view = view.borrow_and_update();
-            let registry = &view.registry;
-            if registry.topic_gone(TopicId(topic.id)) {
-                return weft_api::error(ErrorCode::UnknownTopic, format!("topic {} was deleted", topic.name));
-            }
-            if let Err(error) = allowed(&view, caller, topic) {
-                return error;
-            }
-            if group.is_some_and(|group| registry.group_gone(group)) {
-                return weft_api::error(ErrorCode::UnknownGroup, "the group was deleted");
-            }
-        }
-        if view.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
 /// Keeps [`open_subscription`] out of the generic [`serve`], which each frontend compiles again.
 fn open_boxed(
     events: &SessionManager,
@@ -236,6 +218,7 @@ async fn open_subscription(
     caller: Caller,
     open: SubscribeOpen,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
+    check_flow_control(&open)?;
     checks::filter(&open.filter)?;
     if !open.name.is_empty() {
         checks::name("observer", &open.name)?;
@@ -244,15 +227,18 @@ async fn open_subscription(
         // An older owner would send what is not asked for.
         events.inner.forward.view().registry.knows(FILTER_LEVEL)?;
     }
-    let topic = events.topic(&open.namespace, &open.topic).await?;
-    events.check(&caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+    let topic = find_topic(events, &caller, &open).await?;
     let consumer = events.inner.host.random_id();
     let metrics = events.inner.metrics.clone();
     if open.group.is_empty() {
         return observe(events, caller, open, topic, consumer, metrics).await;
     }
     let group = join(events, &caller, &open, &topic).await?;
-    let credit = if open.credit == 0 { GROUP_CREDIT_DEFAULT } else { open.credit.min(GROUP_CREDIT_MAX) };
+    let credit = match (open.prefetch, open.credit) {
+        (0, 0) => GROUP_CREDIT_DEFAULT,
+        (0, credit) => credit.min(GROUP_CREDIT_MAX),
+        (prefetch, _) => prefetch.into(),
+    };
     let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
     let spec = spec(events, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
         Split::share(shards, credit)
@@ -261,11 +247,57 @@ async fn open_subscription(
     let ack_deadline_ms = ack_deadline_ms(&group);
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
     let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
+    subscription.window = (open.prefetch > 0).then(|| PrefetchWindow::new(open.prefetch, open.prefetch_bytes));
     if group.start == StartAt::Now as u32 && is_new(&group, &events.inner.forward.view().registry) {
         // "Now" is when every shard has the group: until then an event could slip by.
         subscription.await_epochs();
     }
-    Ok((subscription, SubscribeOpened { topic: Some(public(topic)), ack_deadline_ms, offsets: BTreeMap::new() }))
+    let opened = SubscribeOpened {
+        topic: Some(records::topic(&topic)),
+        group: Some(records::group(&group, &topic)),
+        ack_deadline_ms,
+        offsets: BTreeMap::new(),
+    };
+    Ok((subscription, opened))
+}
+
+/// Rejects invalid combinations of `credit`, `prefetch` and `plain`.
+fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
+    let is_observer = open.group.is_empty();
+    let message = if is_observer && (open.prefetch > 0 || open.prefetch_bytes > 0) {
+        "prefetch and prefetch_bytes apply only to groups; set group, or use plain for an observer without credit"
+            .into()
+    } else if !is_observer && open.plain {
+        "plain applies only to observers; remove it, because a group's deliveries are never packed".into()
+    } else if u64::from(open.prefetch) > GROUP_CREDIT_MAX {
+        format!("prefetch is {}; use 1 to {GROUP_CREDIT_MAX}", open.prefetch)
+    } else if open.prefetch_bytes > 0 && open.prefetch == 0 {
+        "prefetch_bytes requires prefetch; set both".into()
+    } else if open.credit > 0 && (open.prefetch > 0 || open.plain) {
+        "credit cannot be combined with prefetch or plain, which replace it; remove credit".into()
+    } else {
+        return Ok(());
+    };
+    Err(weft_api::error(ErrorCode::InvalidArgument, message))
+}
+
+/// Looks up the topic, authorizes the caller, and checks `topic_id`.
+async fn find_topic(events: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
+    let mut topic = events.topic(&open.namespace, &open.topic).await?;
+    events.check(caller, Permission::Subscribe, On::Topic(&topic.namespace, &topic.name))?;
+    if open.topic_id > topic.id {
+        // IDs only grow, so another node may have seen the topic recreated before this one.
+        let registry = events.inner.registry.read(events.inner.config.open_timeout).await?;
+        topic = registry.topic(&open.namespace, &open.topic).cloned().unwrap_or(topic);
+    }
+    if open.topic_id != 0 && open.topic_id != topic.id {
+        let message = format!(
+            "topic {} has the ID {}, not {}, so it was deleted and created again; subscribe without topic_id to read the new topic",
+            topic.name, topic.id, open.topic_id
+        );
+        return Err(weft_api::error(ErrorCode::UnknownTopic, message));
+    }
+    Ok(topic)
 }
 
 fn ack_deadline_ms(group: &GroupRecord) -> u32 {
@@ -357,13 +389,15 @@ async fn observe(
     let deliveries = events.inner.forward.deliver(&spec);
     let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
     subscription.compressions = open.compressions;
+    subscription.plain = open.plain.then(|| PlainEvents::new(events.inner.metrics.unreadable.clone()));
     subscription.named = (!open.name.is_empty()).then(|| events.inner.names.enter(spec.topic, open.name));
     subscription.feed = Some(Feed::new(events, spec));
     if open.until_end {
         let ends = stats.iter().map(|stat| (stat.partition, stat.end_offset));
         subscription.end_at(ends.filter(|(partition, end)| begins[partition] < *end).collect());
     }
-    Ok((subscription, SubscribeOpened { topic: Some(public(topic)), ack_deadline_ms: 0, offsets: begins }))
+    let opened = SubscribeOpened { topic: Some(records::topic(&topic)), offsets: begins, ..SubscribeOpened::default() };
+    Ok((subscription, opened))
 }
 
 fn observed(open: &SubscribeOpen, topic: &TopicRecord) -> Result<Vec<PartitionId>, Error> {
@@ -446,20 +480,6 @@ fn spec(
 /// What each of `shards` may send ahead of so many bytes.
 fn share_bytes(shards: usize, bytes: u64) -> u64 {
     Split::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
-}
-
-fn public(topic: TopicRecord) -> Topic {
-    Topic {
-        id: topic.id,
-        name: topic.name,
-        namespace: topic.namespace,
-        partitions: topic.partitions,
-        event_bytes_max: topic.event_bytes_max,
-        pool: topic.pool,
-        created_ms: topic.created_ms,
-        dedup_window_ms: topic.dedup_window_ms,
-        retention: topic.retention,
-    }
 }
 
 #[cfg(test)]

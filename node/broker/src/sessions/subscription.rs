@@ -1,18 +1,19 @@
 //! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
+mod observer;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
-use weft_batch::{Compression, Header};
+use weft_cluster::delivery::Config;
 use weft_cluster::ids::GroupId;
 use weft_cluster::rejections;
 use weft_proto::internal::v1::{deliver_request, deliver_response};
 use weft_proto::v1::{
     AckAnswer, AckFrame, AckRefusal, Delivery, DeliveryFrame, EpochFrame, Error, ErrorCode, ExtendFrame, NackFrame,
-    OffsetRange, PackedFrame, SubscribeRequest, SubscribeResponse, subscribe_request, subscribe_response,
+    OffsetRange, SubscribeRequest, SubscribeResponse, SubscribeSettings, subscribe_request, subscribe_response,
 };
 
 use super::SessionMetrics;
@@ -21,6 +22,8 @@ use super::credit::Split;
 use super::feed::Feed;
 use super::isolation::Isolation;
 use super::observer_names::Named;
+use super::plain_events::PlainEvents;
+use super::prefetch::PrefetchWindow;
 use crate::forward::{DeliverySpec, DeliveryStreams, room_of};
 
 /// Responses that wait for the client before no more is taken from the shards.
@@ -43,6 +46,12 @@ pub(super) struct Subscription {
     answers_bytes: usize,
     /// The client's free credit: events of a group, bytes of an observer (below 0 by the last batch).
     credit: i64,
+    /// Replaces `credit` for a consumer that opened with `prefetch`.
+    pub(super) window: Option<PrefetchWindow>,
+    /// Set for an observer that opened with `plain`, which never uses up its `credit`.
+    pub(super) plain: Option<PlainEvents>,
+    /// Whether the client opened with `watch_settings`.
+    pub(super) announces_settings: bool,
     split: Split,
     /// Of a group: the bytes that each shard may send, and how many of them have left for the client since it was told so.
     room: u64,
@@ -127,6 +136,9 @@ impl Subscription {
             outbox: VecDeque::new(),
             answers_bytes: 0,
             credit: i64::try_from(credit).unwrap_or(i64::MAX),
+            window: None,
+            plain: None,
+            announces_settings: false,
             held: VecDeque::new(),
             epochs: spec.partitions.keys().map(|index| (*index, 0)).collect(),
             unsettled: BTreeSet::new(),
@@ -176,7 +188,10 @@ impl Subscription {
     /// What the client gets next, taken out.
     pub(super) fn next_response(&mut self) -> Option<SubscribeResponse> {
         let response = self.outbox.pop_front()?;
-        if let Some(feed) = &mut self.feed {
+        // An observer without credit still takes heartbeats, which must not keep its feed from pausing.
+        if let Some(feed) = &mut self.feed
+            && !matches!(response.frame, Some(subscribe_response::Frame::Heartbeat(_)))
+        {
             feed.taken();
         }
         match &response.frame {
@@ -197,6 +212,27 @@ impl Subscription {
                 self.deliveries.make_room(shard, std::mem::take(&mut self.freed[shard]));
             }
         }
+    }
+
+    /// Queues a heartbeat.
+    pub(super) fn heartbeat(&mut self) {
+        self.respond(subscribe_response::Frame::Heartbeat(true));
+    }
+
+    /// Applies new settings of the topic or group. An announcement replaces any that the client has not read.
+    pub(super) fn settings_changed(&mut self, settings: SubscribeSettings) {
+        if let Some(group_settings) = settings.group.as_ref().and_then(|group| group.settings.as_ref()) {
+            self.ack_deadline = Config::of(group_settings).ack_deadline;
+        }
+        if self.announces_settings && !self.over {
+            self.outbox.retain(|response| !matches!(response.frame, Some(subscribe_response::Frame::Settings(_))));
+            self.respond(subscribe_response::Frame::Settings(settings));
+        }
+    }
+
+    /// Returns whether a consumer's credit or prefetch window allows another delivery.
+    fn may_deliver(&self) -> bool {
+        self.window.as_ref().map_or(self.credit > 0, PrefetchWindow::has_capacity)
     }
 
     /// Takes no more from the shards.
@@ -231,9 +267,14 @@ impl Subscription {
         if let Some(feed) = &self.feed {
             return feed.pause_at();
         }
+        let expire_at = self.window.as_ref().and_then(PrefetchWindow::expire_at);
+        self.release_held_at().into_iter().chain(expire_at).min()
+    }
+
+    fn release_held_at(&self) -> Option<Instant> {
         let (came, _) = self.held.front()?;
         let release_at = *came + self.ack_deadline / 2;
-        if self.credit <= 0 {
+        if !self.may_deliver() {
             return Some(release_at);
         }
         self.blocked_until.map(|until| until.min(release_at))
@@ -248,7 +289,7 @@ impl Subscription {
         let now = Instant::now();
         self.release_held(self.held.iter().take_while(|(came, _)| *came + self.ack_deadline / 2 <= now).count());
         // Deliveries that waited behind a suspect used none of the client's credit, so it may never send more.
-        if self.credit > 0 {
+        if self.may_deliver() {
             self.regrant_released();
         }
     }
@@ -286,12 +327,42 @@ impl Subscription {
         }
     }
 
-    /// Moves what the client's credit allows into the outbox.
-    pub(super) fn fill(&mut self) {
+    /// Moves what the client's flow control allows into the outbox.
+    ///
+    /// # Errors
+    /// `CORRUPT` if a batch cannot be unpacked for an observer.
+    pub(super) fn fill(&mut self) -> Result<(), Error> {
+        if self.group.is_none() {
+            return self.fill_observed();
+        }
+        if let Some(window) = &mut self.window {
+            window.expire(Instant::now());
+        }
+        self.fill_deliveries();
+        self.refund_window();
+        Ok(())
+    }
+
+    /// Returns one credit for each delivery that has left the window. It goes to the delivery's own shard, so that a busy shard
+    /// cannot starve the others.
+    fn refund_window(&mut self) {
+        let Some(refunds) = self.window.as_mut().map(PrefetchWindow::take_refunds) else { return };
+        if refunds.is_empty() {
+            return;
+        }
+        for (partition, credit) in refunds {
+            if let Some(shard) = self.deliveries.shard_of(partition) {
+                self.grant(shard, credit);
+            }
+        }
+        self.regrant_released();
+    }
+
+    fn fill_deliveries(&mut self) {
         let mut frame = DeliveryFrame::default();
         let mut bytes = 0;
         let mut waited = Vec::new();
-        while self.credit > 0
+        while self.may_deliver()
             && let Some((_, next)) = self.held.front()
         {
             let now = Instant::now();
@@ -313,7 +384,10 @@ impl Subscription {
                 bytes = 0;
             }
             bytes += delivery.event.len();
-            self.credit -= 1;
+            match &mut self.window {
+                Some(window) => window.sent(&delivery, now + self.ack_deadline),
+                None => self.credit -= 1,
+            }
             frame.deliveries.push(delivery);
         }
         if !frame.deliveries.is_empty() {
@@ -321,51 +395,6 @@ impl Subscription {
         }
         // The client has all of the deadline.
         self.extend(waited);
-        // One batch at a time: what has left cannot be let go any more.
-        while self.credit > 0 && self.outbox.is_empty() {
-            let Some(((shard, again), mut frame)) = self.feed.as_mut().and_then(Feed::pop) else { break };
-            // What the client does not get it cannot give back.
-            if self.wants(&frame) {
-                frame.packed = self.readable(frame.packed);
-                self.credit -= i64::try_from(frame.packed.len()).unwrap_or(i64::MAX);
-                self.respond(subscribe_response::Frame::Packed(frame));
-            }
-            self.grant(shard, again);
-        }
-        if self.ends.as_ref().is_some_and(BTreeMap::is_empty) && !self.over {
-            self.over = true;
-            self.respond(subscribe_response::Frame::End(true));
-        }
-    }
-
-    /// A batch as the client can read it.
-    fn readable(&self, packed: Bytes) -> Bytes {
-        let reads = |header: Header| {
-            header.compression == Compression::None || self.compressions.contains(&header.compression.into())
-        };
-        match &self.feed {
-            Some(feed) if !Header::read(&packed).is_ok_and(reads) => feed.plain(packed),
-            _ => packed,
-        }
-    }
-
-    /// Whether a batch is the client's, and notes that its partition is over. An empty one says how far its filter has come.
-    fn wants(&mut self, frame: &PackedFrame) -> bool {
-        if frame.packed.is_empty() {
-            let ends = self.ends.iter_mut();
-            ends.for_each(|ends| {
-                ends.retain(|partition, end| *partition != frame.partition || *end > frame.from_offset)
-            });
-            return false;
-        }
-        let (Some(ends), Ok(header)) = (&mut self.ends, Header::read(&frame.packed)) else { return true };
-        // Without an end, and at one, it was stored after the subscription opened.
-        let Some(end) = ends.get(&frame.partition).copied() else { return false };
-        if header.end_offset() >= end {
-            ends.remove(&frame.partition);
-        }
-        // The last events before the end may have gone since.
-        header.base_offset < end
     }
 
     /// A frame of the client.
@@ -375,14 +404,19 @@ impl Subscription {
         match request.frame {
             Some(subscribe_request::Frame::Open(_)) => return invalid("`open` may be sent only once"),
             None => return invalid("a frame of the subscription is empty"),
+            Some(subscribe_request::Frame::Credit(_)) if self.window.is_some() || self.plain.is_some() => {
+                return invalid(
+                    "a stream that opened with prefetch or plain takes no credit; do not send `credit` frames",
+                );
+            }
             Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
             Some(subscribe_request::Frame::Ack(frame)) => {
                 checks::ack_result(&frame.result)?;
-                self.isolation.settled(&frame.ranges);
+                self.settle(&frame.ranges);
                 self.ack(frame, whole);
             }
             Some(subscribe_request::Frame::Nack(mut frame)) => {
-                self.isolation.settled(&frame.ranges);
+                self.settle(&frame.ranges);
                 for (shard, ranges) in self.by_shard(std::mem::take(&mut frame.ranges)).0 {
                     let count = ranges.len();
                     let nack = NackFrame { ranges, ..frame.clone() };
@@ -391,11 +425,22 @@ impl Subscription {
                 }
             }
             Some(subscribe_request::Frame::Extend(frame)) => {
-                self.isolation.extended(&frame.ranges, Instant::now());
+                let now = Instant::now();
+                self.isolation.extended(&frame.ranges, now);
+                if let Some(window) = &mut self.window {
+                    window.extend(&frame.ranges, now + self.ack_deadline);
+                }
                 self.extend(frame.ranges);
             }
         }
         Ok(())
+    }
+
+    fn settle(&mut self, ranges: &[OffsetRange]) {
+        self.isolation.settled(ranges);
+        if let Some(window) = &mut self.window {
+            window.settle(ranges);
+        }
     }
 
     fn extend(&mut self, ranges: Vec<OffsetRange>) {
@@ -520,6 +565,9 @@ impl Subscription {
         let (current, stale): (Vec<_>, Vec<_>) = frame.deliveries.into_iter().partition(current);
         // A redelivery replaces the delivery that the client has.
         current.iter().for_each(|delivery| self.isolation.settled(&[range_of(delivery)]));
+        if let Some(window) = &mut self.window {
+            current.iter().for_each(|delivery| window.supersede(delivery));
+        }
         let now = Instant::now();
         self.held.extend(current.into_iter().map(|delivery| (now, delivery)));
         self.drop_stale(shard, &stale);
@@ -542,6 +590,9 @@ impl Subscription {
             return;
         }
         *epoch = frame.epoch;
+        if let Some(window) = &mut self.window {
+            window.begin_epoch(frame.partition, frame.epoch);
+        }
         self.isolation.settled(&[OffsetRange { partition: frame.partition, last: u64::MAX, ..OffsetRange::default() }]);
         let is_stale = |delivery: &Delivery| delivery.partition == frame.partition && delivery.epoch < frame.epoch;
         let (stale, held): (Vec<_>, Vec<_>) =

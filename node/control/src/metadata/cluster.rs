@@ -143,31 +143,34 @@ impl ClusterAdmin {
         Ok(told)
     }
 
-    /// Streams the live members, initially and after each change, until the caller loses access.
+    /// Streams the live members, initially and after each change, and ends with an error if the caller loses access.
     ///
     /// Nothing is sent until the node has caught up, because a list of only this node would make clients forget the others.
-    pub fn live_members(&self, caller: Caller) -> impl Stream<Item = Vec<v1::Member>> + Send + use<> {
+    pub fn live_members(
+        &self,
+        caller: Caller,
+    ) -> impl Stream<Item = Result<Vec<v1::Member>, v1::Error>> + Send + use<> {
         let mut views = self.store.views();
         views.mark_changed();
         let cluster = self.clone();
         let next = move |(mut views, mut last): (watch::Receiver<Arc<ClusterView>>, Option<_>)| {
             let (cluster, caller) = (cluster.clone(), caller.clone());
             async move {
-                loop {
-                    views.changed().await.ok()?;
-                    access::check_known(&views.borrow(), &caller).ok()?;
+                while views.changed().await.is_ok() {
+                    access::check_known(&views.borrow(), &caller)?;
                     if cluster.store.settled().is_err() {
                         continue;
                     }
                     let members = operate::live(&views.borrow_and_update());
                     if last.as_ref() != Some(&members) {
                         last = Some(members.clone());
-                        return Some((members, (views, last)));
+                        return Ok(Some((members, (views, last))));
                     }
                 }
+                Ok(None)
             }
         };
-        stream::unfold((views, None), next)
+        stream::try_unfold((views, None), next)
     }
 
     /// Transfers a shard's leadership to a node that has a replica, and makes that node the preferred leader.

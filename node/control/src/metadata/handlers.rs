@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use weft_api::records::{fixed_handler_method, handler_method};
 use weft_api::{checks, error};
-use weft_batch::{is_webhook, shown_url};
+use weft_batch::shown_url;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{GroupId, TopicId};
@@ -96,7 +97,7 @@ impl HandlerAdmin {
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn list(&self, caller: &Caller, request: v1::ListHandlersRequest) -> Result<Vec<v1::Handler>, v1::Error> {
         self.store.settled()?;
-        let v1::ListHandlersRequest { namespace, topic } = request;
+        let v1::ListHandlersRequest { namespace, topic, .. } = request;
         checks::name("namespace", names::namespace_or_default(&namespace))?;
         if !topic.is_empty() {
             checks::topic(&namespace, &topic)?;
@@ -143,7 +144,7 @@ fn fresh(now_ms: i64) -> HandlerStat {
 /// # Errors
 /// `INVALID_ARGUMENT`.
 pub fn handler_record(service: String, method: String, structured: bool) -> Result<HandlerRecord, v1::Error> {
-    let method = if only_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
+    let method = if fixed_handler_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
     let handler = HandlerRecord { service, method, structured };
     check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
     if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
@@ -152,16 +153,6 @@ pub fn handler_record(service: String, method: String, structured: bool) -> Resu
         return Err(error(ErrorCode::InvalidArgument, message));
     }
     Ok(handler)
-}
-
-/// Returns the name that clients use for a handler's method.
-pub fn method(handler: &HandlerRecord) -> &str {
-    only_method(&handler.service).unwrap_or(&handler.method)
-}
-
-/// What clients call the method of a handler that has no other.
-fn only_method(service: &str) -> Option<&'static str> {
-    if is_webhook(service) { Some("") } else { service.starts_with(names::THRIFT).then_some(weft_thrift::HANDLE) }
 }
 
 /// What a caller is told of a handler. The URL of a webhook may hold a key: whoever may choose it sees all of it.
@@ -178,7 +169,7 @@ fn shown(topic: &TopicRecord, group: &GroupRecord, handler: &HandlerRecord, stat
         topic: topic.name.clone(),
         group: group.name.clone(),
         service: handler.service.clone(),
-        method: method(handler).to_owned(),
+        method: handler_method(handler).to_owned(),
         state,
         problem,
         since_ms,

@@ -134,7 +134,7 @@ fn find_instance<'a>(
     registry: &'a State,
     request: &v1::WatchSlotsRequest,
 ) -> Result<&'a Arc<InstanceRecord>, v1::Error> {
-    let v1::WatchSlotsRequest { instance, service, namespace, address } = request;
+    let v1::WatchSlotsRequest { instance, service, namespace, address, .. } = request;
     if *instance != 0 {
         let missing = || error(ErrorCode::NotFound, format!("no instance has the ID {instance}"));
         return registry.instance(InstanceId(*instance)).ok_or_else(missing);

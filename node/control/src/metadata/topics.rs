@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_api::records::topic;
 use weft_api::{checks, error};
 use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
@@ -133,15 +134,14 @@ impl TopicAdmin {
     pub async fn create(&self, caller: &Caller, request: v1::CreateTopicRequest) -> Result<v1::Topic, v1::Error> {
         self.store.settled()?;
         let request = checks::create_topic(request)?;
-        let v1::CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention } =
-            request;
         let create = CreateTopic {
-            namespace,
-            name,
-            partitions,
-            event_bytes_max,
-            dedup_window_ms,
-            retention,
+            namespace: request.namespace,
+            name: request.name,
+            partitions: request.partitions,
+            event_bytes_max: request.event_bytes_max,
+            dedup_window_ms: request.dedup_window_ms,
+            retention: request.retention,
+            partitioner: request.partitioner,
             ..CreateTopic::default()
         };
         let command = Command::CreateTopic(create);
@@ -261,20 +261,6 @@ impl TopicAdmin {
 pub(super) fn unknown_topic(namespace: &str, name: &str) -> v1::Error {
     let namespace = names::namespace_or_default(namespace);
     error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{name}"))
-}
-
-fn topic(record: &TopicRecord) -> v1::Topic {
-    v1::Topic {
-        id: record.id,
-        name: record.name.clone(),
-        namespace: record.namespace.clone(),
-        partitions: record.partitions,
-        event_bytes_max: record.event_bytes_max,
-        pool: record.pool.clone(),
-        created_ms: record.created_ms,
-        dedup_window_ms: record.dedup_window_ms,
-        retention: record.retention,
-    }
 }
 
 /// Who observes a topic, and who has under a name: one subscriber is served by the owners of all its partitions.

@@ -1,7 +1,7 @@
 //! The `weft.v1.Access` service: tokens and roles.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_control::metadata::access as backend;
 use weft_proto::v1;
 use weft_proto::v1::access_server::{self, AccessServer};
@@ -32,7 +32,9 @@ impl access_server::Access for AccessService {
 
     async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> Answer<v1::ListRolesResponse> {
         let roles = self.0.roles(&caller(&request)).await.map_err(status)?;
-        Ok(Response::new(v1::ListRolesResponse { roles }))
+        let page = request.get_ref();
+        let (roles, next_page_token) = paginate(roles, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListRolesResponse { roles, next_page_token }))
     }
 
     async fn delete_role(&self, request: Request<v1::DeleteRoleRequest>) -> Answer<v1::DeleteRoleResponse> {
@@ -53,7 +55,9 @@ impl access_server::Access for AccessService {
 
     async fn list_grants(&self, request: Request<v1::ListGrantsRequest>) -> Answer<v1::ListGrantsResponse> {
         let grants = self.0.grants(&caller(&request)).await.map_err(status)?;
-        Ok(Response::new(v1::ListGrantsResponse { grants }))
+        let page = request.get_ref();
+        let (grants, next_page_token) = paginate(grants, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListGrantsResponse { grants, next_page_token }))
     }
 
     async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Answer<v1::CreateTokenResponse> {
@@ -62,7 +66,9 @@ impl access_server::Access for AccessService {
 
     async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
         let tokens = self.0.tokens(&caller(&request)).await.map_err(status)?;
-        Ok(Response::new(v1::ListTokensResponse { tokens }))
+        let page = request.get_ref();
+        let (tokens, next_page_token) = paginate(tokens, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListTokensResponse { tokens, next_page_token }))
     }
 
     async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Answer<v1::RevokeTokenResponse> {
@@ -79,7 +85,9 @@ impl access_server::Access for AccessService {
 
     async fn list_quotas(&self, request: Request<v1::ListQuotasRequest>) -> Answer<v1::ListQuotasResponse> {
         let quotas = self.0.quotas(&caller(&request)).await.map_err(status)?;
-        Ok(Response::new(v1::ListQuotasResponse { quotas }))
+        let page = request.get_ref();
+        let (quotas, next_page_token) = paginate(quotas, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListQuotasResponse { quotas, next_page_token }))
     }
 }
 

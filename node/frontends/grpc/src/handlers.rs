@@ -1,7 +1,7 @@
 //! The `weft.v1.Handlers` service: push subscriptions.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_control::metadata::handlers as backend;
 use weft_proto::v1;
 use weft_proto::v1::handlers_server::{self, HandlersServer};
@@ -36,8 +36,10 @@ impl handlers_server::Handlers for HandlersService {
     }
 
     async fn list_handlers(&self, request: Request<v1::ListHandlersRequest>) -> Answer<v1::ListHandlersResponse> {
-        let handlers = self.0.list(&caller(&request), request.into_inner()).await.map_err(status)?;
-        Ok(Response::new(v1::ListHandlersResponse { handlers }))
+        let handlers = self.0.list(&caller(&request), request.get_ref().clone()).await.map_err(status)?;
+        let page = request.get_ref();
+        let (handlers, next_page_token) = paginate(handlers, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListHandlersResponse { handlers, next_page_token }))
     }
 
     async fn finish_event(&self, request: Request<v1::FinishEventRequest>) -> Answer<v1::FinishEventResponse> {

@@ -4,7 +4,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
-use weft_api::{caller, error, status};
+use weft_api::{HeartbeatTimer, caller, error, status};
 use weft_control::metadata::ownership::OwnershipAdmin;
 use weft_proto::v1::ownership_server::{self, OwnershipServer};
 use weft_proto::v1::{self, ErrorCode};
@@ -42,12 +42,15 @@ impl ownership_server::Ownership for OwnershipService {
         &self,
         request: Request<v1::WatchSlotsRequest>,
     ) -> Result<Response<Self::WatchSlotsStream>, Status> {
+        let timer = HeartbeatTimer::new(request.get_ref().heartbeat_ms).map_err(status)?;
         let updates = self.ownership.watch(caller(&request), request.get_ref()).await.map_err(status)?;
         let stop = self.stop.clone();
         let updates = updates.take_until(stop.clone().cancelled_owned());
         let shutdown = stream::once(async move {
             stop.is_cancelled().then(|| Err(error(ErrorCode::NotReady, "this node is shutting down")))
         });
-        Ok(Response::new(updates.chain(shutdown.filter_map(std::future::ready)).map_err(status).boxed()))
+        let updates = updates.chain(shutdown.filter_map(std::future::ready)).boxed();
+        let heartbeat = v1::SlotsUpdate { heartbeat: true, ..v1::SlotsUpdate::default() };
+        Ok(Response::new(timer.interleave(updates, Ok(heartbeat)).map_err(status).boxed()))
     }
 }

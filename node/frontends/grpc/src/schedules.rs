@@ -1,7 +1,7 @@
 //! The `weft.v1.Schedules` service: schedules and delayed events.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_control::metadata::schedules as backend;
 use weft_proto::v1;
 use weft_proto::v1::schedules_server::{self, SchedulesServer};
@@ -33,8 +33,14 @@ impl schedules_server::Schedules for SchedulesService {
     }
 
     async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ListSchedulesResponse> {
-        let schedules = self.0.list(&caller(&request), &request.into_inner().namespace).await.map_err(status)?;
-        Ok(Response::new(v1::ListSchedulesResponse { schedules, interval_ms_min: self.0.interval_ms_min() }))
+        let schedules = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
+        let page = request.get_ref();
+        let (schedules, next_page_token) = paginate(schedules, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListSchedulesResponse {
+            schedules,
+            next_page_token,
+            interval_ms_min: self.0.interval_ms_min(),
+        }))
     }
 
     async fn describe_schedule(&self, request: Request<v1::ScheduleRequest>) -> Answer<v1::ScheduleDescription> {

@@ -1,7 +1,7 @@
 //! The `weft.v1.Schemas` service: topic schemas and their versions.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_control::metadata::schemas as backend;
 use weft_proto::v1;
 use weft_proto::v1::schemas_server::{self, SchemasServer};
@@ -31,8 +31,10 @@ impl schemas_server::Schemas for SchemasService {
     }
 
     async fn list_schemas(&self, request: Request<v1::ListSchemasRequest>) -> Answer<v1::ListSchemasResponse> {
-        let schemas = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
-        Ok(Response::new(v1::ListSchemasResponse { schemas }))
+        let schemas = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let page = request.get_ref();
+        let (schemas, next_page_token) = paginate(schemas, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListSchemasResponse { schemas, next_page_token }))
     }
 
     async fn describe_schema(&self, request: Request<v1::DescribeSchemaRequest>) -> Answer<v1::Schema> {

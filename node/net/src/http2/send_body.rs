@@ -58,6 +58,11 @@ impl SendBody {
         SendBody { stream, timeout: None, window: None, sent: 0, ended: true }
     }
 
+    /// Waits indefinitely for the peer's window from now on.
+    pub fn remove_timeout(&mut self) {
+        self.timeout = None;
+    }
+
     /// Returns whether the end of the stream has been sent.
     pub fn is_ended(&self) -> bool {
         self.ended

@@ -62,7 +62,7 @@ async fn watch_reports_slots_gained_and_lost_until_the_instance_is_gone() {
     let (registry, admin) = registry_with_instance();
     let request = v1::WatchSlotsRequest { service: SERVICE.into(), address: "cart:80".into(), ..Default::default() };
     let mut updates = admin.watch(Caller::anonymous(), &request).await.expect("the instance exists");
-    let update = |gained, lost| Some(Ok(SlotsUpdate { slots_total: 256, gained, lost }));
+    let update = |gained, lost| Some(Ok(SlotsUpdate { slots_total: 256, gained, lost, heartbeat: false }));
     assert_eq!(updates.next().await, Some(Ok(SlotsUpdate::default())));
 
     let first = assign(&registry, 3);

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::records::group;
 use weft_api::{checks, error};
-use weft_batch::{handler_name, shown_url};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
-use weft_cluster::delivery::Config;
 use weft_cluster::flow;
 use weft_cluster::ids::{NodeId, PartitionId, TopicId};
-use weft_cluster::registry::{State, dead_letter_topic, names};
+use weft_cluster::registry::{State, names};
 use weft_cluster::view::ClusterView;
 use weft_formats::convert::Accept;
 use weft_proto::internal::v1::registry_command::Command;
@@ -19,7 +18,6 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode, Permission};
 
-use super::super::handlers::method;
 use super::{CHANGE_TIMEOUT, Stats, TopicAdmin, unexpected, unknown_topic};
 
 impl TopicAdmin {
@@ -29,7 +27,7 @@ impl TopicAdmin {
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub async fn groups(&self, request: v1::ListGroupsRequest) -> Result<Vec<v1::Group>, v1::Error> {
         self.store.settled()?;
-        let v1::ListGroupsRequest { namespace, topic } = request;
+        let v1::ListGroupsRequest { namespace, topic, .. } = request;
         checks::name("namespace", names::namespace_or_default(&namespace))?;
         if !topic.is_empty() {
             checks::topic(&namespace, &topic)?;
@@ -235,31 +233,6 @@ pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Erro
         ErrorCode::InvalidArgument,
         format!("accept: conversion to {unwritten:.64} is not supported; use {formats}"),
     ))
-}
-
-fn group(record: &GroupRecord, topic: &TopicRecord) -> v1::Group {
-    let handler = record.handler.as_ref().map(|it| handler_name(&shown_url(&it.service), method(it)));
-    v1::Group {
-        id: record.id,
-        name: record.name.clone(),
-        topic: topic.name.clone(),
-        start: i32::try_from(record.start).unwrap_or_default(),
-        ack_deadline_ms: record.ack_deadline_ms,
-        created_ms: record.created_ms,
-        settings: Some(settings(record, topic)),
-        handler: handler.unwrap_or_default(),
-    }
-}
-
-/// A group's settings, its defaults too.
-fn settings(record: &GroupRecord, topic: &TopicRecord) -> v1::GroupSettings {
-    let set = record.settings.clone().unwrap_or_default();
-    v1::GroupSettings {
-        dead_letter_topic: Some(dead_letter_topic(&topic.name, record)),
-        filter: Some(set.filter().to_owned()),
-        accept: Some(set.accept().to_owned()),
-        ..Config::of(&set).settings()
-    }
 }
 
 /// A connected subscriber, for clients.

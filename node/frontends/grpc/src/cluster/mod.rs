@@ -1,9 +1,11 @@
 //! The `weft.v1.Cluster` service: membership, placement and cluster operations.
 
-use futures::stream::{BoxStream, StreamExt};
+use std::future::ready;
+
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{HeartbeatTimer, caller, error, status};
 use weft_cluster::ids::ShardId;
 use weft_cluster::operate;
 use weft_control::metadata::cluster as backend;
@@ -89,9 +91,24 @@ impl cluster_server::Cluster for ClusterService {
     type WatchMembersStream = BoxStream<'static, Result<v1::WatchMembersResponse, tonic::Status>>;
 
     async fn watch_members(&self, request: Request<v1::WatchMembersRequest>) -> Answer<Self::WatchMembersStream> {
-        let members =
-            self.cluster.live_members(caller(&request)).map(|members| Ok(v1::WatchMembersResponse { members }));
-        Ok(Response::new(members.take_until(self.stop.clone().cancelled_owned()).boxed()))
+        let heartbeat_ms = request.get_ref().heartbeat_ms;
+        let timer = HeartbeatTimer::new(heartbeat_ms).map_err(status)?;
+        let response = move |members| v1::WatchMembersResponse { members, heartbeat: false, heartbeat_ms };
+        let updates = self.cluster.live_members(caller(&request)).map_ok(response);
+        let updates = updates.take_until(self.stop.clone().cancelled_owned()).boxed();
+        if heartbeat_ms == 0 {
+            // Clients of earlier releases expect the stream to end with OK.
+            return Ok(Response::new(updates.filter_map(|update| ready(update.ok().map(Ok))).boxed()));
+        }
+
+        let shutdown = error(v1::ErrorCode::NotReady, "this node is shutting down; reconnect to another node");
+        let updates = updates.chain(stream::iter([Err(shutdown)]));
+        let heartbeat = v1::WatchMembersResponse { members: Vec::new(), heartbeat: true, heartbeat_ms };
+        // Clients take the first response to mean that the node is ready, so no heartbeat precedes the first member list.
+        let responses = timer
+            .interleave(updates, Ok(heartbeat))
+            .skip_while(|response| ready(response.as_ref().is_ok_and(|response| response.heartbeat)));
+        Ok(Response::new(responses.map_err(status).boxed()))
     }
 
     async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> Answer<v1::Version> {

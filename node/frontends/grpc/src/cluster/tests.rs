@@ -339,3 +339,22 @@ async fn watches_say_what_changed_and_end_with_the_node() {
     frontend.stop.cancel();
     assert_eq!(next().await, None);
 }
+
+#[tokio::test]
+async fn a_watch_with_heartbeats_echoes_the_interval_and_fails_at_shutdown() {
+    let mut frontend = open().await;
+    let request = v1::WatchMembersRequest { heartbeat_ms: 100 };
+    let mut watch = frontend.client.watch_members(request).await.expect("a watch").into_inner();
+    for expected in [(3, false, 100), (0, true, 100)] {
+        let response = watch.message().await.expect("no error").expect("a response");
+        assert_eq!((response.members.len(), response.heartbeat, response.heartbeat_ms), expected);
+    }
+    frontend.stop.cancel();
+    let status = loop {
+        match watch.message().await {
+            Ok(response) => assert!(response.is_some_and(|response| response.heartbeat)),
+            Err(status) => break status,
+        }
+    };
+    assert_eq!(from_status(&status).code(), ErrorCode::NotReady);
+}

@@ -1,7 +1,7 @@
 //! The `weft.v1.Services` service: instance registration and service discovery.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_cluster::ids::InstanceId;
 use weft_control::metadata::services as backend;
 use weft_proto::v1;
@@ -53,8 +53,10 @@ impl services_server::Services for DiscoveryService {
     }
 
     async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> Answer<v1::ListServicesResponse> {
-        let services = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
-        Ok(Response::new(v1::ListServicesResponse { services }))
+        let services = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let page = request.get_ref();
+        let (services, next_page_token) = paginate(services, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListServicesResponse { services, next_page_token }))
     }
 
     async fn describe_service(&self, request: Request<v1::DescribeServiceRequest>) -> Answer<v1::ServiceDescription> {

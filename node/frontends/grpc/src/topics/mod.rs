@@ -1,7 +1,7 @@
 //! The `weft.v1.Topics` service: topics and consumer groups.
 
 use tonic::{Request, Response};
-use weft_api::{caller, status};
+use weft_api::{caller, paginate, status};
 use weft_control::metadata::topics as backend;
 use weft_proto::v1;
 use weft_proto::v1::topics_server::{self, TopicsServer};
@@ -35,8 +35,10 @@ impl topics_server::Topics for TopicsService {
     }
 
     async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> Answer<v1::ListTopicsResponse> {
-        let topics = self.0.list(&request.into_inner().namespace).await.map_err(status)?;
-        Ok(Response::new(v1::ListTopicsResponse { topics }))
+        let topics = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let page = request.get_ref();
+        let (topics, next_page_token) = paginate(topics, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListTopicsResponse { topics, next_page_token }))
     }
 
     async fn configure_topic(&self, request: Request<v1::ConfigureTopicRequest>) -> Answer<v1::Topic> {
@@ -49,8 +51,10 @@ impl topics_server::Topics for TopicsService {
     }
 
     async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> Answer<v1::ListGroupsResponse> {
-        let groups = self.0.groups(request.into_inner()).await.map_err(status)?;
-        Ok(Response::new(v1::ListGroupsResponse { groups }))
+        let groups = self.0.groups(request.get_ref().clone()).await.map_err(status)?;
+        let page = request.get_ref();
+        let (groups, next_page_token) = paginate(groups, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListGroupsResponse { groups, next_page_token }))
     }
 
     async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> Answer<v1::Group> {

@@ -1,0 +1,73 @@
+//! Follows the registry for one subscription: changed settings, a deleted topic or group, and revoked access.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use weft_api::records;
+use weft_cluster::access::{self, On};
+use weft_cluster::caller::Caller;
+use weft_cluster::ids::{GroupId, TopicId};
+use weft_cluster::view::ClusterView;
+use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
+
+/// Compares each new cluster view with the settings that a subscription last saw.
+pub(super) struct SubscriptionWatch {
+    views: watch::Receiver<Arc<ClusterView>>,
+    /// `changed` has consumed a notification that `check` has not acted on.
+    is_due: bool,
+    caller: Caller,
+    topic: Topic,
+    group: Option<Group>,
+}
+
+impl SubscriptionWatch {
+    pub(super) fn new(views: watch::Receiver<Arc<ClusterView>>, caller: Caller, opened: &SubscribeOpened) -> Self {
+        let topic = opened.topic.clone().unwrap_or_default();
+        SubscriptionWatch { views, is_due: true, caller, topic, group: opened.group.clone() }
+    }
+
+    /// Waits until `check` has something to do. Cancel-safe.
+    pub(super) async fn changed(&mut self) {
+        if self.views.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        self.is_due = true;
+    }
+
+    /// Returns the settings if they have changed since the last call.
+    ///
+    /// # Errors
+    /// The error that ends the subscription: its topic or group was deleted, or its caller lost access.
+    pub(super) fn check(&mut self) -> Result<Option<SubscribeSettings>, Error> {
+        if !std::mem::take(&mut self.is_due) && !self.views.has_changed().unwrap_or(false) {
+            return Ok(None);
+        }
+        let view = self.views.borrow_and_update().clone();
+        let registry = &view.registry;
+        let topic_id = TopicId(self.topic.id);
+        let group_id = self.group.as_ref().map(|group| GroupId(group.id));
+        if registry.topic_gone(topic_id) {
+            return Err(weft_api::error(ErrorCode::UnknownTopic, format!("topic {} was deleted", self.topic.name)));
+        }
+        self.authorize(&view)?;
+        if group_id.is_some_and(|group| registry.group_gone(group)) {
+            return Err(weft_api::error(ErrorCode::UnknownGroup, "the group was deleted"));
+        }
+
+        // This node's view may not have a new topic or group yet.
+        let Some(record) = registry.topic_by_id(topic_id) else { return Ok(None) };
+        let topic = records::topic(record);
+        let group = group_id.and_then(|id| registry.group_by_id(id)).map(|group| records::group(group, record));
+        if group.is_some() != group_id.is_some() || (topic == self.topic && group == self.group) {
+            return Ok(None);
+        }
+        self.topic = topic.clone();
+        self.group = group.clone();
+        Ok(Some(SubscribeSettings { topic: Some(topic), group }))
+    }
+
+    /// Checks that the caller may still subscribe to the topic.
+    pub(super) fn authorize(&self, view: &ClusterView) -> Result<(), Error> {
+        access::check(view, &self.caller, Permission::Subscribe, On::Topic(&self.topic.namespace, &self.topic.name))
+    }
+}

@@ -1,0 +1,173 @@
+//! A subscribe stream with a prefetch window, heartbeats and settings announcements, and an observer of plain events.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::channel::mpsc::{UnboundedSender, unbounded};
+use tokio::time::{Instant, timeout_at};
+use tonic::Streaming;
+use tonic::transport::Channel;
+use weft_proto::v1::events_client::EventsClient;
+use weft_proto::v1::subscribe_request::Frame as Request;
+use weft_proto::v1::subscribe_response::Frame as Response;
+use weft_proto::v1::topics_client::TopicsClient;
+use weft_proto::v1::{
+    AckFrame, ConfigureGroupRequest, Delivery, ErrorCode, ExtendFrame, GroupSettings, OffsetRange, StartAt,
+    SubscribeOpen, SubscribeRequest, SubscribeResponse,
+};
+use weft_sim::plan::Fault;
+use weft_sim::workload::{Phase, Shared};
+
+use super::dead_letters::connect;
+use super::instances::{Answer, channel};
+use super::scenarios::{conduct, hand_over, ms, plan};
+
+const TOPIC: &str = "orders";
+const GROUP: &str = "billing";
+const EVENTS: u64 = 6;
+const PREFETCH: usize = 2;
+const TIMEOUT: Duration = ms(20_000);
+/// Longer than `TIMEOUT`, so that no missed deadline can refill the window in time.
+const LONG_DEADLINE_MS: u32 = 60_000;
+
+struct RawSubscription {
+    requests: UnboundedSender<SubscribeRequest>,
+    responses: Streaming<SubscribeResponse>,
+}
+
+impl RawSubscription {
+    async fn open(node: &Channel, open: SubscribeOpen) -> Answer<RawSubscription> {
+        let (requests, stream) = unbounded();
+        let open = SubscribeOpen { topic: TOPIC.into(), start: StartAt::Earliest.into(), ..open };
+        requests.unbounded_send(SubscribeRequest { frame: Some(Request::Open(open)) })?;
+        let responses = EventsClient::new(node.clone()).subscribe(stream).await?.into_inner();
+        Ok(RawSubscription { requests, responses })
+    }
+
+    fn send(&self, frame: Request) -> Answer<()> {
+        Ok(self.requests.unbounded_send(SubscribeRequest { frame: Some(frame) })?)
+    }
+
+    /// Returns the next frame other than `epoch`, and the number of heartbeats before it.
+    async fn next(&mut self) -> Answer<(Response, usize)> {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut heartbeats = 0;
+        loop {
+            let response = timeout_at(deadline, self.responses.message()).await??;
+            match response.and_then(|response| response.frame).ok_or("the stream ended")? {
+                Response::Heartbeat(_) => heartbeats += 1,
+                Response::Epoch(_) => {}
+                frame => return Ok((frame, heartbeats)),
+            }
+        }
+    }
+
+    /// Returns a full window of deliveries, and the number of heartbeats before them.
+    async fn window(&mut self) -> Answer<(Vec<Delivery>, usize)> {
+        let mut deliveries = Vec::new();
+        let mut heartbeats = 0;
+        while deliveries.len() < PREFETCH {
+            let (frame, count) = self.next().await?;
+            let Response::Deliveries(frame) = frame else { panic!("expected deliveries: {frame:?}") };
+            deliveries.extend(frame.deliveries);
+            heartbeats += count;
+        }
+        assert_eq!(deliveries.len(), PREFETCH, "{deliveries:?}");
+        Ok((deliveries, heartbeats))
+    }
+}
+
+fn ranges(deliveries: &[Delivery]) -> Vec<OffsetRange> {
+    let range = |&Delivery { partition, epoch, offset, dispatch, .. }: &Delivery| OffsetRange {
+        partition,
+        epoch,
+        first: offset,
+        last: offset,
+        dispatch,
+    };
+    deliveries.iter().map(range).collect()
+}
+
+async fn consume(shared: &Shared, node: &Channel) -> turmoil::Result {
+    let open = SubscribeOpen {
+        group: GROUP.into(),
+        prefetch: PREFETCH as u32,
+        ack_deadline_ms: 2_000,
+        heartbeat_ms: 200,
+        watch_settings: true,
+        ..SubscribeOpen::default()
+    };
+    let mut consumer = RawSubscription::open(node, open).await?;
+    let (Response::Opened(opened), 0) = consumer.next().await? else { panic!("`opened` comes first") };
+    assert_eq!(opened.group.map(|group| group.name).as_deref(), Some(GROUP));
+
+    consumer.window().await?;
+    let (second, heartbeats) = consumer.window().await?;
+    assert!(second.iter().all(|delivery| delivery.attempt == 2), "the deadline was missed: {second:?}");
+    assert!((8..=10).contains(&heartbeats), "{heartbeats} heartbeats in one ack deadline");
+
+    let settings = Some(GroupSettings { ack_deadline_ms: Some(LONG_DEADLINE_MS), ..GroupSettings::default() });
+    let configure = ConfigureGroupRequest { topic: TOPIC.into(), group: GROUP.into(), settings, ..Default::default() };
+    TopicsClient::new(node.clone()).configure_group(configure).await?;
+    let (Response::Settings(settings), _) = consumer.next().await? else { panic!("the change is announced") };
+    assert_eq!(settings.group.map(|group| group.ack_deadline_ms), Some(LONG_DEADLINE_MS));
+    consumer.send(Request::Extend(ExtendFrame { ranges: ranges(&second) }))?;
+
+    shared.phase.send_replace(Phase::Storm);
+    let mut acked = BTreeSet::new();
+    for _ in 0..EVENTS as usize / PREFETCH {
+        let (deliveries, _) = consumer.window().await?;
+        assert!(deliveries.iter().all(|delivery| delivery.epoch > second[0].epoch), "{deliveries:?}");
+        // Stale and duplicate acks free nothing.
+        for ranges in [ranges(&second), ranges(&deliveries), ranges(&deliveries)] {
+            consumer.send(Request::Ack(AckFrame { ranges, ..AckFrame::default() }))?;
+        }
+        acked.extend(deliveries.iter().map(|delivery| delivery.offset));
+    }
+    assert!(acked.into_iter().eq(0..EVENTS));
+    Ok(())
+}
+
+async fn observe(node: &Channel, topic_id: u32) -> turmoil::Result {
+    let open = SubscribeOpen { plain: true, until_end: true, topic_id, ..SubscribeOpen::default() };
+    let mut observer = RawSubscription::open(node, open.clone()).await?;
+    let mut offsets = Vec::new();
+    loop {
+        match observer.next().await?.0 {
+            Response::Opened(_) => {}
+            Response::Events(frame) => offsets.extend(frame.events.iter().map(|event| event.offset)),
+            Response::End(_) => break,
+            frame => panic!("unexpected frame: {frame:?}"),
+        }
+    }
+    assert!(offsets.into_iter().eq(0..EVENTS));
+
+    let rejected = [
+        (SubscribeOpen { topic_id: topic_id + 1, ..open.clone() }, ErrorCode::UnknownTopic),
+        (SubscribeOpen { prefetch: 1, ..open.clone() }, ErrorCode::InvalidArgument),
+        (SubscribeOpen { credit: 1, ..open.clone() }, ErrorCode::InvalidArgument),
+        (SubscribeOpen { heartbeat_ms: 1, ..open }, ErrorCode::InvalidArgument),
+    ];
+    for (open, code) in rejected {
+        let status = RawSubscription::open(node, open).await?.responses.message().await.expect_err("it is rejected");
+        assert_eq!(status.metadata().get("weft-code").expect("a trailer"), weft_api::reason(code));
+    }
+    Ok(())
+}
+
+#[test]
+fn the_window_refills_after_a_missed_deadline_and_a_failover() {
+    let faults = vec![(ms(100), Fault::Kill { node: 0, away: ms(30_000) })];
+    conduct(plan(342, ms(60_000), faults), |shared| async move {
+        let client = connect(&shared).await;
+        let topic = client.topics().create(TOPIC, 1).await?;
+        hand_over(&client, TOPIC, "n1").await;
+        let producer = client.producer(TOPIC).open().await?;
+        for key in 0..EVENTS {
+            producer.send(weft_sdk::event(key.to_string(), "x")).await?.await?;
+        }
+        let node = channel(&shared.servers[1]).await?;
+        observe(&node, topic.id).await?;
+        consume(&shared, &node).await
+    });
+}
