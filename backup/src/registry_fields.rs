@@ -9,7 +9,7 @@ use prost_reflect::{Kind, MessageDescriptor};
 /// Messages, and their fields that a backup contains and a restore sets. The test descends into these fields.
 const BACKED_UP: &[(&str, &str)] = &[
     ("RegistryState", "topics groups services schedules schemas roles grants quotas"),
-    ("TopicRecord", "id namespace name partitions event_bytes_max dedup_window_ms retention former_ids"),
+    ("TopicRecord", "id namespace name partitions event_bytes_max dedup_window_ms retention former_ids partitioner"),
     ("Retention", "age_ms partition_bytes acked compacted compact_after_ms tombstones_ms"),
     ("GroupRecord", "topic name ack_deadline_ms settings handler"),
     ("GroupSettings", "ack_deadline_ms max_deliveries backoff_first_ms backoff_max_ms backoff_factor backoff_jitter"),
@@ -35,6 +35,8 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("Schedule", "name namespace topic cron every_ms at_ms event catch_up catch_up_max paused"),
     ("Cron", "expression time_zone"),
     ("Event", "key data id source type subject datacontenttype time_ms headers ttl_s deliver_at_ms"),
+    ("Event", "empty_key null_data raw_headers"),
+    ("RawHeader", "name value"),
     ("SchemaRecord", "topic compatibility versions"),
     ("SchemaVersion", "version definition"),
     ("SchemaDefinition", "json_schema protobuf thrift"),

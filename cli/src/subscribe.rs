@@ -17,7 +17,7 @@ use super::template::Template;
 const CREDIT: u64 = 256;
 
 /// What is printed of an event.
-enum Form {
+pub(super) enum Form {
     /// Its place, its key and its data; with `--json` all of it.
     Whole,
     /// Its data alone.
@@ -26,12 +26,13 @@ enum Form {
 }
 
 /// One event with its place.
-struct Line<'a> {
-    partition: u32,
-    offset: u64,
-    epoch: u64,
-    attempt: Option<u32>,
-    event: &'a Event,
+pub(super) struct Line<'a> {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+    /// `None` for a key lookup, which does not report it.
+    pub(super) epoch: Option<u64>,
+    pub(super) attempt: Option<u32>,
+    pub(super) event: &'a Event,
 }
 
 pub(crate) async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -103,7 +104,7 @@ async fn observe(
         let Some(observed) = observed else { break };
         let event = observed.event()?;
         let (partition, offset, epoch) = (observed.partition, observed.offset, observed.epoch);
-        print(&Line { partition, offset, epoch, attempt: None, event: &event }, form, output)?;
+        print(&Line { partition, offset, epoch: Some(epoch), attempt: None, event: &event }, form, output)?;
         printed += 1;
     }
     Ok(())
@@ -135,7 +136,7 @@ async fn consume(
         };
         let (partition, offset, epoch) = (delivery.partition, delivery.offset, delivery.epoch);
         let attempt = Some(delivery.attempt);
-        print(&Line { partition, offset, epoch, attempt, event: &delivery.event }, form, output)?;
+        print(&Line { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
         handled.push(delivery.handle);
         // A quarter of the credit, so that the node never waits for us.
         if handled.len() as u64 >= CREDIT / 4 {
@@ -161,11 +162,23 @@ fn json_data(event: &Event) -> Option<&str> {
     (whole && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()).then_some(text)
 }
 
-fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result<(), Failure> {
+fn raw_header_json(header: &weft_sdk::RawHeader) -> Value {
+    let mut object = Map::new();
+    object.insert("name".into(), header.name.clone().into());
+    match &header.value {
+        Some(value) => encode::put(&mut object, "value", value),
+        None => _ = object.insert("value".into(), Value::Null),
+    }
+    Value::Object(object)
+}
+
+pub(super) fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result<(), Failure> {
     let Line { partition, offset, epoch, attempt, event } = line;
     match form {
         Form::Raw => return output.bytes(&event.data),
-        Form::Template(template) => return output.bytes(&template.fill(*partition, *offset, *epoch, event)),
+        Form::Template(template) => {
+            return output.bytes(&template.fill(*partition, *offset, epoch.unwrap_or_default(), event));
+        }
         Form::Whole => {}
     }
     if !output.json {
@@ -175,7 +188,9 @@ fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result<(), Failur
     let mut object = Map::new();
     object.insert("partition".into(), (*partition).into());
     object.insert("offset".into(), (*offset).into());
-    object.insert("epoch".into(), (*epoch).into());
+    if let Some(epoch) = epoch {
+        object.insert("epoch".into(), (*epoch).into());
+    }
     if let Some(attempt) = attempt {
         object.insert("attempt".into(), (*attempt).into());
     }
@@ -195,6 +210,14 @@ fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result<(), Failur
     if !event.headers.is_empty() {
         let headers = event.headers.iter().map(|(name, value)| (name.clone(), Value::from(value.clone())));
         object.insert("headers".into(), Value::Object(headers.collect()));
+    }
+    for (name, is_set) in [("empty_key", event.empty_key), ("null_data", event.null_data)] {
+        if is_set {
+            object.insert(name.into(), true.into());
+        }
+    }
+    if !event.raw_headers.is_empty() {
+        object.insert("raw_headers".into(), event.raw_headers.iter().map(raw_header_json).collect());
     }
     // Put in as text: a parser would change numbers and the order of keys.
     if let Some(data) = json_data(event) {

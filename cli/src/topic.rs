@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use weft_proto::v1::{GroupMember, Observer};
-use weft_sdk::{Client, ErrorCode, Retention, StartAt, Topic, TopicDescription};
+use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Partitioner, Retention, StartAt, Topic, TopicDescription};
 
 use super::args::Topic as Command;
 use super::encode;
@@ -18,13 +18,21 @@ use super::server::Target;
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     match command {
-        Command::Create { name, partitions, event_bytes_max, if_not_exists, dedup_window, retention: flags } => {
-            let (window, kept) = (Duration::from_millis(u64::from(dedup_window)), retention::of(flags));
-            let topic = match client.topics().create_kept(&name, partitions, event_bytes_max, window, kept).await {
+        Command::Create { name, partitions, event_bytes_max, if_not_exists, dedup_window, partitioner, retention } => {
+            let request = CreateTopicRequest {
+                name: name.clone(),
+                partitions,
+                event_bytes_max,
+                dedup_window_ms: dedup_window,
+                retention: Some(retention::of(retention)).filter(|retention| *retention != Retention::default()),
+                partitioner: partitioner.value().into(),
+                ..CreateTopicRequest::default()
+            };
+            let topic = match client.topics().create_from(request.clone()).await {
                 Ok(topic) => topic,
                 Err(error) if if_not_exists && error.code() == ErrorCode::TopicExists => {
                     let topic = client.topics().describe(&name).await?.topic.unwrap_or_default();
-                    let differs = differs(&topic, partitions, event_bytes_max, dedup_window, kept);
+                    let differs = differs(&topic, &request);
                     let sentence =
                         format!("topic {name} already exists with {}{differs}", plural(topic.partitions, "partition"));
                     return output.say(&topic_json(&topic), sentence);
@@ -78,8 +86,9 @@ fn window(topic: &Topic) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(u64::from(topic.dedup_window_ms)))
 }
 
-/// What a topic that is there has otherwise than was asked for.
-fn differs(topic: &Topic, partitions: u32, event_bytes_max: u32, dedup_window: u32, retention: Retention) -> String {
+/// Describes how an existing topic differs from the requested one.
+fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
+    let CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, partitioner, .. } = *request;
     let mut asked = Vec::new();
     if topic.partitions != partitions {
         asked.push(plural(partitions, "partition"));
@@ -87,11 +96,14 @@ fn differs(topic: &Topic, partitions: u32, event_bytes_max: u32, dedup_window: u
     if topic.event_bytes_max != event_bytes_max {
         asked.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
     }
-    if topic.dedup_window_ms != dedup_window {
+    if topic.dedup_window_ms != dedup_window_ms {
         asked.push("a different deduplication window".to_owned());
     }
-    if topic.retention != weft_cluster::retention::changed(None, Some(retention)) {
+    if topic.retention != weft_cluster::retention::changed(None, retention) {
         asked.push("different retention settings".to_owned());
+    }
+    if topic.partitioner != partitioner {
+        asked.push("a different partitioner".to_owned());
     }
     if asked.is_empty() {
         String::new()
@@ -125,11 +137,15 @@ fn is_yes(line: &str) -> bool {
 }
 
 fn topic_json(topic: &Topic) -> Value {
-    json!({
+    let mut json = json!({
         "id": topic.id, "name": topic.name, "namespace": topic.namespace, "partitions": topic.partitions,
         "event_bytes_max": topic.event_bytes_max, "pool": topic.pool, "created_ms": topic.created_ms,
         "dedup_window_ms": topic.dedup_window_ms, "retention": retention::json(topic),
-    })
+    });
+    if topic.partitioner() == Partitioner::Murmur2 {
+        json["partitioner"] = "murmur2".into();
+    }
+    json
 }
 
 fn list(topics: &[Topic], output: &mut Output) -> Result<(), Failure> {
@@ -199,7 +215,8 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
         }));
     }
     let (name, partitions, kept) = (&topic.name, plural(topic.partitions, "partition"), retention::text(&topic));
-    output.line(format_args!("{name}: {partitions}, pool {}; {kept}\n", topic.pool))?;
+    let partitioner = if topic.partitioner() == Partitioner::Murmur2 { " (murmur2)" } else { "" };
+    output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {kept}\n", topic.pool))?;
     let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
     let rows = description.partitions.iter().map(|place| {
         let owner = if place.owner.is_empty() { "none" } else { &place.owner };
@@ -276,6 +293,15 @@ mod tests {
     #[test]
     fn what_a_topic_has_otherwise_is_said() {
         let topic = Topic { partitions: 4, event_bytes_max: 1 << 20, ..Topic::default() };
+        let murmur2 = CreateTopicRequest { partitioner: Partitioner::Murmur2.into(), ..CreateTopicRequest::default() };
+        assert!(differs(&topic, &murmur2).ends_with("a different partitioner"));
+        let differs = |topic, partitions, event_bytes_max, dedup_window_ms, retention| {
+            let retention = Some(retention);
+            differs(
+                topic,
+                &CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, ..Default::default() },
+            )
+        };
         let all = Retention::default();
         assert_eq!(differs(&topic, 4, 1 << 20, 0, all), "");
         assert!(differs(&topic, 8, 1 << 20, 0, all).ends_with("you requested 8 partitions"));

@@ -1,9 +1,15 @@
 //! Where keys and partitions go. Published with vectors in docs/reference/client-protocol.md; never changed once released.
 
-pub use weft_batch::hashing::partition_of;
+pub use weft_batch::hashing::{partition_of, partition_with};
+use weft_proto::internal::v1::TopicRecord;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{PartitionId, ShardId};
+
+/// The partition of a key in a topic.
+pub fn key_partition(topic: &TopicRecord, key: &[u8]) -> u32 {
+    partition_with(topic.partitioner(), key, topic.partitions)
+}
 
 /// The shard of a partition: the leading bits of xxh3(topic ‖ index), both little-endian u32, so that a
 /// later split of a shard divides its own range. `shards` must be a power of two.

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use weft_batch::{Batch, BatchError};
-use weft_sdk::{Client, ErrorCode, Producer, StartAt, TopicDescription};
+use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Producer, StartAt, TopicDescription};
 
 use super::chunks::read_object;
 use super::plan::Target;
@@ -37,7 +37,14 @@ pub(super) async fn copy(
 ) -> Result<Copied, Error> {
     let settings = &target.settings;
     let topics = target.client.topics();
-    let create = || topics.create_sized(&target.name, settings.partitions, settings.event_bytes_max);
+    let request = CreateTopicRequest {
+        name: target.name.clone(),
+        partitions: settings.partitions,
+        event_bytes_max: settings.event_bytes_max,
+        partitioner: settings.partitioner,
+        ..CreateTopicRequest::default()
+    };
+    let create = || topics.create_from(request.clone());
     match known(create).await {
         Ok(_) => {}
         Err(error) if error.code() == ErrorCode::TopicExists => {}

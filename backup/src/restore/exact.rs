@@ -33,6 +33,7 @@ pub(super) async fn create_topics(client: &Client, targets: &[Target]) -> Result
             name: target.name.clone(),
             partitions: target.settings.partitions,
             event_bytes_max: target.settings.event_bytes_max,
+            partitioner: target.settings.partitioner,
             former_ids: [&[target.source.id][..], &target.source.former_ids].concat(),
             ..RestoreTopicRequest::default()
         };

@@ -251,6 +251,12 @@ async fn fits(target: &Target, described: &TopicDescription, backup: &str, appen
         return Err(Error::Refused(message));
     }
     let topic = &target.settings;
+    if described.topic.as_ref().is_some_and(|existing| existing.partitioner != topic.partitioner) {
+        return Err(Error::Refused(format!(
+            "topic {name} has a different partitioner than in the backup, so keys would be in the wrong partitions; \
+             delete the topic, or restore it under another name with --as or --prefix"
+        )));
+    }
     let max = described.topic.as_ref().map_or(0, |topic| topic.event_bytes_max);
     if max < topic.event_bytes_max {
         let message = format!(

@@ -1,13 +1,11 @@
 //! Sends the rehearsed commands of a change to the cluster, as requests of the public API.
 
-use std::time::Duration;
-
 use weft_batch::handler_name;
 use weft_cluster::ids::TopicId;
 use weft_cluster::registry::State;
 use weft_node::declarative::handler_method;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureService, ConfigureTopic, CreateTopic};
+use weft_proto::internal::v1::{ConfigureService, ConfigureTopic};
 use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, StartAt};
@@ -28,12 +26,17 @@ async fn send(client: &Client, registry: &State, command: Command) -> Result<(),
     // The IDs of new topics exist only in the copy.
     let topic_name = |id: u32| registry.topic_by_id(TopicId(id)).map_or("", |topic| topic.name.as_str());
     match command {
-        Command::CreateTopic(CreateTopic { name, partitions, event_bytes_max, dedup_window_ms, retention, .. }) => {
-            let window = Duration::from_millis(dedup_window_ms.into());
-            client
-                .topics()
-                .create_kept(&name, partitions, event_bytes_max, window, retention.unwrap_or_default())
-                .await?;
+        Command::CreateTopic(create) => {
+            let request = v1::CreateTopicRequest {
+                name: create.name,
+                namespace: create.namespace,
+                partitions: create.partitions,
+                event_bytes_max: create.event_bytes_max,
+                dedup_window_ms: create.dedup_window_ms,
+                retention: create.retention,
+                partitioner: create.partitioner,
+            };
+            client.topics().create_from(request).await?;
         }
         Command::ConfigureTopic(ConfigureTopic { namespace, name, dedup_window_ms, event_bytes_max, retention }) => {
             let request = ConfigureTopicRequest { name, namespace, dedup_window_ms, event_bytes_max, retention };

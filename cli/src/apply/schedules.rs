@@ -4,13 +4,13 @@ use weft_api::checks;
 use weft_cluster::ids::TopicId;
 use weft_cluster::registry::State;
 use weft_node::declarative::syntax::{
-    Choice, Flag, Map, Milliseconds, Number, Optional, Syntax, Table, Text, expected,
+    Choice, Flag, List, Map, Milliseconds, Number, Optional, Syntax, Table, Text, expected,
 };
 use weft_node::declarative::{Entries, Fields, Section, Setting, SettingError, Value, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, TopicRecord};
 use weft_proto::v1::schedule::When;
-use weft_proto::v1::{CatchUp, Cron, Error, Event, Schedule};
+use weft_proto::v1::{CatchUp, Cron, Error, Event, RawHeader, Schedule};
 
 use super::binary::text_or_base64;
 use super::resource::{PlanContext, Resource, invalid};
@@ -76,6 +76,21 @@ impl Section for EventEntry {
         fields.field("time", &mut event.time_ms, &Timestamp);
         fields.field("ttl", &mut event.ttl_s, &Seconds);
         fields.field("headers", &mut event.headers, &Map(Text));
+        fields.field("empty_key", &mut event.empty_key, &Flag);
+        fields.field("null_data", &mut event.null_data, &Flag);
+        let mut raw_headers: Vec<_> = event.raw_headers.drain(..).map(RawHeaderEntry).collect();
+        fields.field("raw_headers", &mut raw_headers, &List(Table));
+        event.raw_headers = raw_headers.into_iter().map(|entry| entry.0).collect();
+    }
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct RawHeaderEntry(RawHeader);
+
+impl Section for RawHeaderEntry {
+    fn visit(&mut self, fields: &mut Fields<'_>) {
+        fields.field("name", &mut self.0.name, &Text);
+        fields.field("value_base64", &mut self.0.value, &Optional(super::binary::Base64));
     }
 }
 

@@ -147,6 +147,7 @@ impl Loader<'_> {
                 event_bytes_max,
                 dedup_window_ms,
                 retention,
+                partitioner: topic.partitioner,
                 ..TopicRecord::default()
             });
         }

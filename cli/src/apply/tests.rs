@@ -256,3 +256,17 @@ fn mutated_files_never_panic() {
         }
     });
 }
+
+#[test]
+fn a_partitioner_and_raw_headers_survive_an_export() {
+    let cluster = Cluster::with(
+        "[[topics]]\nname = 'a'\npartitioner = 'murmur2'\n[[schedules]]\nname = 's'\ntopic = 'a'\nevery = '1h'\n\
+         event = { null_data = true, raw_headers = [{ name = 'n' }, { name = 'n', value_base64 = '' }] }",
+    );
+    let mut copy = Cluster::with(&cluster.export("default"));
+    assert_eq!(copy.registry.topic("", "a").unwrap().partitioner(), weft_sdk::Partitioner::Murmur2);
+    let event = copy.registry.schedule("", "s").unwrap().schedule.clone().unwrap().event.unwrap();
+    assert!(event.null_data);
+    assert_eq!(event.raw_headers.iter().map(|header| header.value.is_some()).collect::<Vec<_>>(), [false, true]);
+    assert!(copy.apply("[[topics]]\nname = 'a'\npartitioner = 'weft'").unwrap_err().contains("cannot be changed"));
+}

@@ -3,19 +3,24 @@
 use weft_cluster::registry::State;
 use weft_cluster::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
 use weft_cluster::retention;
-use weft_node::declarative::syntax::{Flag, Milliseconds, Number, Optional, Size, Table, Text};
+use weft_node::declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Size, Table, Text};
 use weft_node::declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, TopicRecord};
-use weft_proto::v1::{Error, Retention};
+use weft_proto::v1::{Error, Partitioner, Retention};
 
 use super::resource::{PlanContext, Resource, invalid};
+
+const PARTITIONERS: Choice =
+    Choice(&[("weft", Partitioner::Unspecified as i32), ("murmur2", Partitioner::Murmur2 as i32)]);
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct TopicEntry {
     name: String,
     /// Fixed, so `None` accepts the count of an existing topic.
     partitions: Option<u32>,
+    /// Fixed, so `None` accepts the partitioner of an existing topic.
+    partitioner: Option<i32>,
     /// Cannot be lowered, so `None` accepts the limit of an existing topic.
     event_bytes_max: Option<u32>,
     dedup_window_ms: u32,
@@ -26,6 +31,7 @@ impl Section for TopicEntry {
     fn visit(&mut self, fields: &mut Fields<'_>) {
         fields.required("name", &mut self.name, &Text);
         fields.field("partitions", &mut self.partitions, &Optional(Number));
+        fields.field("partitioner", &mut self.partitioner, &Optional(PARTITIONERS));
         fields.field("event_bytes_max", &mut self.event_bytes_max, &Optional(Size));
         fields.field("dedup_window", &mut self.dedup_window_ms, &Milliseconds);
         fields.field("retention", &mut self.retention, &Table);
@@ -59,6 +65,7 @@ impl TopicEntry {
         TopicEntry {
             name: record.name.clone(),
             partitions: Some(record.partitions),
+            partitioner: Some(record.partitioner).filter(|partitioner| *partitioner != 0),
             event_bytes_max: Some(record.event_bytes_max).filter(|bytes| *bytes != EVENT_BYTES_DEFAULT),
             dedup_window_ms: record.dedup_window_ms,
             retention: RetentionEntry {
@@ -103,6 +110,7 @@ impl Resource for TopicEntry {
                 event_bytes_max: self.event_bytes_max.unwrap_or(EVENT_BYTES_DEFAULT),
                 dedup_window_ms: self.dedup_window_ms,
                 retention: retention::changed(None, Some(self.retention())),
+                partitioner: self.partitioner.unwrap_or_default(),
                 ..CreateTopic::default()
             })]);
         };
@@ -111,6 +119,9 @@ impl Resource for TopicEntry {
             return Err(invalid(format!(
                 "partitions is {count} and cannot be changed to {partitions}; keep {count}, or create another topic"
             )));
+        }
+        if self.partitioner.is_some_and(|partitioner| partitioner != current.partitioner) {
+            return Err(invalid("partitioner cannot be changed; remove the setting, or create another topic"));
         }
 
         let command = ConfigureTopic {

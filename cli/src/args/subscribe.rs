@@ -23,7 +23,8 @@ Output with --json, one line per event:
   {\"partition\":0,\"offset\":0,\"epoch\":1,\"attempt\":1,\"key\":\"…\",\"time_ms\":0,\"data\":\"…\"}
 Data with the content type application/json is embedded as JSON if it fits on one line and is not a \
  JSON string. Values that are not UTF-8 are printed as key_base64 and data_base64. attempt is present \
- only with --group. id, source, type, subject, datacontenttype and headers are present if set.")]
+ only with --group. id, source, type, subject, datacontenttype, headers, raw_headers, empty_key and \
+ null_data are present if set.")]
 pub(crate) struct Subscribe {
     /// Topic name.
     pub(crate) topic: String,

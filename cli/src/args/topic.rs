@@ -1,6 +1,6 @@
 //! `weft topic`.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::{parse_ms, parse_size};
 
@@ -27,6 +27,9 @@ pub(crate) enum Topic {
         /// time. 0s disables deduplication.
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_ms)]
         dedup_window: u32,
+        /// Function that maps keys to partitions; murmur2 is Kafka's. Cannot be changed later.
+        #[arg(long, value_enum, default_value_t = PartitionerName::Weft)]
+        partitioner: PartitionerName,
         #[command(flatten)]
         retention: RetentionFlags,
     },
@@ -127,4 +130,20 @@ fn parse_age(text: &str) -> Result<u64, String> {
 fn parse_bytes(text: &str) -> Result<u64, String> {
     let size = text.parse::<bytesize::ByteSize>();
     size.map(|size| size.as_u64()).map_err(|_| "expected a size such as 65536 or 10GiB".to_owned())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PartitionerName {
+    Weft,
+    Murmur2,
+}
+
+impl PartitionerName {
+    /// Returns the value that the API reports for a topic with this partitioner.
+    pub(crate) fn value(self) -> weft_sdk::Partitioner {
+        match self {
+            PartitionerName::Weft => weft_sdk::Partitioner::Unspecified,
+            PartitionerName::Murmur2 => weft_sdk::Partitioner::Murmur2,
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Parses one line of `--json-lines`.
 
 use serde_json::Value;
-use weft_sdk::Event;
+use weft_sdk::{Event, RawHeader};
 
 use super::{Defaults, members};
 use crate::encode;
@@ -51,6 +51,9 @@ pub(super) fn parse(line: &str, defaults: &Defaults) -> Result<Event, Failure> {
                     event.headers.insert(name, value);
                 }
             }
+            "empty_key" => event.empty_key = flag(&name, raw)?,
+            "null_data" => event.null_data = flag(&name, raw)?,
+            "raw_headers" => event.raw_headers = raw_headers(raw)?,
             _ => {
                 let message = format!(
                     "unknown field `{name}`; expected key, data, type, headers, id, source, subject, \
@@ -64,6 +67,26 @@ pub(super) fn parse(line: &str, defaults: &Defaults) -> Result<Event, Failure> {
         event.datacontenttype = "application/json".into();
     }
     Ok(event)
+}
+
+fn flag(name: &str, raw: &str) -> Result<bool, Failure> {
+    raw.parse().map_err(|_| Failure::invalid(format!("`{name}` is not true or false")))
+}
+
+fn raw_headers(raw: &str) -> Result<Vec<RawHeader>, Failure> {
+    let parse = |entry: &Value| {
+        let value = match (&entry["value"], &entry["value_base64"]) {
+            (Value::Null, Value::Null) => None,
+            (Value::String(text), Value::Null) => Some(text.clone().into()),
+            (Value::Null, Value::String(text)) => Some(encode::decode(text).ok()?.into()),
+            _ => return None,
+        };
+        Some(RawHeader { name: entry["name"].as_str()?.to_owned(), value })
+    };
+    let headers = serde_json::from_str::<Vec<Value>>(raw).ok().and_then(|entries| entries.iter().map(parse).collect());
+    headers.ok_or_else(|| {
+        Failure::invalid("`raw_headers` is not an array of objects with a `name` and a `value` or `value_base64`")
+    })
 }
 
 /// Returns the contents of a JSON string, or a number or boolean as it is written.

@@ -223,3 +223,14 @@ fn fuzz_csv_and_json_lines() {
         });
     });
 }
+
+#[test]
+fn json_lines_accept_flags_and_raw_headers() {
+    let parse = |line: &str| json_lines::parse(line, &Defaults::default());
+    let headers = r#"[{"name":"a","value":"x"},{"name":"a","value":null},{"name":"b","value_base64":"/w=="}]"#;
+    let event = parse(&format!(r#"{{"data":"","empty_key":true,"null_data":true,"raw_headers":{headers}}}"#)).unwrap();
+    assert!(event.empty_key && event.null_data);
+    let values: Vec<_> = event.raw_headers.iter().map(|header| header.value.as_deref()).collect();
+    assert_eq!(values, [Some(&b"x"[..]), None, Some(&[0xff][..])]);
+    assert!(parse(r#"{"data":"","raw_headers":{"a":"x"}}"#).unwrap_err().message.contains("`raw_headers`"));
+}

@@ -5,8 +5,8 @@
 //! of each level.
 
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, PutInstance, RegistryCommand};
-use weft_proto::v1::{Balance, GroupSettings, ThriftTransport};
+use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, CreateSchedule, PutInstance, RegistryCommand};
+use weft_proto::v1::{Balance, GroupSettings, Partitioner, ThriftTransport};
 
 use super::names;
 
@@ -26,10 +26,22 @@ pub const THRIFT_CLIENT_INFO: u32 = 3;
 /// The level from which service discovery can keep a service that has no instances.
 pub const DECLARED_SERVICES: u32 = 3;
 
+/// The level from which a topic can have a partitioner other than the default. Older nodes would put its keys in other partitions.
+const PARTITIONERS: u32 = 3;
+
+/// The level from which an event can have `empty_key`, `null_data` and `raw_headers`. Older nodes would drop them.
+pub const EXTENDED_EVENTS: u32 = 3;
+
 /// A command as it is proposed: with the level that knows it.
 pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateGroup(CreateGroup { settings: Some(settings), ack_deadline_ms, .. }) = &mut command {
         *ack_deadline_ms = settings.ack_deadline_ms();
+    }
+    if let Command::CreateTopic(create) = &mut command
+        && create.partitioner() == Partitioner::Weft
+    {
+        // Naming the default must not require a higher level.
+        create.set_partitioner(Partitioner::Unspecified);
     }
     RegistryCommand { level: level_of(&command), command: Some(command), id: 0 }
 }
@@ -38,6 +50,8 @@ pub fn command(mut command: Command) -> RegistryCommand {
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
         Command::CreateTopic(create) if !create.former_ids.is_empty() => BACKUPS,
+        Command::CreateTopic(create) if create.partitioner != 0 => PARTITIONERS,
+        Command::CreateSchedule(create) if has_extended_event(create) => EXTENDED_EVENTS,
         // Whoever does not know the window, or when events go, would make the topic without it.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
@@ -105,6 +119,10 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SetQuota(_)
         | Command::BytesStored(_) => 2,
     }
+}
+
+fn has_extended_event(create: &CreateSchedule) -> bool {
+    create.schedule.as_ref().and_then(|schedule| schedule.event.as_ref()).is_some_and(weft_batch::has_extended_fields)
 }
 
 fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
-use weft_batch::hashing::partition_of;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord};
+use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, ScheduleRecord, TopicRecord};
 use weft_proto::v1::{CatchUp, Error, ErrorCode, Schedule, schedule};
 
 use super::apply::{Answer, DONE, full, invalid, not_now};
 use super::limits::{CRON_BYTES_MAX, SCHEDULE_EVENT_BYTES_MAX, SCHEDULES_MAX};
 use super::{State, names};
 use crate::errors::error;
+use crate::hashing::key_partition;
 use crate::ids::{PartitionId, ScheduleId, TopicId};
 use crate::schedule::CATCH_UP_MAX;
 
@@ -156,12 +156,11 @@ fn check(schedule: &Schedule) -> Result<(), Error> {
     Ok(())
 }
 
-/// The partition that a schedule publishes to: that of its event's key, or, without one, of its own name. `partitions`: of its
-/// topic.
-pub fn place_of(record: &ScheduleRecord, partitions: u32) -> PartitionId {
+/// The partition of `topic` that a schedule publishes to: that of its event's key, or, without one, of its own name.
+pub fn place_of(record: &ScheduleRecord, topic: &TopicRecord) -> PartitionId {
     let schedule = record.schedule.as_ref();
     let key = schedule.and_then(|schedule| schedule.event.as_ref()).map(|event| &event.key[..]);
     let name = schedule.map_or(&b""[..], |schedule| schedule.name.as_bytes());
     let key = key.filter(|key| !key.is_empty()).unwrap_or(name);
-    PartitionId { topic: TopicId(record.topic), index: partition_of(key, partitions) }
+    PartitionId { topic: TopicId(record.topic), index: key_partition(topic, key) }
 }

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, TopicRecord};
-use weft_proto::v1::ErrorCode;
+use weft_proto::v1::{ErrorCode, Partitioner};
 
 use super::apply::{Answer, DONE, full, invalid};
 use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
@@ -52,6 +52,9 @@ impl State {
         names::check_topic_sizes(command.partitions, command.event_bytes_max).map_err(invalid)?;
         names::check_dedup_window(command.dedup_window_ms).map_err(invalid)?;
         retention::check(&command.retention.unwrap_or_default()).map_err(invalid)?;
+        if Partitioner::try_from(command.partitioner).is_err() {
+            return Err(invalid(format!("partitioner is {}; use WEFT or MURMUR2", command.partitioner)));
+        }
         if !command.pool.is_empty() && command.pool != POOL_DEFAULT {
             return Err(invalid(format!("there is no pool {:?}; use {POOL_DEFAULT:?}", command.pool)));
         }
@@ -82,6 +85,7 @@ impl State {
             dedup_window_ms: command.dedup_window_ms,
             retention: retention::changed(None, command.retention),
             former_ids: command.former_ids.iter().copied().filter(|it| *it != id).take(FORMER_IDS_MAX).collect(),
+            partitioner: command.partitioner,
         };
         self.put_topic(record.clone());
         Ok(Outcome::Topic(record))

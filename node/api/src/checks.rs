@@ -129,6 +129,12 @@ pub fn event(event: &Event, event_bytes_max: u32) -> Result<(), Error> {
         let ms = event.deliver_at_ms;
         return Err(invalid(format!("deliver_at_ms is {ms}; use milliseconds since 1970, or 0 for now")));
     }
+    if event.empty_key && !event.key.is_empty() {
+        return Err(invalid("the event has a key, but empty_key is set; omit one of them"));
+    }
+    if event.null_data && !event.data.is_empty() {
+        return Err(invalid("the event has data, but null_data is set; omit one of them"));
+    }
     headers(event)
 }
 
@@ -138,7 +144,7 @@ fn too_long(what: &str, bytes: usize, bytes_max: usize) -> Error {
 }
 
 fn headers(event: &Event) -> Result<(), Error> {
-    let count = weft_batch::counted_headers(event).count();
+    let count = weft_batch::counted_headers(event).count() + event.raw_headers.len();
     if count > HEADERS_MAX {
         let message = format!("the event has {count} headers; at most {HEADERS_MAX} are allowed");
         return Err(over(ErrorCode::TooLarge, "headers_max", HEADERS_MAX as u64, message));
@@ -151,7 +157,13 @@ fn headers(event: &Event) -> Result<(), Error> {
             return Err(too_long("header name", name.len(), HEADER_NAME_BYTES_MAX));
         }
     }
-    let bytes: usize = weft_batch::counted_headers(event).map(|(name, value)| name.len() + value.len()).sum();
+    let mut bytes: usize = weft_batch::counted_headers(event).map(|(name, value)| name.len() + value.len()).sum();
+    for raw in &event.raw_headers {
+        if raw.name.len() > HEADER_NAME_BYTES_MAX {
+            return Err(too_long("header name", raw.name.len(), HEADER_NAME_BYTES_MAX));
+        }
+        bytes += raw.name.len() + raw.value().len();
+    }
     if bytes > HEADERS_BYTES_MAX {
         let message =
             format!("the event's headers have {bytes} bytes in total; at most {HEADERS_BYTES_MAX} are allowed");

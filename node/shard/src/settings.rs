@@ -84,7 +84,7 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
         }
     }
     for schedule in registry.schedules_of(id) {
-        let place = place_of(schedule, record.partitions);
+        let place = place_of(schedule, record);
         if ours.contains(&place) && !state.schedules().knows(ScheduleId(schedule.id)) {
             let put = PutSchedule { schedule: schedule.id, topic, partition: place.index };
             entry.timed.get_or_insert_default().put_schedules.push(put);

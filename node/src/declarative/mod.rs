@@ -26,7 +26,8 @@ pub use parse::{parse_annotation, parse_document};
 pub use render::{flatten, render_document, to_json};
 pub use service::ServiceSettings;
 // The checks that nodes make before they propose a command.
-pub use weft_control::metadata::handlers::{handler_record, method as handler_method};
+pub use weft_api::records::handler_method;
+pub use weft_control::metadata::handlers::handler_record;
 pub use weft_control::metadata::services::check_descriptors;
 pub use weft_control::metadata::topics::check_accept;
 

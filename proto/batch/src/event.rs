@@ -30,6 +30,11 @@ pub fn check_event(event: &Event) -> Result<usize, BatchError> {
         headers += 1;
         headers_bytes += name.len() + value.len();
     }
+    if has_extended_fields(event) {
+        check_extended_fields(event)?;
+        headers += event.raw_headers.len();
+        headers_bytes += event.raw_headers.iter().map(|raw| raw.name.len() + raw.value().len()).sum::<usize>();
+    }
     at_most("headers", headers, HEADERS_MAX)?;
     at_most("header bytes", headers_bytes, HEADERS_BYTES_MAX)?;
     let bytes = event.encoded_len();
@@ -39,7 +44,22 @@ pub fn check_event(event: &Event) -> Result<usize, BatchError> {
     Ok(bytes)
 }
 
-/// Returns the headers that count towards the limits: all but those that Weft adds to dead letters, requests and replies.
+/// Whether an event uses `empty_key`, `null_data` or `raw_headers`, which nodes below feature level 3 drop when they decode it.
+pub fn has_extended_fields(event: &Event) -> bool {
+    event.empty_key || event.null_data || !event.raw_headers.is_empty()
+}
+
+fn check_extended_fields(event: &Event) -> Result<(), BatchError> {
+    if event.empty_key {
+        at_most("empty_key is set: key bytes", event.key.len(), 0)?;
+    }
+    if event.null_data {
+        at_most("null_data is set: data bytes", event.data.len(), 0)?;
+    }
+    event.raw_headers.iter().try_for_each(|raw| at_most("header name bytes", raw.name.len(), HEADER_NAME_BYTES_MAX))
+}
+
+/// Returns the entries of `headers` that count towards the limits: all but those that Weft adds to dead letters, requests and replies.
 pub fn counted_headers(event: &Event) -> impl Iterator<Item = (&String, &String)> {
     let is_exempt = |name: &str, value: &str| match name {
         REPLY_TO | CORRELATION_ID => value.len() <= ATTRIBUTE_BYTES_MAX,
@@ -63,4 +83,44 @@ pub fn is_copy_of_largest(event: &Event, event_bytes_max: usize) -> bool {
 
 fn at_most(what: &'static str, have: usize, max: usize) -> Result<(), BatchError> {
     if have > max { Err(BatchError::Attribute { what, have, max }) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1::RawHeader;
+
+    use super::*;
+    use crate::{RecordScan, scan_record};
+
+    fn with_raw_headers(count: usize, name_bytes: usize, value_bytes: usize) -> Event {
+        let header = RawHeader { name: "n".repeat(name_bytes), value: Some(vec![0xff; value_bytes].into()) };
+        let headers = [("a".to_owned(), "b".to_owned())].into();
+        Event { headers, raw_headers: vec![header; count], ..Event::default() }
+    }
+
+    #[test]
+    fn raw_headers_share_the_limits_of_headers() {
+        for (event, is_legal) in [
+            (with_raw_headers(HEADERS_MAX - 1, 0, 0), true),
+            (with_raw_headers(HEADERS_MAX, 0, 0), false),
+            (with_raw_headers(1, HEADER_NAME_BYTES_MAX, 0), true),
+            (with_raw_headers(1, HEADER_NAME_BYTES_MAX + 1, 0), false),
+            (with_raw_headers(1, 1, HEADERS_BYTES_MAX - 3), true),
+            (with_raw_headers(1, 1, HEADERS_BYTES_MAX - 2), false),
+        ] {
+            assert_eq!(check_event(&event).is_ok(), is_legal);
+            assert_eq!(scan_record(&event.encode_to_vec()) == RecordScan::Valid, is_legal);
+        }
+        assert_eq!(scan_record(&with_raw_headers(10_000, 0, 0).encode_to_vec()), RecordScan::TooManyHeaders);
+    }
+
+    #[test]
+    fn flags_require_an_empty_field() {
+        let flagged = Event { empty_key: true, null_data: true, ..Event::default() };
+        assert!(check_event(&flagged).is_ok());
+        for event in [Event { key: "k".into(), ..flagged.clone() }, Event { data: "d".into(), ..flagged }] {
+            assert!(check_event(&event).is_err());
+            assert_eq!(scan_record(&event.encode_to_vec()), RecordScan::Suspect);
+        }
+    }
 }

@@ -33,7 +33,7 @@ pub use batch::{Batch, Envelopes, Records, check};
 pub use compression::COMPRESSIONS;
 pub use envelope::{ENVELOPE_BYTES, Envelope, key_hash, type_hash};
 pub use error::BatchError;
-pub use event::{check_event, counted_headers, is_copy_of_largest};
+pub use event::{check_event, counted_headers, has_extended_fields, is_copy_of_largest};
 pub use handler::{handler_name, is_webhook, service_and_method};
 pub use header::{HEADER_BYTES, Header, Producer, Stamp, VERSION};
 pub use packer::{Limits, Packer};

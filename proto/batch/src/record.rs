@@ -61,7 +61,13 @@ impl Scanner {
                 self.headers += 1;
                 self.is_suspect |= self.header(delimited(record)?).is_none();
             }
-            (1..=9 | 60 | 61, _) => return None,
+            // Whether `empty_key` and `null_data` are legal depends on other fields.
+            (130 | 131, WireType::Varint) => self.is_suspect |= decode_varint(record).ok()? != 0,
+            (132, WireType::LengthDelimited) => {
+                self.headers += 1;
+                self.is_suspect |= self.raw_header(delimited(record)?).is_none();
+            }
+            (1..=9 | 60 | 61 | 130..=132, _) => return None,
             (number, wire_type) => skip_field(wire_type, number, record, DecodeContext::default()).ok()?,
         }
         Some(())
@@ -79,6 +85,21 @@ impl Scanner {
         }
         self.header_bytes += name_bytes;
         (1..=HEADER_NAME_BYTES_MAX).contains(&name_bytes).then_some(())
+    }
+
+    /// Reads a `RawHeader`. Returns `None` unless it is legal.
+    #[cold]
+    fn raw_header(&mut self, mut entry: &[u8]) -> Option<()> {
+        let mut name_bytes = 0;
+        while !entry.is_empty() {
+            match decode_key(&mut entry).ok()? {
+                (1, WireType::LengthDelimited) => name_bytes = text_len(&mut entry)?,
+                (2, WireType::LengthDelimited) => self.header_bytes += delimited(&mut entry)?.len(),
+                _ => return None,
+            }
+        }
+        self.header_bytes += name_bytes;
+        (name_bytes <= HEADER_NAME_BYTES_MAX).then_some(())
     }
 }
 
@@ -112,6 +133,9 @@ mod tests {
             headers: [("a".to_owned(), "é".to_owned()), ("b".to_owned(), String::new())].into(),
             ttl_s: 1,
             deliver_at_ms: 1,
+            empty_key: false,
+            null_data: false,
+            raw_headers: vec![weft_proto::v1::RawHeader { name: "r".into(), value: Some(vec![0xff].into()) }],
         }
     }
 

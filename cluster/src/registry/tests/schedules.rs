@@ -77,7 +77,7 @@ fn a_schedule_has_the_partition_of_its_key_or_its_name() {
     let mut log = upgraded();
     log.ok(create("orders", 1_000));
     let place = |log: &mut Log, schedule| match log.ok(create_schedule(1, schedule)) {
-        Some(Outcome::Schedule(record)) => place_of(&record, 1_000).index,
+        Some(Outcome::Schedule(record)) => place_of(&record, log.state.topic("", "orders").unwrap()).index,
         other => panic!("{other:?}"),
     };
     let keyed = |name| Schedule { event: Some(Event { key: "k".into(), ..Event::default() }), ..schedule(name) };

@@ -97,3 +97,36 @@ fn the_format_of_former_ids_does_not_change() {
     let bytes = [crate::registry::command(restore("t", &[5, 2])).encode_to_vec(), record.encode_to_vec()].concat();
     weft_fuzz::golden("registry-restored-topic", &bytes);
 }
+
+fn partitioned(name: &str, partitioner: i32) -> Command {
+    let name = name.to_owned();
+    Command::CreateTopic(CreateTopic {
+        name,
+        partitions: 1_000,
+        event_bytes_max: 100,
+        partitioner,
+        ..CreateTopic::default()
+    })
+}
+
+#[test]
+fn only_a_partitioner_other_than_the_default_requires_level_3() {
+    use weft_proto::v1::Partitioner;
+    let mut log = Log::founded();
+    assert_eq!(crate::registry::command(partitioned("t", Partitioner::Weft.into())).level, 1);
+    log.refused_with(partitioned("t", Partitioner::Murmur2.into()), ErrorCode::FeatureLevel, "level 3");
+    log.state.level = 3;
+    assert!(matches!(log.run_level(3, partitioned("t", 9)), Outcome::Error(_)));
+    let Outcome::Topic(topic) = log.run_level(3, partitioned("t", Partitioner::Murmur2.into())) else {
+        panic!("it is rejected")
+    };
+    assert_eq!(crate::hashing::key_partition(&topic, b"abc"), 107);
+}
+
+#[test]
+fn the_format_of_the_partitioner_does_not_change() {
+    use prost::Message;
+    let record = TopicRecord { partitioner: 2, ..TopicRecord::default() };
+    let create = CreateTopic { partitioner: 2, ..CreateTopic::default() };
+    weft_fuzz::golden("registry-partitioner", &[create.encode_to_vec(), record.encode_to_vec()].concat());
+}

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use weft_proto::v1::GroupOrder;
-use weft_sdk::{Ack, Client, Compression, Event, GroupSettings, Retention, StartAt};
+use weft_sdk::{
+    Ack, Client, Compression, CreateTopicRequest, Event, GroupSettings, Partitioner, RawHeader, Retention, StartAt,
+};
 
 use super::observe::batches;
 use super::{Dice, Site, now_ms, until};
@@ -37,13 +38,14 @@ enum History {
 /// Creates a topic of each history, in a random order. Files to upload are written in `directory`.
 pub(super) async fn create(site: &Site, dice: &mut Dice, directory: &Path) -> Result<()> {
     use History::{Compacted, Deduplicated, Deleted, Drained, Files, Plain, Trimmed};
+    let is_level_3 = site.client.cluster().status().await?.feature_level >= 3;
     let mut histories = vec![Plain, Deduplicated, Trimmed, Drained, Compacted, Files, Deleted];
     while !histories.is_empty() {
         let history = dice.pick(&histories);
         histories.retain(|other| *other != history);
         let site = site.in_namespace(dice.pick(&NAMESPACES));
         let name = format!("{history:?}").to_lowercase();
-        let mut builder = TopicBuilder { client: &site.client, name: &name, history, dice, published: 0 };
+        let mut builder = TopicBuilder { client: &site.client, name: &name, history, dice, is_level_3, published: 0 };
         Box::pin(builder.build(&site, directory)).await.with_context(|| format!("build topic {name}"))?;
     }
     Ok(())
@@ -54,6 +56,7 @@ struct TopicBuilder<'a> {
     name: &'a str,
     history: History,
     dice: &'a mut Dice,
+    is_level_3: bool,
     /// Makes each event's data unique.
     published: u32,
 }
@@ -63,9 +66,17 @@ impl TopicBuilder<'_> {
         let partitions = self.dice.within(1..4);
         let event_bytes_max = self.dice.pick(&[0, 128 << 10, 2 << 20]);
         let window_ms = if self.history == History::Deduplicated { self.dice.within(DAY_MS / 2..DAY_MS) } else { 0 };
-        let window = Duration::from_millis(window_ms.into());
-        let retention = self.retention();
-        self.client.topics().create_kept(self.name, partitions, event_bytes_max, window, retention).await?;
+        let is_murmur2 = self.is_level_3 && matches!(self.history, History::Compacted | History::Files);
+        let request = CreateTopicRequest {
+            name: self.name.to_owned(),
+            partitions,
+            event_bytes_max,
+            dedup_window_ms: window_ms,
+            retention: Some(self.retention()),
+            partitioner: if is_murmur2 { Partitioner::Murmur2 } else { Partitioner::Weft }.into(),
+            ..CreateTopicRequest::default()
+        };
+        self.client.topics().create_from(request).await?;
         match self.history {
             History::Deleted => return Ok(self.client.topics().delete(self.name).await?),
             History::Drained => return self.drain().await,
@@ -109,6 +120,7 @@ impl TopicBuilder<'_> {
             id: if self.history == History::Deduplicated { format!("id-{number}") } else { String::new() },
             r#type: "order".into(),
             headers: [("number".to_owned(), number.to_string())].into(),
+            raw_headers: Vec::from_iter(self.is_level_3.then(|| RawHeader { name: "null".into(), value: None })),
             ttl_s: self.dice.maybe(86_400..100_000).unwrap_or(0),
             ..weft_sdk::event(format!("key-{key}"), data)
         }

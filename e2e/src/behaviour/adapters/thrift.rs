@@ -206,6 +206,7 @@ fn read_event(delivery: &Tree) -> Result<Event> {
         headers: entries(event, 9).iter().map(header).collect(),
         ttl_s: number(event, 10).unwrap_or_default(),
         deliver_at_ms: number(event, 11).unwrap_or_default(),
+        ..Event::default()
     })
 }
 

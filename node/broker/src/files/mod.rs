@@ -29,7 +29,7 @@ use std::ops::Range;
 use tokio::sync::oneshot;
 use weft_api::error;
 use weft_cluster::caller::Caller;
-use weft_cluster::hashing::partition_of;
+use weft_cluster::hashing::key_partition;
 use weft_cluster::ids::TopicId;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
@@ -111,7 +111,7 @@ impl FileStore {
         let mut writer = Writer::new(sessions, caller, &topic, &key, 0);
         let mut progress = Progress { about, length, ..Progress::default() };
         let offset = writer.say(&progress).await?;
-        let id = FileId { topic: topic.id, partition: partition_of(key.as_bytes(), topic.partitions), offset };
+        let id = FileId { topic: topic.id, partition: key_partition(&topic, key.as_bytes()), offset };
         let mark = Mark { bytes: 0, offset: offset + 1 };
         progress.mark(mark);
         writer.go_on(Stored { mark, ..Stored::default() });

@@ -8,7 +8,7 @@ use weft_api::checks;
 use weft_batch::{Limits, Packer, Producer};
 use weft_cluster::access::On;
 use weft_cluster::caller::Caller;
-use weft_cluster::hashing::partition_of;
+use weft_cluster::hashing::key_partition;
 use weft_cluster::ids::{Millis, PartitionId, TopicId};
 use weft_cluster::rejections::bad_batch;
 use weft_proto::internal::v1::TopicRecord;
@@ -46,7 +46,7 @@ pub(super) async fn store(
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let producer = Producer { id: producer, epoch: 0, first_sequence: 0 };
     let packed = pack(topic, event, sessions.inner.host.wall(), producer)?;
-    let partition = PartitionId { topic: TopicId(topic.id), index: partition_of(&event.key, topic.partitions) };
+    let partition = PartitionId { topic: TopicId(topic.id), index: key_partition(topic, &event.key) };
     let wait_max = sessions.inner.config.publish_timeout;
     sessions.within_quota(caller, &topic.namespace, (packed.len(), wait_max), false).await?;
     let room = sessions.inner.budget.clone().wait(EVENT_BYTES + packed.len()).await;
@@ -84,7 +84,7 @@ pub(super) fn pack(topic: &TopicRecord, event: &Event, now: Millis, producer: Pr
     checks::event(event, topic.event_bytes_max)?;
     let mut packer = Packer::new(Limits { event_bytes: topic.event_bytes_max as usize, ..Limits::default() });
     packer.push(event, now.0).map_err(bad_batch)?;
-    let partition = partition_of(&event.key, topic.partitions);
+    let partition = key_partition(topic, &event.key);
     packer.finish(Some((topic.id, partition)), Some(producer)).map_err(bad_batch)
 }
 

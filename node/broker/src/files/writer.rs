@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use weft_api::error;
 use weft_batch::Producer;
 use weft_cluster::caller::Caller;
-use weft_cluster::hashing::partition_of;
+use weft_cluster::hashing::key_partition;
 use weft_cluster::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
@@ -216,7 +216,7 @@ impl Writer {
     }
 
     fn send(&mut self) {
-        let index = partition_of(self.key.as_bytes(), self.topic.partitions);
+        let index = key_partition(&self.topic, self.key.as_bytes());
         let partition = PartitionId { topic: TopicId(self.topic.id), index };
         let deadline = self.sessions.inner.forward.publish_deadline();
         while let Some((number, packed)) = self.window.send() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use anyhow::{Context, Result, bail};
-use weft_cluster::hashing::partition_of;
+use weft_cluster::hashing::key_partition;
 use weft_cluster::ids::{GroupId, ShardId, TopicId};
 use weft_cluster::registry::{State, dead_letter_topic};
 use weft_proto::internal::v1::registry_command::Command;
@@ -32,8 +32,8 @@ impl OutboxRelay {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => unknown.insert(self.destination(registry, &record).await),
             };
-            let (topic, partitions) = match destination {
-                Ok(topic) => (topic.id, topic.partitions),
+            let topic = match destination {
+                Ok(topic) => &*topic,
                 Err(error) => {
                     obstacles.add(Obstacle::shared_by(&record), &record, error);
                     continue;
@@ -43,10 +43,10 @@ impl OutboxRelay {
             match self.event(shard, &record).await {
                 Ok(Some((_, event))) => {
                     let partition = match event.key.is_empty() {
-                        true => u32::try_from(record.offset % u64::from(partitions)).unwrap_or(0),
-                        false => partition_of(&event.key, partitions),
+                        true => u32::try_from(record.offset % u64::from(topic.partitions)).unwrap_or(0),
+                        false => key_partition(topic, &event.key),
                     };
-                    routes.entry((topic, partition)).or_default().push(record.id);
+                    routes.entry((topic.id, partition)).or_default().push(record.id);
                 }
                 Ok(None) => obsolete.push(record.id),
                 Err(error) => obstacles.add(Obstacle::Record(record.id), &record, &error),
@@ -89,6 +89,7 @@ impl OutboxRelay {
             namespace: source.namespace.clone(),
             name: name.to_owned(),
             partitions: source.partitions,
+            partitioner: source.partitioner,
             event_bytes_max: destination_bytes_max(source.event_bytes_max as usize),
             // A namespace at its topic quota must still be able to dead-letter events.
             beyond_quota: true,

@@ -62,8 +62,9 @@ impl BackupAdmin {
     ) -> Result<v1::RestoreTopicResponse, v1::Error> {
         self.store.settled()?;
         self.store.check(caller, Permission::Admin, On::Cluster)?;
-        let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids } = request;
-        let create = CreateTopic { namespace, name, partitions, event_bytes_max, former_ids, ..CreateTopic::default() };
+        let v1::RestoreTopicRequest { name, namespace, partitions, event_bytes_max, former_ids, partitioner } = request;
+        let create =
+            CreateTopic { namespace, name, partitions, event_bytes_max, former_ids, partitioner, ..Default::default() };
         match self.store.change(caller, Command::CreateTopic(create)).await? {
             Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
             _ => Err(unexpected()),
@@ -101,7 +102,7 @@ impl BackupAdmin {
     ) -> Result<ScheduleProgress, v1::Error> {
         let id_in = |registry: &State| {
             let record = registry.schedule(&topic.namespace, &saved.schedule)?;
-            (record.topic == topic.id && place_of(record, topic.partitions).index == partition).then_some(record.id)
+            (record.topic == topic.id && place_of(record, topic).index == partition).then_some(record.id)
         };
         let registry = self.store.with(|registry| id_in(registry).is_some()).await?;
         let Some(schedule) = id_in(&registry) else {

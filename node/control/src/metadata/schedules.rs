@@ -8,7 +8,7 @@ use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
-use weft_cluster::ids::{Millis, TopicId};
+use weft_cluster::ids::{Millis, PartitionId, TopicId};
 use weft_cluster::registry::{names, place_of};
 use weft_cluster::schedule;
 use weft_cluster::view::ClusterView;
@@ -117,8 +117,7 @@ impl ScheduleAdmin {
         request: v1::ScheduleRequest,
     ) -> Result<v1::ScheduleDescription, v1::Error> {
         self.store.settled()?;
-        let (record, partitions) = self.find(&request).await?;
-        let place = place_of(&record, partitions);
+        let (record, place) = self.find(&request).await?;
         let stats = self.forward.stats(caller, &[place], None, STATS_TIMEOUT).await;
         // A shard that has not heard of the schedule yet has published none of its ticks.
         let progress = stats.first().map(|stat| {
@@ -176,7 +175,7 @@ impl ScheduleAdmin {
     }
 
     /// A schedule, and how many partitions its topic has.
-    async fn find(&self, request: &v1::ScheduleRequest) -> Result<(ScheduleRecord, u32), v1::Error> {
+    async fn find(&self, request: &v1::ScheduleRequest) -> Result<(ScheduleRecord, PartitionId), v1::Error> {
         let v1::ScheduleRequest { name, namespace } = request;
         checks::name("schedule", name)?;
         checks::name("namespace", names::namespace_or_default(namespace))?;
@@ -184,7 +183,7 @@ impl ScheduleAdmin {
         let found = registry.schedule(namespace, name);
         let found = found.and_then(|record| Some((record, registry.topic_by_id(TopicId(record.topic))?)));
         let unknown = || error(ErrorCode::NotFound, format!("there is no schedule named {name:?}"));
-        found.map(|(record, topic)| (record.clone(), topic.partitions)).ok_or_else(unknown)
+        found.map(|(record, topic)| (record.clone(), place_of(record, topic))).ok_or_else(unknown)
     }
 
     /// A topic's id, largest event and partitions.

@@ -125,6 +125,7 @@ ce-weftheaders: {%22weft-reply-to%22:%22topic/a/b%22}\ncontent-type: text/plain\
         ]),
         ttl_s: 60,
         deliver_at_ms: 1_893_456_000_000,
+        ..Event::default()
     };
     assert_eq!(read, Ok(vec![event]));
 }
@@ -256,6 +257,7 @@ fn any_event() -> impl Strategy<Value = Event> {
             headers,
             ttl_s: times.2,
             deliver_at_ms: times.1,
+            ..Event::default()
         },
     )
 }

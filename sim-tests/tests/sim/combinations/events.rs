@@ -4,7 +4,7 @@ use prost::Message;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX};
-use weft_sdk::Event;
+use weft_sdk::{Event, RawHeader};
 
 /// The limit that an event reaches. Each run publishes all of them, in turn.
 const LIMITS: [fn(&mut Event, usize); 8] = [
@@ -16,6 +16,8 @@ const LIMITS: [fn(&mut Event, usize); 8] = [
         event.source = "s".repeat(ATTRIBUTE_BYTES_MAX);
         event.subject = "s".repeat(ATTRIBUTE_BYTES_MAX);
         event.headers.insert("n".repeat(HEADER_NAME_BYTES_MAX), String::new());
+        let name = "r".repeat(HEADER_NAME_BYTES_MAX);
+        event.raw_headers = [None, Some(vec![0xff].into())].map(|value| RawHeader { name: name.clone(), value }).into();
     },
     pad_to,
     |event, bytes_max| pad_to(event, bytes_max - 100),

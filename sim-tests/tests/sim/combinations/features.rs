@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use weft_sdk::{Client, Compression, GroupSettings, Retention, StartAt};
+use weft_sdk::{Client, Compression, CreateTopicRequest, GroupSettings, Partitioner, Retention, StartAt};
 
 use crate::scenarios::ms;
 
@@ -79,10 +79,19 @@ impl Features {
     /// Creates the topic, its group and, if it is to exist in advance, the dead-letter topic.
     pub(super) async fn create(&self, client: &Client) -> Result<(), weft_sdk::Error> {
         let hour = Duration::from_secs(3_600);
-        let window = if self.deduplicates { hour } else { Duration::ZERO };
         let bytes_max = EVENT_BYTES_MAX as u32;
         let topics = client.topics();
-        topics.create_kept(&self.topic, self.partitions, bytes_max, window, self.retention).await?;
+        let partitioner = if self.partitions.is_multiple_of(2) { Partitioner::Murmur2 } else { Partitioner::Weft };
+        let request = CreateTopicRequest {
+            name: self.topic.clone(),
+            partitions: self.partitions,
+            event_bytes_max: bytes_max,
+            dedup_window_ms: if self.deduplicates { 3_600_000 } else { 0 },
+            retention: Some(self.retention),
+            partitioner: partitioner.into(),
+            ..CreateTopicRequest::default()
+        };
+        topics.create_from(request).await?;
 
         let named = format!("{}-failed", self.topic);
         match self.destination {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use maud::{Markup, html};
 use weft_cluster::filter::Filter;
-use weft_cluster::hashing::partition_of;
+use weft_cluster::hashing::partition_with;
 use weft_proto::v1::{Event, PartitionDescription};
 
 use super::{events, formatted};
@@ -35,12 +35,14 @@ pub(super) async fn results(
         |event: &Event| (key.is_empty() || event.key == key) && filter.as_ref().is_none_or(|it| it.matches(event));
     let cursor = parse_cursor(query.get("before"))?;
 
-    let mut described = console.backend().topic(query.namespace(), topic).await?.partitions;
+    let description = console.backend().topic(query.namespace(), topic).await?;
+    let partitioner = description.topic.unwrap_or_default().partitioner();
+    let mut described = description.partitions;
     let count = described.len() as u32;
     if let Some(partition) = partition.filter(|partition| *partition >= count) {
         return Err(Refusal::invalid(format!("Partition {partition} does not exist: the topic has {count}")));
     }
-    let only = partition.or_else(|| (!key.is_empty()).then(|| partition_of(key, count)));
+    let only = partition.or_else(|| (!key.is_empty()).then(|| partition_with(partitioner, key, count)));
     described.retain(|it| only.is_none_or(|only| it.partition == only));
     described.retain(|it| cursor.is_empty() || cursor.contains_key(&it.partition));
     let partitions = described.iter().map(|it| unsearched(it, from, &cursor)).collect::<Result<_, _>>()?;

@@ -156,9 +156,16 @@ impl Weft for Client {
 
     async fn create_topic(&mut self, topic: v1::Topic) -> Result<v1::Topic, Error> {
         let QualifiedName { namespace, name } = self.names.read(&topic.name);
-        let v1::Topic { partitions, event_bytes_max, dedup_window_ms, retention, .. } = topic;
-        let request =
-            v1::CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention };
+        let v1::Topic { partitions, event_bytes_max, dedup_window_ms, retention, partitioner, .. } = topic;
+        let request = v1::CreateTopicRequest {
+            name,
+            partitions,
+            event_bytes_max,
+            namespace,
+            dedup_window_ms,
+            retention,
+            partitioner,
+        };
         self.api.topics.create(&self.caller, request).await.map(|topic| self.names.topic(topic))
     }
 
