@@ -21,7 +21,7 @@ use crate::error::{Error, Retry};
 use crate::groups::Groups;
 use crate::handlers::Handlers;
 use crate::manager::{self, Connection, Link};
-use crate::producer::ProducerBuilder;
+use crate::producer::{ProducerBuilder, ProducerPool};
 use crate::schedules::Schedules;
 use crate::schemas::Schemas;
 use crate::services::Services;
@@ -39,6 +39,7 @@ const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::
 #[derive(Clone)]
 pub struct Builder {
     servers: Vec<String>,
+    seeds_only: bool,
     namespace: String,
     connector: Connector,
     tls: Tls,
@@ -57,9 +58,15 @@ pub(crate) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 impl Builder {
     /// Adds node addresses, as `host:port`, or as `https://host:port` for TLS.
     ///
-    /// The client uses the first node that responds. It fails over to the others, and to the nodes it discovers.
+    /// The client tries them in order and uses the first that responds. It fails over to the others, and to the nodes it discovers.
     pub fn servers<S: Into<String>>(mut self, servers: impl IntoIterator<Item = S>) -> Self {
         self.servers.extend(servers.into_iter().map(Into::into));
+        self
+    }
+
+    /// Connects only to the given servers, never to discovered nodes. Use it behind a load balancer or port forwarding.
+    pub fn seeds_only(mut self) -> Self {
+        self.seeds_only = true;
         self
     }
 
@@ -125,7 +132,8 @@ impl Builder {
 
     /// Sets the interval between HTTP/2 pings, which is also the timeout of each ping. Defaults to 2 seconds.
     ///
-    /// If a ping times out, the client drops the connection and reconnects.
+    /// If a ping times out, or the node's heartbeats stop for 1.25 intervals, the client drops the connection and
+    /// reconnects.
     pub fn keep_alive(mut self, interval: Duration) -> Self {
         self.keep_alive = interval;
         self
@@ -168,12 +176,24 @@ impl Builder {
         let (servers, connector) = way(&self.servers, self.connector, &self.tls)?;
         let seed = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()));
         let timeout = Timing { connect: self.connect_timeout, keep_alive: self.keep_alive };
-        let (link, failed) =
-            manager::spawn(servers, (connector, self.token), timeout, SeededRng::new(seed.wrapping_add(1)));
-        let rng = Mutex::new(SeededRng::new(seed));
-        let (namespace, timeout, clock, waits) = (self.namespace, self.timeout, self.clock, Mutex::default());
-        let refused_at_once = self.refused_at_once;
-        Ok(Client { inner: Arc::new(Inner { namespace, timeout, clock, link, failed, rng, waits, refused_at_once }) })
+        let (link, failed) = manager::spawn(
+            (servers, self.seeds_only),
+            (connector, self.token),
+            timeout,
+            SeededRng::new(seed.wrapping_add(1)),
+        );
+        let inner = Inner {
+            namespace: self.namespace,
+            timeout: self.timeout,
+            clock: self.clock,
+            link,
+            failed,
+            rng: Mutex::new(SeededRng::new(seed)),
+            waits: Mutex::default(),
+            refused_at_once: self.refused_at_once,
+            producers: ProducerPool::default(),
+        };
+        Ok(Client { inner: Arc::new(inner) })
     }
 }
 
@@ -194,6 +214,7 @@ struct Inner {
     rng: Mutex<SeededRng>,
     waits: Mutex<Waits>,
     refused_at_once: bool,
+    producers: ProducerPool,
 }
 
 /// What is under way and has no answer yet.
@@ -278,6 +299,7 @@ impl Client {
     pub fn builder() -> Builder {
         Builder {
             servers: Vec::new(),
+            seeds_only: false,
             namespace: "default".into(),
             connector: Connector::tcp(),
             tls: Tls::default(),
@@ -303,6 +325,7 @@ impl Client {
             rng: Mutex::new(SeededRng::new(self.roll())),
             waits: Mutex::default(),
             refused_at_once: *refused_at_once,
+            producers: ProducerPool::default(),
         };
         Client { inner: Arc::new(inner) }
     }
@@ -406,7 +429,7 @@ impl Client {
     pub fn connected_to(&self) -> Option<String> {
         match &*self.inner.link.borrow() {
             Link::Up(connection) => Some(connection.address.to_string()),
-            Link::Down(_) | Link::Refused(_) => None,
+            Link::Down(_) | Link::Refused(_) | Link::Revoked(_) => None,
         }
     }
 
@@ -452,7 +475,7 @@ impl Client {
         }
         let text = match (&*self.inner.link.borrow(), why) {
             (_, Some(why)) => why.to_string(),
-            (Link::Down(Some(why)) | Link::Refused(why), None) => why.to_string(),
+            (Link::Down(Some(why)) | Link::Refused(why) | Link::Revoked(why), None) => why.to_string(),
             (Link::Down(None), None) => "no connection yet".to_owned(),
             (Link::Up(connection), None) => format!("{} has not responded yet", connection.address),
         };
@@ -542,16 +565,17 @@ impl Client {
     /// The present connection, or the next one.
     pub(crate) async fn connection(&self, deadline: Instant) -> Result<Connection, Error> {
         let mut link = self.inner.link.clone();
-        let up = link.wait_for(|link| matches!(link, Link::Up(_)));
+        let up = link.wait_for(|link| matches!(link, Link::Up(_) | Link::Revoked(_)));
         if let Ok(up) = tokio::time::timeout_at(deadline, up).await {
             return match &*up.map_err(|_| Error::Closed)? {
                 Link::Up(connection) => Ok(connection.clone()),
+                Link::Revoked(error) => Err(error.clone()),
                 Link::Down(_) | Link::Refused(_) => Err(Error::Closed),
             };
         }
         match &*self.inner.link.borrow() {
             Link::Up(connection) => Ok(connection.clone()),
-            Link::Down(Some(error)) | Link::Refused(error) => Err(error.clone()),
+            Link::Down(Some(error)) | Link::Refused(error) | Link::Revoked(error) => Err(error.clone()),
             Link::Down(None) => Err(Error::Unreachable("timed out".into())),
         }
     }
@@ -568,6 +592,14 @@ impl Client {
     /// The pause before try number `tries` + 1: doubles from 20 ms to 1 s, half of it left to chance.
     pub(crate) fn backoff(&self, tries: u32) -> Duration {
         BACKOFF.pause(tries, self.inner.rng.lock().roll())
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.inner.timeout
+    }
+
+    pub(crate) fn producers(&self) -> &ProducerPool {
+        &self.inner.producers
     }
 
     /// The wall clock.

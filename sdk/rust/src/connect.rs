@@ -15,6 +15,7 @@ use tonic::transport::{Endpoint, Uri};
 
 use crate::error::{Error, ErrorCode, chain, inmost};
 use crate::greeting::{Greeting, GreetingReader};
+use crate::liveness::{Liveness, WatchedIo};
 use crate::tls::{self, Secure, Tls};
 use crate::token::{Channel, Token};
 
@@ -147,8 +148,8 @@ pub(crate) fn way(servers: &[String], connector: Connector, tls: &Tls) -> Result
 
 /// Connects to one node, for calling services through Weft with a generated gRPC client.
 ///
-/// `tls` and `token` work as they do for a [`Client`](crate::Client). Unlike a client, the channel does not fail over
-/// to other nodes.
+/// `tls` and `token` work as they do for a [`Client`](crate::Client). Unlike
+/// [`Client::channel`](crate::Client::channel), it does not fail over to other nodes.
 ///
 /// # Errors
 ///
@@ -256,15 +257,22 @@ pub(crate) async fn open(
     let connector = connector.clone();
     let target = address.to_owned();
     let (greeted, greeting) = watch::channel(Greeting::Pending);
+    let liveness = Arc::new(Liveness::default());
+    let watched = liveness.clone();
     let service = tower::service_fn(move |_| {
+        let liveness = watched.clone();
         let connecting = (connector.connect)(target.clone());
         let address = target.clone();
         let greeted = greeted.clone();
-        async move { connecting.await.map(|io| TokioIo::new(GreetingReader::new(io, address, greeted))) }
+        async move {
+            liveness.check()?;
+            let io = Box::new(WatchedIo { io: connecting.await?, liveness });
+            Ok::<_, io::Error>(TokioIo::new(GreetingReader::new(io, address, greeted)))
+        }
     });
     let opening = endpoint.connect_with_connector(service);
     match tokio::time::timeout(timeout.connect, opening).await {
-        Ok(Ok(channel)) => Ok(Channel::new(channel, token, greeting)),
+        Ok(Ok(channel)) => Ok(Channel::new(channel, token, greeting, liveness)),
         Ok(Err(error)) => Err(Error::Unreachable(explain(address, &error).into())),
         Err(_) => Err(Error::Unreachable(format!("{address}: no connection in {:?}", timeout.connect).into())),
     }

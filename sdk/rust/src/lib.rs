@@ -26,13 +26,14 @@
 //!
 //! # Entry points
 //!
-//! - [`Producer`] publishes events in batches, without duplicates and in order per partition. [`Client::publish`] is a
-//!   simpler one-off publish.
-//! - [`Consumer`] receives events as a member of a consumer group, and acks them.
+//! - [`Client::send`] and [`Producer`] publish events in batches, without duplicates and in order per partition.
+//!   [`Client::publish`] is a single request.
+//! - [`Client::consumer`] joins a consumer group, with a handler or as a [`Consumer`] that returns one event at a time.
+//! - [`KeyValue`] uses a compacted topic as a key-value store.
 //! - [`Observer`] reads a topic without a group, from any position.
 //! - [`Client::request`] and [`Client::reply`] implement request-reply over a topic.
 //! - [`Handlers`] pushes a group's events to a service or webhook.
-//! - [`Services`] registers service instances, and [`channel`] connects a generated gRPC client to a node.
+//! - [`Services`] registers service instances, and [`Client::channel`] connects a generated gRPC client to the cluster.
 //! - [`SlotWatch`] and [`EpochFence`] support servers that use [key ownership](ownership).
 //! - [`Topics`], [`Groups`], [`Schedules`] and [`Schemas`] manage those resources. [`Parked`] lists a group's
 //!   dead-lettered events.
@@ -57,8 +58,11 @@
 
 mod client;
 mod connect;
+mod environment;
 mod error;
+mod failover_channel;
 mod greeting;
+mod liveness;
 mod manager;
 mod request;
 mod tls;
@@ -69,6 +73,7 @@ pub mod backups;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;
+pub mod key_value;
 pub mod ownership;
 pub mod parked;
 pub mod producer;
@@ -76,6 +81,7 @@ pub mod schedules;
 pub mod schemas;
 pub mod services;
 pub mod subscriber;
+pub mod testing;
 pub mod topics;
 pub mod traffic;
 
@@ -84,8 +90,10 @@ pub use client::{Builder, Client};
 pub use cluster::Cluster;
 pub use connect::{Connector, Io, channel, explain, server_address};
 pub use error::{Error, ErrorCode, Retry};
+pub use failover_channel::FailoverChannel;
 pub use groups::Groups;
 pub use handlers::Handlers;
+pub use key_value::KeyValue;
 pub use ownership::{EpochFence, SlotChange, SlotWatch};
 pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
@@ -93,6 +101,7 @@ pub use schedules::Schedules;
 pub use schemas::Schemas;
 pub use services::{InstanceBuilder, Registration, ServiceSettings, Services};
 pub use subscriber::{Consumer, Delivery, Handle, Observed, ObservedBatch, Observer, StartAt, SubscriberBuilder};
+pub use subscriber::{ConsumerBuilder, HandlerError};
 pub use tls::Tls;
 pub use token::{Channel, Token};
 pub use topics::Topics;
@@ -109,6 +118,7 @@ pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, FaultInjection, HeaderRoute, KeyOwnership, Mirror,
     OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
+pub use weft_proto::v1::{CreateTopicRequest, Partitioner, RawHeader};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.
@@ -168,3 +178,8 @@ pub fn tombstone(key: impl Into<bytes::Bytes>) -> Event {
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust.md")]
 struct Guide;
+
+/// Compiles the README's example as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

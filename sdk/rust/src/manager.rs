@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::MissedTickBehavior;
 use tonic::Streaming;
 use weft_batch::Backoff;
 use weft_batch::rng::SeededRng;
@@ -12,13 +13,19 @@ use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
 
 use crate::connect::{self, Connector, Timing};
-use crate::error::Error;
+use crate::error::{Error, ErrorCode};
 use crate::token::{Channel, Token};
 
 /// After all known nodes were tried without success.
 const ROUND_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));
 /// At most this many learned addresses are kept.
 const LEARNED_MAX: usize = 256;
+/// Heartbeats requested per keep-alive interval: one every 500 ms by default.
+const HEARTBEATS_PER_KEEP_ALIVE: u32 = 4;
+/// The watchdog counts its own ticks instead of elapsed time, so that it does not blame the node for a paused client.
+const TICKS_PER_HEARTBEAT: u32 = 2;
+/// Five missed heartbeats: 2.5 seconds by default.
+const SILENT_TICKS_MAX: u32 = 5 * TICKS_PER_HEARTBEAT;
 
 /// A connection that is up.
 #[derive(Clone)]
@@ -37,20 +44,22 @@ pub(crate) enum Link {
     Down(Option<Error>),
     /// The same, and each address that is known refuses: nothing listens there, or TLS cannot come about.
     Refused(Error),
+    /// The cluster no longer accepts the credentials with which the client was connected. Requests fail without waiting.
+    Revoked(Error),
     Up(Connection),
 }
 
 /// Starts the manager's task; it ends when the last sender of the returned channel drops. Send a connection's
 /// id there when it is of no more use.
 pub(crate) fn spawn(
-    servers: Vec<String>,
+    (servers, seeds_only): (Vec<String>, bool),
     (connector, token): (Connector, Option<Token>),
     timeout: Timing,
     rng: SeededRng,
 ) -> (watch::Receiver<Link>, mpsc::Sender<u64>) {
     let (publish, link) = watch::channel(Link::Down(None));
     let (failed_send, failed) = mpsc::channel(4);
-    let nodes = Nodes::new(servers);
+    let nodes = Nodes { seeds_only, ..Nodes::new(servers) };
     let (connections, tries, refused) = (0, 0, true);
     let manager =
         ConnectionManager { nodes, connector, token, timeout, rng, publish, failed, connections, tries, refused };
@@ -85,9 +94,10 @@ impl ConnectionManager {
             tracing::debug!(%error, "looking for another node");
             let refusal = connect::is_refusal(&error).then(|| error.clone());
             self.refused = refusal.is_some() && self.refused;
-            self.publish.send_replace(Link::Down(Some(error)));
+            let is_revoked = self.connections > 0 && error.code() == ErrorCode::Unauthenticated;
+            self.publish.send_replace(if is_revoked { Link::Revoked(error) } else { Link::Down(Some(error)) });
             if self.nodes.round_over() {
-                if let Some(error) = refusal.filter(|_| self.refused) {
+                if let Some(error) = refusal.filter(|_| self.refused && !is_revoked) {
                     self.publish.send_replace(Link::Refused(error));
                 }
                 self.refused = true;
@@ -102,9 +112,10 @@ impl ConnectionManager {
     async fn connect(&self, address: &str) -> Result<(Channel, Watch), Error> {
         let channel = connect::open(&self.connector, address, self.token.clone(), self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
-        match tokio::time::timeout(self.timeout.connect, cluster.watch_members(WatchMembersRequest {})).await {
+        let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms() };
+        match tokio::time::timeout(self.timeout.connect, cluster.watch_members(request)).await {
             Ok(Ok(watch)) => Ok((channel, Some(watch.into_inner()))),
-            // A door that does not tell the membership is good enough for all else.
+            // A server without membership can still serve other requests.
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
             // No status of a node, but of the connection: its cause says more.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
@@ -120,6 +131,10 @@ impl ConnectionManager {
         }
     }
 
+    fn heartbeat_ms(&self) -> u32 {
+        (self.timeout.keep_alive / HEARTBEATS_PER_KEEP_ALIVE).as_millis().clamp(100, 60_000) as u32
+    }
+
     /// Publishes a connection until it fails or the client is dropped.
     async fn hold(&mut self, address: String, channel: Channel, mut watch: Watch) -> Error {
         self.connections += 1;
@@ -127,7 +142,15 @@ impl ConnectionManager {
         self.nodes.reset_round();
         let id = self.connections;
         tracing::debug!(address, id, "connected");
+        let liveness = channel.liveness.clone();
         self.publish.send_replace(Link::Up(Connection { id, address: address.as_str().into(), channel }));
+
+        let mut ticks =
+            tokio::time::interval(Duration::from_millis((self.heartbeat_ms() / TICKS_PER_HEARTBEAT).into()));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Older nodes send no heartbeats. HTTP/2 pings detect their silence.
+        let mut has_heartbeats = false;
+        let mut silent_ticks = 0;
         loop {
             tokio::select! {
                 biased;
@@ -137,10 +160,21 @@ impl ConnectionManager {
                     None => return Error::Closed,
                 },
                 members = next(&mut watch) => match members {
-                    Ok(Some(update)) => self.nodes.learn(&update.members),
+                    Ok(Some(update)) if update.heartbeat => {}
+                    Ok(Some(update)) => {
+                        has_heartbeats |= update.heartbeat_ms > 0;
+                        self.nodes.learn(&update.members);
+                    }
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status)).into()),
                 },
+                _ = ticks.tick(), if has_heartbeats => {
+                    silent_ticks = if liveness.take_activity() { 0 } else { silent_ticks + 1 };
+                    if silent_ticks >= SILENT_TICKS_MAX {
+                        liveness.abort();
+                        return Error::Lost(format!("{address}: the node stopped responding").into());
+                    }
+                }
             }
         }
     }
@@ -158,6 +192,7 @@ async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::
 struct Nodes {
     given: Vec<String>,
     learned: Vec<String>,
+    seeds_only: bool,
     /// The place of the next one to try.
     next: usize,
     /// How many were tried since the last success.
@@ -166,7 +201,7 @@ struct Nodes {
 
 impl Nodes {
     fn new(given: Vec<String>) -> Nodes {
-        Nodes { given, learned: Vec::new(), next: 0, tried: 0 }
+        Nodes { given, learned: Vec::new(), seeds_only: false, next: 0, tried: 0 }
     }
 
     fn next(&mut self) -> String {
@@ -193,6 +228,9 @@ impl Nodes {
 
     /// Takes the client addresses of live members; those given stay, first.
     fn learn(&mut self, members: &[Member]) {
+        if self.seeds_only {
+            return;
+        }
         let given: BTreeSet<&String> = self.given.iter().collect();
         let alive = |member: &&Member| member.state() == MemberState::Alive && !member.client_address.is_empty();
         let learned = members.iter().filter(alive).map(|member| &member.client_address);
@@ -224,5 +262,9 @@ mod tests {
         ]);
         let tried: Vec<String> = (0..4).map(|_| nodes.next()).collect();
         assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);
+
+        let mut seeds = Nodes { seeds_only: true, ..Nodes::new(vec!["a:1".into()]) };
+        seeds.learn(&[member("c:1", MemberState::Alive)]);
+        assert_eq!([seeds.next(), seeds.next()], ["a:1", "a:1"]);
     }
 }

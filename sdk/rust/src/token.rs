@@ -1,6 +1,7 @@
 //! Authentication tokens, and the channel that sends them.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::sync::watch;
@@ -11,6 +12,7 @@ use tower::Service;
 
 use crate::error::Error;
 use crate::greeting::Greeting;
+use crate::liveness::Liveness;
 
 /// Where nodes look for it. Calls of services keep an `authorization` of their own.
 const HEADER: &str = "weft-token";
@@ -64,11 +66,17 @@ pub struct Channel {
     inner: transport::Channel,
     token: Option<Token>,
     greeting: watch::Receiver<Greeting>,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 impl Channel {
-    pub(crate) fn new(inner: transport::Channel, token: Option<Token>, greeting: watch::Receiver<Greeting>) -> Channel {
-        Channel { inner, token, greeting }
+    pub(crate) fn new(
+        inner: transport::Channel,
+        token: Option<Token>,
+        greeting: watch::Receiver<Greeting>,
+        liveness: Arc<Liveness>,
+    ) -> Channel {
+        Channel { inner, token, greeting, liveness }
     }
 
     /// Waits for the node's first response on the connection, without sending a request.

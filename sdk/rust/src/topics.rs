@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
-    ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest, ListTopicsRequest, Retention,
-    Topic, TopicDescription,
+    ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest, ListTopicsRequest,
+    Partitioner, Retention, Topic, TopicDescription,
 };
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, ErrorCode};
 
 /// Manages the topics in the client's namespace. Created by [`Client::topics`].
 ///
@@ -91,15 +91,45 @@ impl Topics {
         dedup_window: Duration,
         retention: Retention,
     ) -> Result<Topic, Error> {
-        let (name, namespace) = (name.to_owned(), self.client.namespace().to_owned());
+        let name = name.to_owned();
         let dedup_window_ms = u32::try_from(dedup_window.as_millis()).unwrap_or(u32::MAX);
         let retention = (retention != Retention::default()).then_some(retention);
-        let request = CreateTopicRequest { name, partitions, event_bytes_max, namespace, dedup_window_ms, retention };
-        self.client
-            .rpc_once("create a topic", request, |channel, request| async move {
-                TopicsClient::new(channel).create_topic(request).await
-            })
-            .await
+        let request =
+            CreateTopicRequest { name, partitions, event_bytes_max, dedup_window_ms, retention, ..Default::default() };
+        self.create_from(request).await
+    }
+
+    /// Creates a topic with any settings, in the client's namespace.
+    ///
+    /// # Errors
+    ///
+    /// `FeatureLevel` if the cluster does not support the partitioner. See also [`Topics::create`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use weft_sdk::{CreateTopicRequest, Partitioner};
+    ///
+    /// let partitioner = Partitioner::Murmur2.into();
+    /// client.topics().create_from(CreateTopicRequest { name: "orders".into(), partitioner, ..Default::default() }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn create_from(&self, request: CreateTopicRequest) -> Result<Topic, Error> {
+        let partitioner = request.partitioner();
+        let request = CreateTopicRequest { namespace: self.client.namespace().to_owned(), ..request };
+        let create = |channel, request| async move { TopicsClient::new(channel).create_topic(request).await };
+        let topic: Topic = self.client.rpc_once("create a topic", request, create).await?;
+        if partitioner == Partitioner::Murmur2 && topic.partitioner() != partitioner {
+            let message = format!(
+                "the node is too old for the murmur2 partitioner, and created topic {} with the default one; delete the \
+                 topic, and upgrade the cluster",
+                topic.name
+            );
+            return Err(Error::refused(ErrorCode::FeatureLevel, message));
+        }
+        Ok(topic)
     }
 
     /// Sets a topic's deduplication window. Zero, the default, disables deduplication.

@@ -315,3 +315,28 @@ async fn what_was_dropped_is_not_listed_while_an_owner_has_not_said_so() {
     let listed = client.groups().parked("orders", "billing", "").await.unwrap();
     assert_eq!(listed.events.iter().map(|event| event.offset).collect::<Vec<_>>(), [18]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handlers_run_concurrently_and_only_successes_are_acked() {
+    const CONCURRENCY: usize = 4;
+    let log = fake::Log::default();
+    let client = client(&[&Fake::start(log.clone(), Fault::None).await]).await;
+    for data in ["succeed", "fail", "panic", "succeed"] {
+        client.send(TOPIC, event("", data)).await.unwrap().await.unwrap();
+    }
+
+    // It opens only when every handler is running, and also starts the shutdown.
+    let barrier = Arc::new(tokio::sync::Barrier::new(CONCURRENCY + 1));
+    let shared = barrier.clone();
+    let consumer = client.consumer([TOPIC], "workers").concurrency(CONCURRENCY);
+    let running = consumer.run_until(barrier.wait(), move |delivery| {
+        let barrier = shared.clone();
+        async move {
+            barrier.wait().await;
+            assert_ne!(delivery.event.data, "panic");
+            if delivery.event.data == "fail" { Err("it failed".into()) } else { Ok(()) }
+        }
+    });
+    tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap();
+    assert_eq!(log.acked(), 2);
+}

@@ -2,12 +2,15 @@
 //! so that each event is stored once and in order.
 
 mod lane;
+mod pool;
 mod sender;
+mod single;
 mod state;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,12 +22,15 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, Receipt, Topic};
 
 use self::lane::{Identity, Reply};
+pub(crate) use self::pool::ProducerPool;
 use self::state::{Finished, State};
 use crate::client::{Client, Clock};
 use crate::error::Error;
 
 /// The epoch that a producer's id has when it is new.
 const FIRST_SESSION: u32 = 1;
+/// How long nodes wait for groups by default.
+const HANDLED_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// The longest that groups are waited for.
 const HANDLED_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -34,6 +40,7 @@ pub struct ProducerBuilder {
     client: Client,
     topic: String,
     settings: Settings,
+    watch_settings: bool,
 }
 
 #[derive(Clone)]
@@ -65,7 +72,7 @@ impl ProducerBuilder {
             in_flight_bytes_max: 32 << 20,
             timeout: Duration::from_secs(120),
         };
-        ProducerBuilder { client, topic: topic.to_owned(), settings }
+        ProducerBuilder { client, topic: topic.to_owned(), settings, watch_settings: false }
     }
 
     /// Names the producer, so that it keeps its identity across restarts.
@@ -205,6 +212,8 @@ impl ProducerBuilder {
             topic,
             id: identity.id,
             compressions,
+            watch_settings: self.watch_settings,
+            is_outdated: AtomicBool::new(false),
         });
         tokio::spawn(sender::run(self.client, shared.clone(), settings));
         Ok(Producer { owner: Arc::new(Owner(shared)) })
@@ -285,6 +294,10 @@ pub(crate) struct Shared {
     id: u64,
     /// How batches may be compressed.
     compressions: Vec<i32>,
+    /// Whether the node is asked to report changes and the deletion of the topic.
+    watch_settings: bool,
+    /// The settings that govern packing have changed since `topic` was read.
+    is_outdated: AtomicBool,
 }
 
 impl Shared {

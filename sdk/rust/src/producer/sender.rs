@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -14,7 +15,7 @@ use weft_proto::v1::{PublishOpen, PublishStreamRequest, PublishStreamResponse};
 
 use super::{Settings, Shared, open_identity};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
-use crate::error::{Error, Retry};
+use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
 
 /// Frames handed to the connection ahead of its flow control.
@@ -63,8 +64,8 @@ impl Sender {
             }
             match self.client.connection(Instant::now() + SEARCH_TICK).await {
                 Ok(connection) => return Some(connection),
-                Err(Error::Closed) => {
-                    self.end(Error::Closed);
+                Err(error) if matches!(error, Error::Closed) || error.code() == ErrorCode::Unauthenticated => {
+                    self.end(error);
                     return None;
                 }
                 Err(error) => {
@@ -83,6 +84,9 @@ impl Sender {
             ack: self.settings.ack.into(),
             groups: self.settings.groups.clone(),
             handled_timeout_ms: u32::try_from(self.settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
+            topic_id: self.shared.topic.id,
+            watch_settings: self.shared.watch_settings,
+            ..PublishOpen::default()
         };
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
@@ -133,6 +137,15 @@ impl Sender {
 
     fn answered(&mut self, response: Option<PublishStreamResponse>) -> Result<(), Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the publish stream".into())) };
+        if let Some(topic) = response.opened.and_then(|opened| opened.topic) {
+            let known = &self.shared.topic;
+            let has_changed =
+                topic.event_bytes_max != known.event_bytes_max || topic.dedup_window_ms != known.dedup_window_ms;
+            self.shared.is_outdated.store(has_changed, Ordering::Relaxed);
+        }
+        if response.answers.is_empty() {
+            return Ok(());
+        }
         self.tries = 0;
         let mut finished = Vec::new();
         let elsewhere = {

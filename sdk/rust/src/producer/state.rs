@@ -32,6 +32,7 @@ pub(crate) struct State {
     keyless: usize,
     /// Whether the topic has a deduplication window.
     deduplicates: bool,
+    partitioner: crate::Partitioner,
     /// Bytes taken and not answered.
     bytes: usize,
     /// The present flush; and how many batches of each are unanswered.
@@ -68,6 +69,7 @@ impl State {
         State {
             keyless: usize::try_from(keyless % lanes.len() as u64).expect("below the number of lanes"),
             deduplicates: ids_alone,
+            partitioner: topic.partitioner(),
             lanes,
             active: BTreeSet::new(),
             out: BTreeMap::new(),
@@ -101,7 +103,7 @@ impl State {
             return Err(Error::Closed);
         }
         let partitions = u32::try_from(self.lanes.len()).expect("made from a u32");
-        let required = hashing::required_partition(event, partitions, self.deduplicates);
+        let required = hashing::required_partition(event, self.partitioner, partitions, self.deduplicates);
         let index = required.map_or(self.keyless, |partition| partition as usize);
         let pushed =
             self.lanes[index].push(event, reply, now_ms, self.generation).map_err(|error| unpackable(&error))?;
@@ -427,7 +429,7 @@ mod tests {
             assert_eq!(sent.len(), 3);
             let refused = v1::Error { code: code.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
             let result = Some(Answered::Error(refused));
-            state.answer(PublishAnswer { request_id: sent[0].request_id, result }, &mut finished);
+            state.answer(PublishAnswer { request_id: sent[0].request_id, result, ..Default::default() }, &mut finished);
             assert_eq!(state.ended.as_ref().map(Error::code), Some(code), "nothing moves up into its numbers");
             assert!(state.is_idle() && state.due(Instant::now()).is_empty());
         }
@@ -441,7 +443,10 @@ mod tests {
             for PublishBatch { request_id, .. } in state.due(began) {
                 let (code, retry) = (ErrorCode::Overloaded.into(), v1::Retry::Same.into());
                 let refusal = v1::Error { code, retry, retry_after_ms, ..v1::Error::default() };
-                state.answer(PublishAnswer { request_id, result: Some(Answered::Error(refusal)) }, &mut finished);
+                state.answer(
+                    PublishAnswer { request_id, result: Some(Answered::Error(refusal)), ..Default::default() },
+                    &mut finished,
+                );
             }
             assert!(state.due(began + rest - Duration::from_millis(1)).is_empty());
             assert_eq!((state.due(Instant::now() + rest).len(), finished.len()), (3, 0));

@@ -12,13 +12,15 @@ use weft_proto::v1::{self, Event, SubscribeOpen};
 
 use super::consumer_stream;
 use super::group::{Place, State, Verdict};
+use super::leases::Leases;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
 
 /// The longest result of an ack.
 const RESULT_BYTES_MAX: usize = 4 << 10;
 
-/// A member of a consumer group. Created by [`SubscriberBuilder::group`](crate::SubscriberBuilder::group).
+/// A member of a consumer group. Created by [`ConsumerBuilder::open`](crate::ConsumerBuilder::open) or
+/// [`SubscriberBuilder::group`](crate::SubscriberBuilder::group).
 ///
 /// Delivery is at least once, so ack an event only after processing it, and make the processing idempotent. Events with
 /// the same key are delivered one at a time, in order, unless the group's order is `None`.
@@ -46,10 +48,12 @@ const RESULT_BYTES_MAX: usize = 4 << 10;
 /// # }
 /// ```
 pub struct Consumer {
-    shared: Arc<Shared>,
+    /// One for each topic, in the order in which they are polled.
+    streams: Vec<Arc<Shared>>,
 }
 
 pub(super) struct Shared {
+    topic: String,
     state: Mutex<State>,
     /// Deliveries came, a session or epoch ended, acks were answered, or the consumer ended.
     pub(super) news: Notify,
@@ -80,25 +84,45 @@ impl Shared {
 }
 
 impl Consumer {
-    pub(super) async fn open(client: Client, open: SubscribeOpen) -> Result<Consumer, Error> {
-        let state = Mutex::new(State::new(open.credit));
-        let shared = Arc::new(Shared { state, news: Notify::new(), work: Notify::new() });
-        let consumer = Consumer { shared: shared.clone() };
-        tokio::spawn(consumer_stream::run(client, shared, open));
-        consumer.shared.wait(|state| state.ended.clone().map(Err).or(state.opened.then_some(Ok(())))).await?;
+    pub(super) async fn open(client: Client, open: SubscribeOpen, leases: Option<Leases>) -> Result<Consumer, Error> {
+        let mut state = State::new(open.credit);
+        state.leases = leases;
+        let topic = open.topic.clone();
+        let shared = Arc::new(Shared { topic, state: Mutex::new(state), news: Notify::new(), work: Notify::new() });
+        let consumer = Consumer { streams: vec![shared.clone()] };
+        tokio::spawn(consumer_stream::run(client, shared.clone(), open));
+        shared.wait(|state| state.ended.clone().map(Err).or(state.opened.then_some(Ok(())))).await?;
         Ok(consumer)
     }
 
-    /// Waits for the next delivery. Reconnects automatically after a failover.
+    pub(super) fn merge(consumers: Vec<Consumer>) -> Consumer {
+        Consumer { streams: consumers.into_iter().flat_map(|mut it| std::mem::take(&mut it.streams)).collect() }
+    }
+
+    /// Waits for the next delivery. Reconnects automatically after a failover. Cancel safe.
     ///
     /// # Errors
     ///
     /// - A non-retryable error, such as `UnknownTopic` if the topic was deleted.
     /// - `Corrupt` if a record cannot be decoded. It is redelivered until it is dead-lettered.
     pub async fn next(&mut self) -> Result<Delivery, Error> {
+        self.receive().await?
+    }
+
+    /// The outer error ends the consumer. The inner one concerns one delivery.
+    pub(super) async fn receive(&mut self) -> Result<Result<Delivery, Error>, Error> {
         let look = |state: &mut State| state.take().map(Ok).or_else(|| state.ended.clone().map(Err));
-        let (session, delivery) = self.shared.wait(look).await?;
-        Delivery::new(&self.shared, session, delivery)
+        let (received, index) = if let [shared] = &self.streams[..] {
+            (shared.wait(look).await, 0)
+        } else {
+            // Topics take turns, so that a busy one does not starve the others.
+            self.streams.rotate_left(1);
+            let waits: Vec<_> = self.streams.iter().map(|shared| Box::pin(shared.wait(look))).collect();
+            let (received, index, _) = futures::future::select_all(waits).await;
+            (received, index)
+        };
+        let (session, delivery) = received?;
+        Ok(Delivery::new(&self.streams[index], session, delivery))
     }
 
     /// Waits until every ack sent so far is committed or rejected. Events whose ack is rejected are redelivered.
@@ -107,8 +131,13 @@ impl Consumer {
     ///
     /// The error that terminated the consumer, if any.
     pub async fn flush_acks(&self) -> Result<(), Error> {
-        self.shared.work.notify_one();
-        self.shared.wait(|state| state.ended.clone().map(Err).or((!state.has_acks()).then_some(Ok(())))).await
+        let mut outcome = Ok(());
+        for shared in &self.streams {
+            shared.work.notify_one();
+            let flushed = shared.wait(|state| state.ended.clone().map(Err).or((!state.has_acks()).then_some(Ok(()))));
+            outcome = outcome.and(flushed.await);
+        }
+        outcome
     }
 
     /// Flushes the acks and leaves the group. When this returns, unacked events have been released to other consumers.
@@ -120,13 +149,17 @@ impl Consumer {
         self.flush_acks().await?;
         self.leave();
         // A connection that is lost on the way out is a leave, too.
-        self.shared.wait(|state| state.ended.is_some().then_some(())).await;
+        for shared in &self.streams {
+            shared.wait(|state| state.ended.is_some().then_some(())).await;
+        }
         Ok(())
     }
 
     fn leave(&self) {
-        self.shared.lock().closing = true;
-        self.shared.work.notify_one();
+        for shared in &self.streams {
+            shared.lock().closing = true;
+            shared.work.notify_one();
+        }
     }
 }
 
@@ -161,11 +194,16 @@ impl Delivery {
         let v1::Delivery { partition, offset, epoch, attempt, event, dispatch, .. } = delivery;
         let place = Place { partition, epoch, dispatch, offset };
         let settled = AtomicBool::new(false);
-        let handle = Handle { ticket: Arc::new(Ticket { shared: shared.clone(), session, place, settled }) };
+        let handle = Handle { ticket: Arc::new(Ticket { shared: shared.clone(), session, place, attempt, settled }) };
         let event = Event::decode(event).map_err(|error| {
             Error::refused(ErrorCode::Corrupt, format!("partition {partition} offset {offset}: {error}"))
         })?;
         Ok(Delivery { partition, offset, epoch, dispatch, attempt, event, handle })
+    }
+
+    /// Returns the name of the event's topic.
+    pub fn topic(&self) -> &str {
+        &self.handle.ticket.shared.topic
     }
 }
 
@@ -181,6 +219,7 @@ struct Ticket {
     shared: Arc<Shared>,
     session: u64,
     place: Place,
+    attempt: u32,
     settled: AtomicBool,
 }
 
@@ -189,22 +228,35 @@ impl Ticket {
     fn claim(&self) -> bool {
         !self.settled.swap(true, Ordering::Relaxed)
     }
+
+    /// Ends the delivery's lease, sends the nack if there is one, and returns the credit.
+    fn settle(&self, state: &mut State, nack: Option<Verdict>) {
+        if state.release(self.session, self.place, self.attempt) {
+            if let Some(verdict) = nack {
+                state.nack(self.session, self.place, verdict);
+            }
+            state.settle(self.session, self.place);
+        }
+    }
+
+    fn is_valid(&self, state: &State) -> bool {
+        let has_lease = || state.leases.as_ref().is_none_or(|leases| leases.holds(self.place, self.attempt));
+        state.is_valid(self.session, self.place) && (self.settled.load(Ordering::Relaxed) || has_lease())
+    }
+
+    /// Whether the delivery became void before it was acked or nacked.
+    fn is_stale(&self, state: &State) -> bool {
+        !self.settled.load(Ordering::Relaxed) && !self.is_valid(state)
+    }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         if self.claim() {
-            let mut state = self.shared.lock();
             // A panic also drops the consumer, which leaves its group cleanly and so would count no failure.
-            if std::thread::panicking() {
-                state.nack(
-                    self.session,
-                    self.place,
-                    Verdict::Again { delay_ms: 0, reason: "its consumer panicked".into() },
-                );
-            }
-            state.settle(self.session, self.place);
-            drop(state);
+            let nack = std::thread::panicking()
+                .then(|| Verdict::Again { delay_ms: 0, reason: "its consumer panicked".into() });
+            self.settle(&mut self.shared.lock(), nack);
             self.shared.work.notify_one();
         }
     }
@@ -246,12 +298,12 @@ impl Handle {
     }
 
     fn send_ack(&self, result: Bytes, confirm: Option<oneshot::Sender<Result<(), Error>>>) -> bool {
-        let Ticket { shared, session, place, .. } = &*self.ticket;
+        let Ticket { shared, place, .. } = &*self.ticket;
         let first = self.ticket.claim();
         if first {
             let mut state = shared.lock();
             state.ack(*place, result, confirm);
-            state.settle(*session, *place);
+            self.ticket.settle(&mut state, None);
             drop(state);
             shared.work.notify_one();
         }
@@ -279,12 +331,9 @@ impl Handle {
     }
 
     fn refuse(&self, verdict: Verdict) {
-        let Ticket { shared, session, place, .. } = &*self.ticket;
+        let shared = &self.ticket.shared;
         if self.ticket.claim() {
-            let mut state = shared.lock();
-            state.nack(*session, *place, verdict);
-            state.settle(*session, *place);
-            drop(state);
+            self.ticket.settle(&mut shared.lock(), Some(verdict));
             shared.work.notify_one();
         }
     }
@@ -300,13 +349,20 @@ impl Handle {
     ///
     /// A void delivery is redelivered, so stop processing it.
     pub fn is_valid(&self) -> bool {
-        let Ticket { shared, session, place, .. } = &*self.ticket;
-        shared.lock().is_valid(*session, *place)
+        self.ticket.is_valid(&self.ticket.shared.lock())
     }
 
     /// Waits until the delivery becomes void (see [`Handle::is_valid`]).
     pub async fn voided(&self) {
-        let Ticket { shared, session, place, .. } = &*self.ticket;
-        shared.wait(|state| (!state.is_valid(*session, *place)).then_some(())).await;
+        self.ticket.shared.wait(|state| (!self.ticket.is_valid(state)).then_some(())).await;
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.ticket.is_stale(&self.ticket.shared.lock())
+    }
+
+    /// Waits until the delivery is void, unless it is acked or nacked first.
+    pub(super) async fn stale(&self) {
+        self.ticket.shared.wait(|state| self.ticket.is_stale(state).then_some(())).await;
     }
 }

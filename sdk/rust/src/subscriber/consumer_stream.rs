@@ -11,10 +11,11 @@ use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
-use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse};
+use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
 
 use super::OPEN_TIMEOUT;
 use super::consumer::Shared;
+use super::leases::Leases;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
 use crate::manager::Connection;
@@ -84,6 +85,10 @@ impl ConsumerStream {
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
         let (first, responses) =
             opened.map_err(|_| Error::Lost(format!("{}: no response", connection.address).into()))??;
+        if let Some(SubscribeResponse { frame: Some(Frame::Opened(opened)) }) = &first {
+            // A later stream must not continue on a topic that was deleted and created again.
+            self.open.topic_id = opened.topic.as_ref().map_or(0, |topic| topic.id);
+        }
         self.shared.lock().begin();
         self.received(first)?;
         self.tries = 0;
@@ -103,8 +108,11 @@ impl ConsumerStream {
         let mut closing_since: Option<Instant> = None;
         loop {
             let now = Instant::now();
-            {
+            let next_extension = {
                 let mut state = self.shared.lock();
+                if state.extend_due(now) {
+                    self.shared.news.notify_waiters();
+                }
                 if state.closing {
                     let since = *closing_since.get_or_insert(now);
                     if now - since >= CLOSE_TIMEOUT {
@@ -119,11 +127,12 @@ impl ConsumerStream {
                 if state.closing && frames.is_empty() && state.is_settled() {
                     requests = None;
                 }
-            }
+                state.leases.as_ref().and_then(Leases::next_extension)
+            };
             let close_check = closing_since.map(|since| since + CLOSE_TIMEOUT);
             // While no frame leaves there is nothing to gather for: a time that is over would wake us for ever.
             let gather = gather_until.filter(|_| frames.len() < FRAMES_AHEAD && requests.is_some());
-            let wake = gather.into_iter().chain(close_check).min();
+            let wake = gather.into_iter().chain(close_check).chain(next_extension).min();
             tokio::select! {
                 biased;
                 response = responses.message() => {
@@ -158,7 +167,11 @@ impl ConsumerStream {
             Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries),
             Some(Frame::Epoch(frame)) => state.epoch(frame),
             Some(Frame::Ack(answer)) => return Ok(state.answered(answer)),
-            Some(Frame::Opened(_) | Frame::Packed(_) | Frame::End(_)) | None => {}
+            Some(Frame::Opened(opened)) => state.set_ack_deadline(opened.ack_deadline_ms),
+            Some(Frame::Settings(SubscribeSettings { group: Some(group), .. })) => {
+                state.set_ack_deadline(group.settings.unwrap_or_default().ack_deadline_ms());
+            }
+            _ => {}
         }
         Ok(false)
     }

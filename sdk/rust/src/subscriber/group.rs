@@ -1,12 +1,15 @@
 //! What a consumer of a group knows: deliveries to handle, acks to send, credit to give back. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{AckAnswer, AckFrame, Delivery, EpochFrame, ExtendFrame, NackFrame, OffsetRange};
 
+use super::leases::Leases;
 use crate::error::{Error, ErrorCode, Retry};
 
 /// Events in flight unless said otherwise.
@@ -23,6 +26,13 @@ pub(super) struct Place {
     pub(super) epoch: u64,
     pub(super) dispatch: u32,
     pub(super) offset: u64,
+}
+
+impl Place {
+    pub(super) fn of(delivery: &Delivery) -> Place {
+        let Delivery { partition, epoch, dispatch, offset, .. } = *delivery;
+        Place { partition, epoch, dispatch, offset }
+    }
 }
 
 pub(super) type Confirm = oneshot::Sender<Result<(), Error>>;
@@ -62,6 +72,8 @@ pub(super) struct State {
     next_request: u64,
     /// Credit to give back.
     credit_due: u64,
+    /// Present if ack deadlines are extended automatically.
+    pub(super) leases: Option<Leases>,
     pub(super) opened: bool,
     pub(super) closing: bool,
     pub(super) ended: Option<Error>,
@@ -81,6 +93,7 @@ impl State {
             out: BTreeMap::new(),
             next_request: 1,
             credit_due: 0,
+            leases: None,
             opened: false,
             closing: false,
             ended: None,
@@ -95,6 +108,9 @@ impl State {
         self.credit_due = 0;
         self.nacks.clear();
         self.extends.clear();
+        if let Some(leases) = &mut self.leases {
+            leases.clear();
+        }
         for (_, acks) in std::mem::take(&mut self.out) {
             self.acks.resent.extend(acks.places.keys().copied());
             self.acks.merge(acks);
@@ -111,6 +127,10 @@ impl State {
             }
             if delivery.epoch > *newest {
                 self.epoch(EpochFrame { partition: delivery.partition, epoch: delivery.epoch });
+            }
+            if let Some(leases) = &mut self.leases {
+                let stale = leases.insert(Place::of(&delivery), delivery.attempt, Instant::now());
+                self.discard(stale);
             }
             // Given out again in the same session: the first one's credit is free.
             if self.open.insert((delivery.partition, delivery.offset), delivery.epoch).is_some() {
@@ -129,6 +149,39 @@ impl State {
         let before = self.open.len();
         self.open.retain(|(partition, _), epoch| *partition != frame.partition || *epoch >= newest);
         self.credit_due += (before - self.open.len()) as u64;
+        if let Some(leases) = &mut self.leases {
+            leases.advance(frame.partition, newest, 0);
+        }
+    }
+
+    /// Drops deliveries that have lost their leases, and returns their credit.
+    fn discard(&mut self, stale: Vec<Place>) {
+        let Some(leases) = self.leases.as_ref().filter(|_| !stale.is_empty()) else { return };
+        self.queue.retain(|(_, delivery)| leases.holds(Place::of(delivery), delivery.attempt));
+        for place in stale {
+            self.settle(self.session, place);
+        }
+    }
+
+    pub(super) fn set_ack_deadline(&mut self, deadline_ms: u32) {
+        if let Some(leases) = &mut self.leases {
+            leases.set_deadline(Duration::from_millis(deadline_ms.into()), Instant::now());
+        }
+    }
+
+    /// Queues the automatic extensions that are due. Returns whether a delivery has become stale.
+    pub(super) fn extend_due(&mut self, now: Instant) -> bool {
+        let Some((held, expired)) = self.leases.as_mut().and_then(|leases| leases.take_due(now)) else { return false };
+        // They include any that were requested manually.
+        self.extends = held;
+        let has_expired = !expired.is_empty();
+        self.discard(expired);
+        has_expired
+    }
+
+    /// Stops extending a delivery. Returns `false` if it had lost its lease, in which case it is already settled.
+    pub(super) fn release(&mut self, session: u64, place: Place, attempt: u32) -> bool {
+        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(place, attempt))
     }
 
     /// The next delivery for the application, with its session.
@@ -209,7 +262,8 @@ impl State {
         if !self.extends.is_empty() {
             let mut places = std::mem::take(&mut self.extends);
             places.sort_unstable();
-            frames.push(Frame::Extend(ExtendFrame { ranges: ranges(places.into_iter()) }));
+            let extend = |places: &[Place]| Frame::Extend(ExtendFrame { ranges: ranges(places.iter().copied()) });
+            frames.extend(places.chunks(RANGES_MAX).map(extend));
         }
         while !self.acks.places.is_empty() && self.out.len() < ACK_FRAMES_OUT_MAX {
             let acks = self.acks.next(RANGES_MAX);
@@ -351,6 +405,19 @@ mod tests {
     use weft_proto::v1::{self, AckRefusal};
 
     use super::*;
+
+    #[test]
+    fn a_redelivery_replaces_the_waiting_delivery_and_keeps_its_credit() {
+        let mut state = State::new(CREDIT);
+        state.leases = Some(Leases::new(Duration::MAX));
+        state.begin();
+        let delivery = |attempt| Delivery { epoch: 1, dispatch: 1, offset: 7, attempt, ..Delivery::default() };
+        state.deliver(vec![delivery(1), delivery(2)]);
+        assert_eq!(state.take().map(|(_, delivery)| delivery.attempt), Some(2));
+        assert!(state.take().is_none());
+        assert!(!state.release(1, Place::of(&delivery(1)), 1));
+        assert_eq!(state.frames(), [Frame::Credit(1)]);
+    }
 
     #[test]
     fn an_ack_with_a_result_has_a_frame_of_its_own() {

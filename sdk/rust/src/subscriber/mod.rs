@@ -2,16 +2,21 @@
 //! without a group.
 
 mod consumer;
+mod consumer_builder;
 mod consumer_stream;
 mod group;
+mod leases;
 mod observer;
+mod runner;
 
 use std::time::Duration;
 
 use weft_proto::v1::{self, SubscribeOpen};
 
 pub use consumer::{Consumer, Delivery, Handle};
+pub use consumer_builder::ConsumerBuilder;
 pub use observer::{Observed, ObservedBatch, Observer};
+pub use runner::HandlerError;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -48,6 +53,7 @@ pub struct SubscriberBuilder {
     until_end: bool,
     credit: Option<u64>,
     ack_deadline: Duration,
+    extension_max: Duration,
     filter: String,
     name: String,
 }
@@ -64,6 +70,7 @@ impl SubscriberBuilder {
             until_end,
             credit,
             ack_deadline: Duration::ZERO,
+            extension_max: Duration::ZERO,
             filter: String::new(),
             name: String::new(),
         }
@@ -100,6 +107,15 @@ impl SubscriberBuilder {
     /// Applies only if the subscription creates the group.
     pub fn ack_deadline(mut self, deadline: Duration) -> Self {
         self.ack_deadline = deadline;
+        self
+    }
+
+    /// Extends the ack deadline of each unsettled delivery automatically, for up to `limit`. Disabled by default, unlike
+    /// with [`Client::consumer`].
+    ///
+    /// A delivery then also becomes void (see [`Handle::is_valid`]) after `limit`, or when its event is redelivered.
+    pub fn auto_extend(mut self, limit: Duration) -> Self {
+        self.extension_max = limit;
         self
     }
 
@@ -146,8 +162,9 @@ impl SubscriberBuilder {
             return Err(Error::invalid("a group must start at the earliest event or now, on all partitions"));
         }
         let credit = self.credit.unwrap_or(group::CREDIT);
-        let open = SubscribeOpen { group: name.to_owned(), credit, ..self.frame() };
-        Consumer::open(self.client, open).await
+        let leases = (!self.extension_max.is_zero()).then(|| leases::Leases::new(self.extension_max));
+        let open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: leases.is_some(), ..self.frame() };
+        Consumer::open(self.client, open, leases).await
     }
 
     /// The first frame, as far as observers and groups agree.

@@ -138,6 +138,7 @@ impl Observer {
             (Some(_), None) => Pinned::All,
         };
         let (topic, held) = places(&builder, pinned).await?;
+        let template = SubscribeOpen { topic_id: topic.id, ..template };
         let mut observer = Observer {
             client: builder.client,
             topic,

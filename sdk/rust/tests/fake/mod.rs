@@ -156,7 +156,7 @@ impl Topics for Door {
         Err(Status::unimplemented("not here"))
     }
     async fn list_topics(&self, _: Request<ListTopicsRequest>) -> Result<Response<ListTopicsResponse>, Status> {
-        Ok(Response::new(ListTopicsResponse { topics: vec![topic()] }))
+        Ok(Response::new(ListTopicsResponse { topics: vec![topic()], ..Default::default() }))
     }
     async fn delete_topic(&self, _: Request<DeleteTopicRequest>) -> Result<Response<DeleteTopicResponse>, Status> {
         Ok(Response::new(DeleteTopicResponse {}))
@@ -257,6 +257,10 @@ impl Events for Door {
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
+    async fn get_key(&self, _: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
+        Err(Status::unimplemented("no topic is compacted"))
+    }
+
     async fn request(&self, _: Request<RequestEvent>) -> Result<Response<RequestReplies>, Status> {
         Err(Status::unimplemented("nobody replies"))
     }
@@ -296,7 +300,8 @@ async fn publish(
             Ok(receipt) => publish_answer::Result::Receipt(receipt),
             Err(error) => publish_answer::Result::Error(error),
         });
-        let answer = PublishStreamResponse { answers: vec![PublishAnswer { request_id: batch.request_id, result }] };
+        let answer = PublishAnswer { request_id: batch.request_id, result, ..PublishAnswer::default() };
+        let answer = PublishStreamResponse { answers: vec![answer], opened: None };
         let answers = answers.clone();
         match door.fault {
             Fault::AnswerLate(most) => {

@@ -1,0 +1,143 @@
+//! Settings of a consumer of one or more topics, used as an iterator or with a handler.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::consumer::{Consumer, Delivery};
+use super::runner::{self, HandlerError};
+use super::{StartAt, SubscriberBuilder, group};
+use crate::client::Client;
+use crate::error::Error;
+
+const EXTENSION_MAX_DEFAULT: Duration = Duration::from_secs(3_600);
+
+/// Settings of a member of a consumer group. Created by [`Client::consumer`].
+///
+/// Finish with [`run`](Self::run) to pass each event to a handler, or with [`open`](Self::open) for a [`Consumer`].
+#[derive(Clone)]
+pub struct ConsumerBuilder {
+    /// The settings that all topics share.
+    template: SubscriberBuilder,
+    topics: BTreeSet<String>,
+    group: String,
+    concurrency: usize,
+}
+
+impl Client {
+    /// Returns a builder for a member of `group` in each of `topics`. Missing groups are created.
+    ///
+    /// The consumer extends the ack deadlines of its unsettled deliveries automatically.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// let consumer = client.consumer(["orders", "refunds"], "billing").concurrency(16);
+    /// consumer.run(|delivery| async move {
+    ///     println!("{}: {}", delivery.topic(), std::str::from_utf8(&delivery.event.data)?);
+    ///     Ok(())
+    /// })
+    /// .await
+    /// # }
+    /// ```
+    pub fn consumer<S: Into<String>>(&self, topics: impl IntoIterator<Item = S>, group: &str) -> ConsumerBuilder {
+        ConsumerBuilder {
+            template: self.subscriber("").auto_extend(EXTENSION_MAX_DEFAULT),
+            topics: topics.into_iter().map(Into::into).collect(),
+            group: group.to_owned(),
+            concurrency: 1,
+        }
+    }
+}
+
+impl ConsumerBuilder {
+    /// Sets how many handlers run at a time. Defaults to 1. Events with the same key are still handled in order.
+    pub fn concurrency(mut self, handlers: usize) -> Self {
+        self.concurrency = handlers.max(1);
+        self
+    }
+
+    /// Sets the maximum number of unsettled deliveries per topic. Defaults to 256, and is at least the concurrency.
+    pub fn prefetch(self, deliveries: u64) -> Self {
+        ConsumerBuilder { template: self.template.credit(deliveries), ..self }
+    }
+
+    /// Sets how long a delivery's ack deadline is extended. Defaults to 1 hour; zero disables extension.
+    ///
+    /// See [`SubscriberBuilder::auto_extend`].
+    pub fn auto_extend(self, limit: Duration) -> Self {
+        ConsumerBuilder { template: self.template.auto_extend(limit), ..self }
+    }
+
+    /// Sets the start position of a new group: `Earliest`, the default, or `Now`.
+    pub fn start(self, start: StartAt) -> Self {
+        ConsumerBuilder { template: self.template.start(start), ..self }
+    }
+
+    /// Sets the ack deadline of a new group. See [`SubscriberBuilder::ack_deadline`].
+    pub fn ack_deadline(self, deadline: Duration) -> Self {
+        ConsumerBuilder { template: self.template.ack_deadline(deadline), ..self }
+    }
+
+    /// Sets the filter of a new group. See [`SubscriberBuilder::filter`].
+    pub fn filter(self, filter: &str) -> Self {
+        ConsumerBuilder { template: self.template.filter(filter), ..self }
+    }
+
+    /// Joins the group in every topic.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if there is no topic. See also [`SubscriberBuilder::group`].
+    pub async fn open(self) -> Result<Consumer, Error> {
+        if self.topics.is_empty() {
+            return Err(Error::invalid("a consumer needs at least one topic"));
+        }
+        let credit = self.template.credit.unwrap_or(group::CREDIT).max(self.concurrency as u64);
+        let template = self.template.credit(credit);
+        let mut consumers = Vec::new();
+        for topic in self.topics {
+            consumers.push(SubscriberBuilder { topic, ..template.clone() }.group(&self.group).await?);
+        }
+        Ok(Consumer::merge(consumers))
+    }
+
+    /// Joins the group, and runs `handler` in a Tokio task for each delivery.
+    ///
+    /// `Ok` acks the event. An error or a panic nacks it, with the message as the reason. The handler can instead
+    /// settle the event itself through [`Delivery::handle`]. If the delivery becomes stale, for example after a failover,
+    /// the handler's future is dropped and the event is redelivered.
+    ///
+    /// # Errors
+    ///
+    /// Returns only with a non-retryable error, such as `UnknownTopic` if a topic is deleted.
+    pub async fn run<H, F>(self, handler: H) -> Result<(), Error>
+    where
+        H: Fn(Delivery) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        self.run_until(std::future::pending::<()>(), handler).await
+    }
+
+    /// Like [`run`](Self::run), until `shutdown` completes.
+    ///
+    /// Running handlers then get 30 seconds to finish. Their acks are flushed, and waiting events are released to other
+    /// consumers.
+    ///
+    /// # Errors
+    ///
+    /// `Deadline` if the last acks could not be confirmed. See also [`run`](Self::run).
+    pub async fn run_until<H, F>(self, shutdown: impl Future + Send, handler: H) -> Result<(), Error>
+    where
+        H: Fn(Delivery) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        let concurrency = self.concurrency;
+        let handler = Arc::new(move |delivery| handler(delivery).boxed());
+        runner::run(self.open().await?, concurrency, handler, shutdown.map(drop).boxed()).await
+    }
+}

@@ -1,0 +1,143 @@
+//! Tracks the deliveries whose ack deadlines a consumer extends automatically, and notices when they become stale.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::group::Place;
+
+/// Two extensions can be late or lost before a deadline expires.
+const EXTENSIONS_PER_DEADLINE: u32 = 3;
+
+struct Lease {
+    place: Place,
+    attempt: u32,
+    received_at: Instant,
+}
+
+/// The unsettled deliveries of one stream. The consumer's credit bounds their number.
+pub(super) struct Leases {
+    /// How long one delivery is extended.
+    extension_max: Duration,
+    interval: Duration,
+    /// By partition and offset.
+    held: BTreeMap<(u32, u64), Lease>,
+    /// The latest epoch and dispatch of each partition.
+    latest: BTreeMap<u32, (u64, u32)>,
+    next_extension: Option<Instant>,
+}
+
+impl Leases {
+    pub(super) fn new(extension_max: Duration) -> Leases {
+        Leases {
+            extension_max,
+            interval: Duration::from_secs(10),
+            held: BTreeMap::new(),
+            latest: BTreeMap::new(),
+            next_extension: None,
+        }
+    }
+
+    /// Forgets the deliveries of a stream that has ended.
+    pub(super) fn clear(&mut self) {
+        *self = Leases::new(self.extension_max);
+    }
+
+    /// Sets the group's ack deadline. It may already apply to the held deliveries, so they are extended at once.
+    pub(super) fn set_deadline(&mut self, deadline: Duration, now: Instant) {
+        self.interval = (deadline / EXTENSIONS_PER_DEADLINE).max(Duration::from_millis(1));
+        self.next_extension = self.next_extension.map(|_| now);
+    }
+
+    /// Adds a delivery, and returns those that it makes stale.
+    pub(super) fn insert(&mut self, place: Place, attempt: u32, now: Instant) -> Vec<Place> {
+        let mut stale = self.advance(place.partition, place.epoch, place.dispatch);
+        let lease = Lease { place, attempt, received_at: now };
+        stale.extend(self.held.insert((place.partition, place.offset), lease).map(|older| older.place));
+        self.next_extension.get_or_insert(now + self.interval);
+        stale
+    }
+
+    /// Records a partition's epoch and dispatch, and returns the deliveries of earlier ones.
+    pub(super) fn advance(&mut self, partition: u32, epoch: u64, dispatch: u32) -> Vec<Place> {
+        let latest = self.latest.entry(partition).or_default();
+        if (epoch, dispatch) <= *latest {
+            return Vec::new();
+        }
+        *latest = (epoch, dispatch);
+        self.remove_if(|lease| lease.place.partition == partition)
+    }
+
+    pub(super) fn holds(&self, place: Place, attempt: u32) -> bool {
+        let lease = self.held.get(&(place.partition, place.offset));
+        lease.is_some_and(|lease| lease.place == place && lease.attempt == attempt)
+    }
+
+    /// Stops extending a delivery. Returns `false` if it was stale.
+    pub(super) fn release(&mut self, place: Place, attempt: u32) -> bool {
+        self.holds(place, attempt) && self.held.remove(&(place.partition, place.offset)).is_some()
+    }
+
+    pub(super) fn next_extension(&self) -> Option<Instant> {
+        self.next_extension
+    }
+
+    /// If an extension is due, returns the deliveries to extend, and those that are stale after `extension_max`.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<(Vec<Place>, Vec<Place>)> {
+        self.next_extension.filter(|due| *due <= now)?;
+        let extension_max = self.extension_max;
+        let expired = self.remove_if(|lease| now - lease.received_at >= extension_max);
+        self.next_extension = (!self.held.is_empty()).then(|| now + self.interval);
+        Some((self.held.values().map(|lease| lease.place).collect(), expired))
+    }
+
+    fn remove_if(&mut self, is_stale: impl Fn(&Lease) -> bool) -> Vec<Place> {
+        let stale = self.held.values().filter(|lease| is_stale(lease)).map(|lease| lease.place).collect();
+        self.held.retain(|_, lease| !is_stale(lease));
+        stale
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const FIRST: Place = Place { partition: 0, epoch: 2, dispatch: 2, offset: 7 };
+
+    #[test]
+    fn later_deliveries_make_earlier_ones_stale() {
+        for (later, is_stale) in [
+            (FIRST, true),
+            (Place { offset: 8, ..FIRST }, false),
+            (Place { offset: 8, dispatch: 3, ..FIRST }, true),
+            (Place { offset: 8, epoch: 3, dispatch: 1, ..FIRST }, true),
+            (Place { partition: 1, epoch: 3, ..FIRST }, false),
+        ] {
+            let now = Instant::now();
+            let mut leases = Leases::new(SECOND);
+            leases.insert(FIRST, 1, now);
+            assert_eq!(leases.insert(later, 2, now), Vec::from_iter(is_stale.then_some(FIRST)), "{later:?}");
+            assert_eq!(leases.release(FIRST, 1), !is_stale);
+            assert!(leases.holds(later, 2), "releasing the earlier delivery leaves the later one");
+        }
+    }
+
+    #[test]
+    fn deliveries_are_extended_at_a_third_of_the_deadline_until_the_limit() {
+        let start = Instant::now();
+        let mut leases = Leases::new(25 * SECOND);
+        leases.set_deadline(30 * SECOND, start);
+        leases.insert(FIRST, 1, start);
+        assert_eq!(leases.take_due(start + 9 * SECOND), None);
+        assert_eq!(leases.take_due(start + 10 * SECOND), Some((vec![FIRST], vec![])));
+
+        leases.set_deadline(3 * SECOND, start + 11 * SECOND);
+        assert_eq!(leases.take_due(start + 11 * SECOND), Some((vec![FIRST], vec![])));
+        assert_eq!(leases.next_extension(), Some(start + 12 * SECOND));
+
+        assert_eq!(leases.take_due(start + 25 * SECOND), Some((vec![], vec![FIRST])));
+        assert_eq!(leases.next_extension(), None);
+    }
+}
