@@ -1,0 +1,188 @@
+//! The driver's operations on topics, groups, events and keys.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use weft_sdk::{
+    Ack, Client, CreateTopicRequest, Delivery, GroupSettings, HandlerError, Partitioner, Retention, StartAt, event,
+};
+
+use super::command::Command;
+use super::events::{decode, encode, event_json, receipt_json};
+use super::{Signal, error_json, print, services};
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Result<Value> {
+    let topic = &command.topic;
+    match command.op.as_str() {
+        "create_topic" => {
+            let partitioner = if command.partitioner == "murmur2" { Partitioner::Murmur2 } else { Partitioner::Weft };
+            let request = CreateTopicRequest {
+                name: command.topic,
+                partitions: command.partitions,
+                event_bytes_max: command.event_bytes_max,
+                dedup_window_ms: command.dedup_window_ms,
+                retention: command.compacted.then(|| Retention { compacted: Some(true), ..Retention::default() }),
+                partitioner: partitioner.into(),
+                ..CreateTopicRequest::default()
+            };
+            client.topics().create_from(request).await?;
+        }
+        "describe_topic" => {
+            return Ok(json!({ "partitions": client.topics().describe(topic).await?.partitions.len() }));
+        }
+        "create_group" => {
+            let Command { ack_deadline_ms, max_deliveries, .. } = command;
+            let settings = GroupSettings { ack_deadline_ms, max_deliveries, ..GroupSettings::default() };
+            client.groups().create(topic, &command.group, StartAt::Earliest, settings).await?;
+        }
+        "describe_group" => {
+            let group = client.groups().describe(topic, &command.group).await?.group;
+            return Ok(json!({ "ack_deadline_ms": group.map(|group| group.ack_deadline_ms) }));
+        }
+        "request" => {
+            let reply = client.request(topic, command.event.into_event()?, REPLY_TIMEOUT).await?;
+            return Ok(json!({ "event": event_json(&reply, topic, 0, 0) }));
+        }
+        "consume" if command.mode == "iterator" => iterate(client, command, stop).await?,
+        "consume" => {
+            let consumer = client.consumer(command.topics, &command.group).concurrency(command.concurrency);
+            let id = command.id;
+            consumer.run_until(stop, move |delivery| handle(client.clone(), id, delivery)).await?;
+        }
+        "observe" => tokio::select! { observed = observe(client, command) => observed?, _ = stop => {} },
+        "kv_watch" => tokio::select! { watched = watch(client, command) => watched?, _ = stop => {} },
+        "kv_get" | "kv_put" | "kv_delete" => return key_value(client, command).await,
+        "serve" => services::serve(client, command, stop).await?,
+        "call" => return services::call(client, command).await,
+        other => bail!("unknown operation {other}"),
+    }
+    Ok(json!({}))
+}
+
+/// Submits the events after those of the `previous` command, and then drops `submitted`.
+pub(super) async fn publish(
+    client: Client,
+    command: Command,
+    previous: Option<Signal>,
+    submitted: oneshot::Sender<()>,
+) -> Result<Value> {
+    if let Some(previous) = previous {
+        let _ = previous.await;
+    }
+    let ack = if command.ack == "handled" { Ack::Handled } else { Ack::Committed };
+    let mut submissions = Vec::new();
+    for input in command.events {
+        submissions.push(client.send_with(&command.topic, input.into_event()?, ack).await);
+    }
+    drop(submitted);
+
+    let mut results = Vec::new();
+    for submission in submissions {
+        results.push(match async { submission?.await }.await {
+            Ok(receipt) => receipt_json(&receipt),
+            Err(error) => json!({ "error": error_json(&error.into()) }),
+        });
+    }
+    Ok(json!({ "results": results }))
+}
+
+/// Prints `started`, and returns the delivery's position.
+fn print_started(id: u64, delivery: &Delivery) -> Value {
+    let mut started = event_json(&delivery.event, delivery.topic(), delivery.partition, delivery.offset);
+    started["attempt"] = delivery.attempt.into();
+    print(id, "started", started);
+    json!({ "topic": delivery.topic(), "partition": delivery.partition, "offset": delivery.offset })
+}
+
+async fn iterate(client: Client, command: Command, mut stop: Signal) -> Result<()> {
+    let mut consumer = client.consumer(command.topics, &command.group).open().await?;
+    loop {
+        let delivery = tokio::select! { delivery = consumer.next() => delivery?, _ = &mut stop => break };
+        let position = print_started(command.id, &delivery);
+        delivery.handle.ack();
+        print(command.id, "finished", position);
+    }
+    Ok(consumer.close().await?)
+}
+
+/// Prints `cancelled` if it is dropped while it holds a position.
+struct CancellationGuard {
+    id: u64,
+    position: Option<Value>,
+}
+
+impl Drop for CancellationGuard {
+    fn drop(&mut self) {
+        if let Some(position) = self.position.take() {
+            print(self.id, "cancelled", position);
+        }
+    }
+}
+
+async fn handle(client: Client, id: u64, delivery: Delivery) -> Result<(), HandlerError> {
+    let position = print_started(id, &delivery);
+    let headers = &delivery.event.headers;
+    if let Some(sleep_ms) = headers.get("sleep-ms").filter(|_| delivery.attempt == 1) {
+        let sleep = tokio::time::sleep(Duration::from_millis(sleep_ms.parse()?));
+        let mut guard = CancellationGuard { id, position: Some(position.clone()) };
+        sleep.await;
+        guard.position.take();
+    }
+    if let Some(attempts) = headers.get("fail-attempts")
+        && delivery.attempt <= attempts.parse::<u32>()?
+    {
+        return Err("the event asks for a failure".into());
+    }
+    if headers.contains_key(weft_batch::REPLY_TO) {
+        client.reply(&delivery.event, event("", delivery.event.data.clone())).await?;
+    }
+    if let Some(result) = headers.get("result") {
+        delivery.handle.ack_with(result.clone())?;
+    }
+    print(id, "finished", position);
+    Ok(())
+}
+
+async fn observe(client: Client, command: Command) -> Result<()> {
+    let start = if command.start == "earliest" { StartAt::Earliest } else { StartAt::Now };
+    let subscriber = client.subscriber(&command.topic).start(start);
+    let mut observer = if command.until_end { subscriber.until_end() } else { subscriber }.observe().await?;
+    while let Some(observed) = observer.next().await? {
+        print(command.id, "event", event_json(&observed.event()?, &command.topic, observed.partition, observed.offset));
+    }
+    Ok(())
+}
+
+async fn key_value(client: Client, command: Command) -> Result<Value> {
+    let store = client.key_value(&command.topic);
+    let key = decode(&command.key)?;
+    let data = decode(&command.data)?;
+    let offset = match (command.op.as_str(), command.if_offset) {
+        ("kv_get", _) => {
+            return Ok(match store.get(key).await? {
+                Some(entry) => json!({ "found": true, "data": encode(&entry.event.data), "offset": entry.offset }),
+                None => json!({ "found": false }),
+            });
+        }
+        ("kv_delete", _) => store.delete(key).await?,
+        (_, Some(offset)) => store.compare_and_set(key, offset, data).await?,
+        (_, None) if command.if_absent => store.create(key, data).await?,
+        (_, None) => store.put(key, data).await?,
+    };
+    Ok(json!({ "offset": offset }))
+}
+
+async fn watch(client: Client, command: Command) -> Result<()> {
+    let mut watch = client.key_value(&command.topic).watch(decode(&command.key)?).await?;
+    loop {
+        let entry = watch.next().await?;
+        let change = json!({
+            "key": encode(&entry.key), "data": encode(&entry.event.data), "offset": entry.offset, "deleted": entry.is_deleted(),
+        });
+        print(command.id, "change", change);
+    }
+}
