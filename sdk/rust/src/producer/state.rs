@@ -379,7 +379,8 @@ fn gave_up(error: &Error) -> bool {
 /// An event that can never be packed.
 fn unpackable(error: &BatchError) -> Error {
     match error {
-        BatchError::EventTooLarge { .. } | BatchError::Attribute { .. } => {
+        // A maximum of 0 means that a flag contradicts its field.
+        BatchError::EventTooLarge { .. } | BatchError::Attribute { max: 1.., .. } => {
             Error::refused(ErrorCode::TooLarge, error.to_string())
         }
         _ => Error::invalid(error.to_string()),
