@@ -58,11 +58,15 @@ install_sdk() {
   echo "$current" >"$build/sdk.stamp"
 }
 
+# The lock lets steps that start together build only once.
 prepare() {
-  local current
   mkdir -p "$build"
   scratch=$(mktemp -d)
-  install_sdk
+  { flock 9; install_sdk; compile_tests; } 9>"$build/lock"
+}
+
+compile_tests() {
+  local current
   current=$(fingerprint sdk/java/src sdk/java/conformance "$build/sdk.stamp")
   if [[ $(cat "$build/classes.stamp" 2>/dev/null) == "$current" ]]; then return; fi
   compile "$build/classes" "$(class_path)" "$sdk/src/test" "$sdk/conformance"
