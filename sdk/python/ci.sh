@@ -8,6 +8,7 @@ build=$(realpath -m "${WEFT_SDK_BUILD:-$root/target/sdk/python}")
 python=$build/venv/bin/python
 uv=$build/uv/bin/uv
 export PYTHONPYCACHEPREFIX=$build/pycache
+unset PYTHONDONTWRITEBYTECODE
 
 # Later generators make their own version the minimum version of grpcio and protobuf.
 generator=(grpcio-tools==1.62.3 mypy-protobuf==3.6.0 protobuf==4.25.9)

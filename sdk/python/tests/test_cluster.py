@@ -50,6 +50,24 @@ async def test_handler_retries_returns_a_result_and_continues_the_trace(cluster)
         assert follow_up.traceparent[:35] == TRACEPARENT[:35]
 
 
+async def test_busy_consumer_does_not_recreate_its_deleted_group(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("busy", partitions=1)
+        await client.publish("busy", "")
+        started = asyncio.Event()
+
+        async def handle(delivery):
+            started.set()
+            delivery.nack(delay=0.001)
+
+        consuming = asyncio.create_task(client.consume("busy", "billing").run(handle))
+        await started.wait()
+        await client.delete_group("busy", "billing")
+        with pytest.raises(weft.WeftError, match="UNKNOWN_GROUP"):
+            await consuming
+        assert not (await client.describe_topic("busy")).groups
+
+
 async def test_request_and_reply(cluster):
     async with connect(cluster) as client:
         await client.create_topic("prices", partitions=1)

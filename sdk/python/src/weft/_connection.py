@@ -20,6 +20,7 @@ WATCHDOG_TICK_S = 0.25
 SILENT_TICKS_MAX = 10
 DRAIN_GRACE_S = 5.0
 MEMBERS_MAX = 256
+CANCELLATION_GRACE_S = 0.05
 
 # gRPC reports TLS failures only as text. A handshake that is merely interrupted does not match.
 _TLS_FAILURE = re.compile(r"CERTIFICATE|WRONG_VERSION_NUMBER|_ALERT_|peer name|verification check", re.IGNORECASE)
@@ -94,6 +95,8 @@ class Connection:
         self._task.cancel()
         self._fail(closed("client"))
         await asyncio.wait([self._task, *(node.closing for node in nodes)])
+        # gRPC completes cancelled calls on its own thread, and logs errors if their event loop has closed by then.
+        await asyncio.sleep(CANCELLATION_GRACE_S)
 
     async def _run(self) -> None:
         try:

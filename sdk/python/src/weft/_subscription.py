@@ -10,7 +10,7 @@ from ._connection import Connection
 from ._consumer_state import ConsumerState
 from ._delivery import Delivery
 from ._errors import ErrorCode, Retry, WeftError
-from ._node import Stream
+from ._node import Node, Stream
 from ._tasks import Signal, backoff, log, spawn
 from .v1 import events_pb2
 
@@ -35,6 +35,7 @@ class Subscription:
         self._sendable = Signal()
         self._settings_changed = Signal()
         self._group_id = 0
+        self._last_node: Node | None = None
         self._ack_deadline = 30.0
         self._is_streaming = False
         self._is_leaving = False
@@ -74,13 +75,16 @@ class Subscription:
     async def _use_stream(self) -> None:
         """Consumes from one stream. Always ends with an error."""
         node = await self._connection.acquire()
+        if node is self._last_node:
+            await self._check_group_exists(node)
         stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         helpers = []
         try:
             opened = (await stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
             if self._group_id not in (0, opened.group.id):
-                raise WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
+                raise self._group_deleted()
             self._group_id = opened.group.id
+            self._last_node = node
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
             self._is_streaming = True
@@ -97,6 +101,28 @@ class Subscription:
             stream.cancel()
             for helper in helpers:
                 helper.cancel()
+
+    async def _check_group_exists(self, node: Node) -> None:
+        # If a write races with the end of a stream, grpc.aio replaces the node's status with INTERNAL. Subscribing
+        # again after a hidden UNKNOWN_GROUP would create the group again.
+        topic = self._request.topic
+        namespace = self._request.namespace
+        timeout = node.config.timeout
+        try:
+            listing = events_pb2.ListGroupsRequest(topic=topic, namespace=namespace)
+            listed = await node.unary("Topics/ListGroups", listing, events_pb2.ListGroupsResponse, timeout)
+            if any(group.id == self._group_id for group in listed.groups):
+                return
+            lookup = events_pb2.DescribeTopicRequest(name=topic, namespace=namespace)
+            described = await node.unary("Topics/DescribeTopic", lookup, events_pb2.TopicDescription, timeout)
+        except WeftError:
+            # The subscription reports any error that concerns it, as it does for a recreated topic.
+            return
+        if described.topic.id == self._request.topic_id:
+            raise self._group_deleted()
+
+    def _group_deleted(self) -> WeftError:
+        return WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
 
     def _apply(self, response: events_pb2.SubscribeResponse) -> None:
         self._failures = 0
