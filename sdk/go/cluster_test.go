@@ -7,6 +7,8 @@ import (
 	"net"
 	"reflect"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -58,6 +60,7 @@ func TestWithCluster(t *testing.T) {
 		})
 	}
 
+	t.Run("broken connections", func(t *testing.T) { survivesBrokenConnections(t, cluster) })
 	t.Run("final errors", func(t *testing.T) {
 		options := append(cluster.Options(), weft.WithRequestTimeout(time.Minute))
 		_, err := weft.Connect(t.Context(), append(options, weft.WithToken("weft_0_0"))...)
@@ -182,4 +185,62 @@ func callsRegisteredServices(t *testing.T, ctx context.Context, client *weft.Cli
 	want(t, registration.Drain(ctx, server), nil)
 	_, err := weftv1.NewServicesClient(client.Conn()).RenewInstance(ctx, &weftv1.RenewInstanceRequest{Instance: registration.ID()})
 	wantError(t, err, weft.ErrNotFound)
+}
+
+func survivesBrokenConnections(t *testing.T, cluster *wefttest.Cluster) {
+	const writers = 8
+	const eventsPerWriter = 25
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	var socket atomic.Value
+	dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err == nil {
+			socket.Store(conn)
+		}
+		return conn, err
+	})
+	client := cluster.Connect(t, weft.WithDialOptions(dialer), weft.WithLogger(slog.New(slog.DiscardHandler)), weft.WithCloseTimeout(time.Minute))
+	must(client.CreateTopic(ctx, "broken", weft.WithPartitions(2)))
+
+	var tasks sync.WaitGroup
+	for writer := range byte(writers) {
+		tasks.Go(func() {
+			for number := range byte(eventsPerWriter) {
+				pending := must(client.PublishAsync(ctx, "broken", weft.Event{Key: []byte{writer}, Data: []byte{number}}))
+				if number%5 == 4 {
+					must(pending.Wait(ctx))
+				}
+			}
+		})
+	}
+
+	var mu sync.Mutex
+	var next [writers]byte
+	handled := 0
+	consuming, stop := context.WithCancel(ctx)
+	defer stop()
+	want(t, client.Consume(consuming, "broken", "group", func(_ context.Context, d *weft.Delivery) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if d.Data[0] > next[d.Key[0]] {
+			t.Errorf("key %d skipped to event %d", d.Key[0], d.Data[0])
+		} else if d.Data[0] == next[d.Key[0]] {
+			next[d.Key[0]]++
+			if handled++; handled == writers*eventsPerWriter {
+				stop()
+			} else if handled%50 == 10 {
+				socket.Load().(net.Conn).Close()
+			}
+		}
+		return nil
+	}, weft.WithConcurrency(4)), nil)
+	tasks.Wait()
+
+	stored := 0
+	for record, err := range client.Observe(ctx, "broken", weft.FromEarliest(), weft.UntilEnd()) {
+		must(record, err)
+		stored++
+	}
+	want(t, []int{handled, stored}, []int{writers * eventsPerWriter, writers * eventsPerWriter})
 }

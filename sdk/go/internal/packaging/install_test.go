@@ -102,7 +102,7 @@ func TestInstallsFromModuleZip(t *testing.T) {
 		}
 	})
 	env := []string{
-		"GOPROXY=file://" + proxy + ",file://" + filepath.Join(cache, "cache/download"),
+		"GOPROXY=file://" + proxy + "," + run(t, sdk, nil, "go", "env", "GOPROXY"),
 		"GONOSUMDB=weft.local",
 		"GOFLAGS=-modcacherw -mod=mod " + run(t, sdk, nil, "go", "env", "GOFLAGS"),
 	}
