@@ -330,7 +330,8 @@ public final class Driver {
             .register();
     emit(command, "registered", true);
     stopSignal(command.number("id")).join();
-    registration.drain(server, Duration.ofSeconds(10));
+    // A paused node never closes its connection, so the drain then takes the whole timeout.
+    registration.drain(server, Duration.ofSeconds(1));
   }
 
   private static List<Integer> slots(List<SlotEpoch> slots) {
