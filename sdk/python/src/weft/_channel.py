@@ -99,18 +99,15 @@ class _Call:
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._call: Any = None
         self._is_cancelled = False
-        self._callbacks: list[Callable[[Any], None]] = []
         pairs = call_metadata(connection.config, metadata)
 
         async def start() -> Node:
             node = await connection.acquire(connection.config.timeout if timeout is None else timeout)
             self._call = select_method(node.channel)(*request, timeout=self.time_remaining(), metadata=pairs, **options)
             node.track(self._call)
-            self._call.add_done_callback(self._run_callbacks)
             return node
 
         self._starting = spawn(start())
-        self._starting.add_done_callback(lambda _: None if self._call else self._run_callbacks(None))
 
     async def _perform(self, operation: Callable[[Any], Any]) -> Any:
         try:
@@ -181,9 +178,7 @@ class _Call:
     def add_done_callback(self, callback: Callable[[Any], None]) -> None:
         if self.done():
             callback(self)
+        elif self._call:
+            self._call.add_done_callback(lambda _: callback(self))
         else:
-            self._callbacks.append(callback)
-
-    def _run_callbacks(self, _: object) -> None:
-        for callback in self._callbacks:
-            callback(self)
+            self._starting.add_done_callback(lambda _: self.add_done_callback(callback))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeVar
+from weakref import WeakSet
 
 import grpc
 from google.protobuf.message import Message
@@ -25,7 +26,8 @@ class Node:
         self.config = config
         self.is_closed = False
         self.on_close: list[Callable[[], object]] = []
-        self._calls: set[grpc.aio.Call] = set()
+        # gRPC cancels a call that the application has dropped, unless something else refers to it.
+        self._calls: WeakSet[grpc.aio.Call] = WeakSet()
 
         # Without the scheme, a host named "unix" would be taken for one.
         self.target = f"dns:///{address}"
@@ -38,7 +40,6 @@ class Node:
     def track(self, call: grpc.aio.Call) -> None:
         """Cancels the call when the node is closed."""
         self._calls.add(call)
-        call.add_done_callback(lambda _: self._calls.discard(call))
 
     async def unary(self, method: str, request: Message, response: type[Response], timeout: float) -> Response:
         self._check_open()

@@ -56,6 +56,7 @@ class Client:
 
         The event is retried for up to 120 seconds and stored once. If the wait is interrupted, it may still be stored.
         """
+        self._thread.check_may_block()
         return self.send(topic, data, ack=ack, **attributes).result()
 
     def send(

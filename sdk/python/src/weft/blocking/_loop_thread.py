@@ -56,9 +56,7 @@ class LoopThread:
 
     def run(self, operation: Callable[[], Awaitable[T]], timeout: float | None = None) -> T:
         """Awaits an operation on the loop, after everything posted so far. An interruption cancels it."""
-        self._check_process()
-        if threading.current_thread() is self._thread:
-            raise RuntimeError("a callback of a receipt's future must not make blocking calls; use another thread")
+        self.check_may_block()
 
         async def perform() -> T:
             self._run_posted()
@@ -79,6 +77,11 @@ class LoopThread:
             return function()
 
         return self.run(perform)
+
+    def check_may_block(self) -> None:
+        self._check_process()
+        if threading.current_thread() is self._thread:
+            raise RuntimeError("a callback of a receipt's future must not make blocking calls; use another thread")
 
     def _run_posted(self) -> None:
         self._is_wake_pending = False

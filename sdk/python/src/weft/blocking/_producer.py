@@ -53,6 +53,7 @@ class Producer:
 
     def publish(self, data: Payload, **attributes: Unpack[EventOptions]) -> Receipt:
         """Publishes an event and waits for its receipt. If the wait is interrupted, the event may still be stored."""
+        self._thread.check_may_block()
         return self.send(data, **attributes).result()
 
     flush = blocking(_producer.Producer.flush)
