@@ -169,7 +169,8 @@ final class ConnectionManager {
   private void learn(List<Member> members) {
     List<ServerAddress> addresses = new ArrayList<>();
     for (Member member : members) {
-      if (member.getState() == MemberState.MEMBER_STATE_ALIVE && addresses.size() < MEMBERS_MAX) {
+      // A node that is cut off lists its peers as down, but this client may still reach them.
+      if (member.getState() != MemberState.MEMBER_STATE_LEFT && addresses.size() < MEMBERS_MAX) {
         try {
           addresses.add(ServerAddress.parse(member.getClientAddress()));
         } catch (WeftException invalid) {
