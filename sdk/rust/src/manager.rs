@@ -226,14 +226,14 @@ impl Nodes {
         self.tried = 0;
     }
 
-    /// Takes the client addresses of live members; those given stay, first.
+    /// Replaces the learned addresses. A node that is cut off lists its peers as down, but this client may still reach them.
     fn learn(&mut self, members: &[Member]) {
         if self.seeds_only {
             return;
         }
         let given: BTreeSet<&String> = self.given.iter().collect();
-        let alive = |member: &&Member| member.state() == MemberState::Alive && !member.client_address.is_empty();
-        let learned = members.iter().filter(alive).map(|member| &member.client_address);
+        let is_candidate = |member: &&Member| member.state() != MemberState::Left && !member.client_address.is_empty();
+        let learned = members.iter().filter(is_candidate).map(|member| &member.client_address);
         let learned = learned.filter(|address| !given.contains(address)).take(LEARNED_MAX).cloned().collect();
         self.learned = learned;
     }
@@ -257,8 +257,8 @@ mod tests {
         };
         nodes.learn(&[
             member("b:1", MemberState::Alive),
-            member("c:1", MemberState::Alive),
-            member("d:1", MemberState::Down),
+            member("c:1", MemberState::Down),
+            member("d:1", MemberState::Left),
         ]);
         let tried: Vec<String> = (0..4).map(|_| nodes.next()).collect();
         assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 
 use futures::Stream;
-use futures::stream;
-use tokio::sync::watch;
-use weft_cluster::access;
 use weft_cluster::caller::Caller;
 use weft_cluster::decisions::{EventPlace, Question};
 use weft_cluster::ids::{Epoch, NodeId, RaftGroup, ShardId};
@@ -17,6 +14,7 @@ use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLe
 use weft_proto::v1::{self, ErrorCode};
 use weft_replicas::ReplicaManager;
 
+use super::member_watch::MemberWatch;
 use super::topics::TopicAdmin;
 use super::traffic::TrafficAdmin;
 use super::{MetadataStore, unexpected};
@@ -146,31 +144,15 @@ impl ClusterAdmin {
     /// Streams the live members, initially and after each change, and ends with an error if the caller loses access.
     ///
     /// Nothing is sent until the node has caught up, because a list of only this node would make clients forget the others.
+    ///
+    /// With `fails_over`, a node that cannot reach a quorum also lists the unreachable members, and ends the stream with `NOT_READY`
+    /// after a grace period. It still accepts new streams, because no other node may be available, and service calls need no quorum.
     pub fn live_members(
         &self,
         caller: Caller,
+        fails_over: bool,
     ) -> impl Stream<Item = Result<Vec<v1::Member>, v1::Error>> + Send + use<> {
-        let mut views = self.store.views();
-        views.mark_changed();
-        let cluster = self.clone();
-        let next = move |(mut views, mut last): (watch::Receiver<Arc<ClusterView>>, Option<_>)| {
-            let (cluster, caller) = (cluster.clone(), caller.clone());
-            async move {
-                while views.changed().await.is_ok() {
-                    access::check_known(&views.borrow(), &caller)?;
-                    if cluster.store.settled().is_err() {
-                        continue;
-                    }
-                    let members = operate::live(&views.borrow_and_update());
-                    if last.as_ref() != Some(&members) {
-                        last = Some(members.clone());
-                        return Ok(Some((members, (views, last))));
-                    }
-                }
-                Ok(None)
-            }
-        };
-        stream::try_unfold((views, None), next)
+        MemberWatch::new(self.store.clone(), caller, fails_over).into_stream()
     }
 
     /// Transfers a shard's leadership to a node that has a replica, and makes that node the preferred leader.

@@ -94,7 +94,7 @@ impl cluster_server::Cluster for ClusterService {
         let heartbeat_ms = request.get_ref().heartbeat_ms;
         let timer = HeartbeatTimer::new(heartbeat_ms).map_err(status)?;
         let response = move |members| v1::WatchMembersResponse { members, heartbeat: false, heartbeat_ms };
-        let updates = self.cluster.live_members(caller(&request)).map_ok(response);
+        let updates = self.cluster.live_members(caller(&request), heartbeat_ms > 0).map_ok(response);
         let updates = updates.take_until(self.stop.clone().cancelled_owned()).boxed();
         if heartbeat_ms == 0 {
             // Clients of earlier releases expect the stream to end with OK.

@@ -358,3 +358,19 @@ async fn a_watch_with_heartbeats_echoes_the_interval_and_fails_at_shutdown() {
     };
     assert_eq!(from_status(&status).code(), ErrorCode::NotReady);
 }
+
+#[tokio::test]
+async fn a_node_without_a_quorum_lists_all_members_and_ends_a_watch_with_heartbeats() {
+    let mut frontend = open().await;
+    frontend.registry.change(|view| {
+        view.members.insert(NodeId(2), member(2, "n2", MemberState::Down));
+        view.members.insert(NodeId(3), member(3, "n3", MemberState::Down));
+    });
+    let request = v1::WatchMembersRequest { heartbeat_ms: 60_000 };
+    let mut watch = frontend.client.watch_members(request).await.expect("a watch").into_inner();
+    assert_eq!(watch.message().await.expect("no error").expect("a list").members.len(), 3);
+    tokio::time::pause();
+    let error = from_status(&watch.message().await.expect_err("it ends before the first heartbeat"));
+    assert_eq!(error.code(), ErrorCode::NotReady);
+    assert!(error.message.contains("quorum"), "{}", error.message);
+}

@@ -1,0 +1,83 @@
+//! The member lists of `WatchMembers`, which also move clients away from a node that is cut off from its cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, stream};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use weft_api::error;
+use weft_cluster::caller::Caller;
+use weft_cluster::view::ClusterView;
+use weft_cluster::{access, operate};
+use weft_proto::v1::{Error, ErrorCode, Member, MemberState};
+
+use super::MetadataStore;
+
+/// How long a node without a quorum keeps a client that can fail over.
+const QUORUM_LOSS_GRACE: Duration = Duration::from_secs(5);
+
+/// The state of one stream of member lists.
+pub(super) struct MemberWatch {
+    store: MetadataStore,
+    views: watch::Receiver<Arc<ClusterView>>,
+    caller: Caller,
+    fails_over: bool,
+    reported: Option<Vec<Member>>,
+    /// When the stream ends unless the quorum returns.
+    deadline: Option<Instant>,
+}
+
+impl MemberWatch {
+    pub(super) fn new(store: MetadataStore, caller: Caller, fails_over: bool) -> MemberWatch {
+        let mut views = store.views();
+        views.mark_changed();
+        MemberWatch { store, views, caller, fails_over, reported: None, deadline: None }
+    }
+
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Vec<Member>, Error>> + Send {
+        stream::try_unfold(self, |mut watch| async move {
+            watch.next().await.map(|members| members.map(|members| (members, watch)))
+        })
+    }
+
+    /// Waits for a list that differs from the previous one. Returns `None` when the node stops.
+    async fn next(&mut self) -> Result<Option<Vec<Member>>, Error> {
+        loop {
+            let changed = match self.deadline {
+                Some(deadline) => timeout_at(deadline, self.views.changed()).await.map_err(|_| no_quorum())?,
+                None => self.views.changed().await,
+            };
+            if changed.is_err() {
+                return Ok(None);
+            }
+            let view = self.views.borrow_and_update().clone();
+            access::check_known(&view, &self.caller)?;
+            if self.store.settled().is_err() {
+                continue;
+            }
+            let members = if self.fails_over && !reaches_quorum(&view) {
+                self.deadline.get_or_insert_with(|| Instant::now() + QUORUM_LOSS_GRACE);
+                // The client may reach the members that this node cannot.
+                operate::members(&view).into_iter().filter(|member| member.state() != MemberState::Left).collect()
+            } else {
+                self.deadline = None;
+                operate::live(&view)
+            };
+            if self.reported.as_ref() != Some(&members) {
+                self.reported = Some(members.clone());
+                return Ok(Some(members));
+            }
+        }
+    }
+}
+
+/// Returns whether most voters of the registry are alive in this node's view.
+fn reaches_quorum(view: &ClusterView) -> bool {
+    let voters = view.registry_voters().count();
+    voters == 0 || view.registry_voters().filter(|voter| view.usable(*voter)).count() * 2 > voters
+}
+
+fn no_quorum() -> Error {
+    error(ErrorCode::NotReady, "this node cannot reach a quorum of its cluster; reconnect to another node")
+}
