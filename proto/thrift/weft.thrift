@@ -40,6 +40,7 @@ enum ErrorCode {
   SCHEMA_MISMATCH = 29,
   UNAUTHENTICATED = 30,
   PERMISSION_DENIED = 31,
+  CONDITION_FAILED = 32,
 }
 
 /** Whether a failed call may be retried. */

@@ -94,5 +94,5 @@ pub fn update(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32, u64>, slots_tot
         let differing = these.iter().filter(|(slot, epoch)| others.get(slot) != Some(epoch));
         differing.map(|(&slot, &epoch)| SlotEpoch { slot, epoch }).collect()
     };
-    SlotsUpdate { slots_total, gained: only_in(after, before), lost: only_in(before, after) }
+    SlotsUpdate { slots_total, gained: only_in(after, before), lost: only_in(before, after), heartbeat: false }
 }

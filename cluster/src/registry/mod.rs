@@ -36,7 +36,7 @@ pub use access::{ADMIN, check_principal};
 pub use codec::StateError;
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, check_handler};
-pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, IDS, THRIFT_CLIENT_INFO, command};
+pub use level::{BACKUPS, COMPRESSION, DECLARED_SERVICES, EXTENDED_EVENTS, IDS, THRIFT_CLIENT_INFO, command};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::place_of;

@@ -86,6 +86,9 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("batch_bytes_max", BATCH_BYTES_MAX as u64, "A packed batch"),
     ("batch_events_max", BATCH_EVENTS_MAX as u64, "Events in a packed batch"),
+    ("sequenced_batches_max", weft_cluster::shard::FRAME_BATCHES_MAX as u64, "Batches in a `batches` frame"),
+    ("sequenced_events_max", weft_cluster::shard::SPAN_EVENTS_MAX as u64, "Events in an `EventBatch`"),
+    ("sequenced_bytes_max", weft_cluster::shard::SPAN_BYTES_MAX as u64, "An `EventBatch` of several events"),
     ("key_bytes_max", KEY_BYTES_MAX as u64, "An event's key"),
     (
         "id_bytes_max",

@@ -50,7 +50,7 @@ fn what_does_not_fit_is_named() {
     };
     let (path, reason) = wrong("GET", "/v1/topics?name=a", "");
     assert_eq!(path, "name");
-    assert!(reason.ends_with("there are namespace"), "{reason}");
+    assert!(reason.ends_with("there are namespace, pageSize, pageToken"), "{reason}");
     let (path, reason) = wrong("GET", "/v1/topics/t/partitions/x/tickets/1", "");
     assert_eq!((&*path, &*reason), ("partition", "\"x\" is not a valid whole number from 0 to 4294967295"));
     let (path, reason) = wrong("PATCH", "/v1/topics/a", r#"{"name": "b"}"#);
