@@ -148,7 +148,8 @@ final class ConnectionManager {
       watch.start();
     } else if (settings.seeds().contains(address)) {
       Throwable cause = error.getCause();
-      fail(Errors.invalid("the address " + address + " or a TLS file is unusable: " + cause));
+      String problem = "the address " + address + " or a TLS file is unusable (" + cause + ")";
+      fail(Errors.invalid(problem + "; use PEM files, and an unencrypted PKCS #8 key"));
     } else {
       tryNextNode();
     }

@@ -15,7 +15,7 @@ final class PendingEvent {
   final Condition condition;
 
   final int bytes;
-  final CompletableFuture<PublishReceipt> future = new CompletableFuture<>();
+  final CompletableFuture<PublishReceipt> future = new ReceiptFuture<>();
   WeftProducer.FlushGroup flushGroup;
   PublishReceipt receipt;
   WeftException error;

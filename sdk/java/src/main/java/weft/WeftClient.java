@@ -219,7 +219,12 @@ public final class WeftClient implements AutoCloseable {
       closed = closed == null ? shutDown(Thread.currentThread()) : closed;
       done = closed;
     }
-    if (!isHandlerThread) {
+    if (isHandlerThread) {
+      // The client's threads are daemons, so the JVM could exit before pending events are stored.
+      Thread keepAlive = new Thread(done::join, "weft-close");
+      keepAlive.setDaemon(false);
+      keepAlive.start();
+    } else {
       done.join();
     }
   }

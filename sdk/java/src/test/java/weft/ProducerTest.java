@@ -78,6 +78,17 @@ public class ProducerTest {
   }
 
   @Test
+  public void aCallbackCanWaitForALaterReceiptOfItsBatch() {
+    CompletableFuture<PublishReceipt> first = client.publish("orders", EVENT);
+    CompletableFuture<Long> second =
+        client.publish("orders", EVENT).thenApply(receipt -> receipt.offset().orElseThrow());
+    CompletableFuture<Long> nested = first.thenApply(receipt -> second.join());
+    accept(node);
+    answer(nextBatch(), receipt(40));
+    assertEquals(41, nested.join().longValue());
+  }
+
+  @Test
   public void rejectedEventsDoNotAffectTheirNeighbors() {
     List<CompletableFuture<PublishReceipt>> results = new ArrayList<>();
     for (WeftEvent event : List.of(EVENT, EVENT, WeftEvent.of("key", new byte[101]), EVENT)) {

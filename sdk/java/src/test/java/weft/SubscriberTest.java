@@ -186,6 +186,10 @@ public class SubscriberTest {
     GroupConsumer consumer = open(() -> consumer().start(delivery -> client.close()));
     deliver(1, "a");
     assertEquals(range(1, 0, 0), confirmAck().getRangesList());
+    assertTrue(
+        "a thread keeps the JVM alive until the client has closed",
+        Thread.getAllStackTraces().keySet().stream()
+            .anyMatch(thread -> thread.getName().equals("weft-close") && !thread.isDaemon()));
     stream.endAfterHalfClose();
     consumer.await();
   }
