@@ -3,6 +3,7 @@ package weft_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"reflect"
@@ -45,6 +46,7 @@ func wantError(t *testing.T, err, target error) {
 
 func TestWithCluster(t *testing.T) {
 	cluster := wefttest.Start(t, wefttest.WithTLS(), wefttest.WithAccessControl())
+	t.Run("plaintext", func(t *testing.T) { explainsMissingTLS(t, cluster.Servers[0]) })
 	for name, scenario := range map[string]func(*testing.T, context.Context, *weft.Client){
 		"attributes": preservesAttributes,
 		"handled":    panicNacksAndResultReachesThePublisher,
@@ -243,4 +245,33 @@ func survivesBrokenConnections(t *testing.T, cluster *wefttest.Cluster) {
 		stored++
 	}
 	want(t, []int{handled, stored}, []int{writers * eventsPerWriter, writers * eventsPerWriter})
+}
+
+// lineWriter passes on the first line of a log.
+type lineWriter chan string
+
+func (w lineWriter) Write(line []byte) (int, error) {
+	select {
+	case w <- string(line):
+	default:
+	}
+	return len(line), nil
+}
+
+// explainsMissingTLS accepts the remedy in the error or in the first warning, because the client may retry.
+func explainsMissingTLS(t *testing.T, address string) {
+	reports := make(lineWriter, 2)
+	go func() {
+		server := "http://" + strings.TrimPrefix(address, "https://")
+		_, err := weft.Connect(t.Context(), weft.WithServers(server), weft.WithLogger(slog.New(slog.NewTextHandler(reports, nil))))
+		fmt.Fprint(reports, err)
+	}()
+	for report := range reports {
+		if strings.Contains(report, "set WEFT_TLS_CA") {
+			return
+		}
+		if !strings.Contains(report, "level=WARN") {
+			t.Fatalf("got %s, want the remedy", report)
+		}
+	}
 }

@@ -92,7 +92,11 @@ func explainDialError(failure *Error) *Error {
 	case strings.Contains(failure.Message, "tls: "):
 		failure.Retry = RetryNever
 		failure.Message += "; check WEFT_TLS_CA, the client certificate, and that the node uses TLS"
-	case strings.Contains(failure.Message, "server preface"):
+	case strings.Contains(failure.Message, "INADEQUATE_SECURITY"):
+		failure.Retry = RetryNever
+		failure.Message = "the node requires TLS; set WEFT_TLS_CA or write https://"
+	// grpc-go can omit the reason of a GOAWAY frame, so a rejected plaintext connection may look like a shutdown.
+	case strings.Contains(failure.Message, "server preface"), strings.Contains(failure.Message, "is draining"):
 		failure.Message += "; if the node uses TLS, set WEFT_TLS_CA or write https://"
 	}
 	return failure

@@ -175,6 +175,9 @@ func (c *Consumer) stop(reason *Error) {
 
 // Close leaves the group. It waits for running handlers, cancels those that outlast the close timeout, returns
 // unprocessed events to the group, and waits for the acks to be committed. An error means that some were not.
+//
+// A handler that calls it waits for itself until the close timeout. To stop from a handler, cancel the context of
+// [Client.Consume] or [Consumer.Handle] instead.
 func (c *Consumer) Close() error { return c.close() }
 
 func (c *Consumer) shutDown() error {
