@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -112,3 +113,43 @@ def test_ctrl_c_ends_a_program_with_a_stuck_handler(client):
 def test_handler_span_is_a_child_of_the_publishing_span():
     output = subprocess.check_output([sys.executable, "-c", TRACED_HANDLER], text=True, timeout=120)
     assert output == "process traced True\n"
+
+
+def test_handler_that_does_not_run_acks_nothing(client):
+    client.create_topic("unhandled", partitions=1)
+    client.publish("unhandled", "one")
+    consumer = client.consume("unhandled", "billing")
+
+    def generator(delivery):
+        yield delivery
+
+    def wrapper(delivery):
+        consumer.close()
+        return generator(delivery)
+
+    for handler in (None, generator):
+        with pytest.raises(TypeError, match="must be a function"):
+            consumer.run(handler)
+    consumer.run(wrapper)
+    assert client.consume("unhandled", "billing").receive(60).text == "one"
+
+
+def test_failure_of_a_discarded_send_is_logged_once(client, caplog):
+    for _ in range(3):
+        client.send("missing", "one")
+    client.flush()
+    assert caplog.text.count("sending to 'missing' has failed: UNKNOWN_TOPIC") == 1
+
+
+def test_invalid_arguments_leave_the_client_usable(client):
+    with pytest.raises(TypeError, match="timeout must be a number of seconds"):
+        client.close(None)
+    with pytest.raises(weft.WeftError, match="offsets is empty"):
+        client.observe("usable", offsets={})
+    assert client.create_topic("usable", partitions=1).name == "usable"
+
+
+def test_unusable_client_key_is_a_final_error(cluster):
+    authority = Path(cluster.options["tls_ca"])
+    with pytest.raises(weft.WeftError, match="tls_key"):
+        weft.blocking.connect(cluster.servers, **cluster.options, tls_cert=authority, tls_key=authority)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from numbers import Real
 from typing import TypeVar
 
 from ._errors import invalid
@@ -32,8 +33,14 @@ def to_list(names: str | Iterable[str]) -> list[str]:
     return [names] if isinstance(names, str) else list(names)
 
 
+def check_seconds(name: str, seconds: object) -> None:
+    if not isinstance(seconds, (float, int, Real)):
+        raise TypeError(f"{name} must be a number of seconds, not {type(seconds).__name__}")
+
+
 def to_millis(name: str, seconds: float, millis_max: int = UINT32_MAX) -> int:
     """Converts a duration. A positive one never becomes 0, which would select a default."""
+    check_seconds(name, seconds)
     if not 0 <= seconds <= millis_max / 1000:
         raise invalid(f"{name} must be from 0 to {millis_max // 1000} seconds, not {seconds}")
     return max(round(seconds * 1000), 1) if seconds else 0
@@ -46,6 +53,7 @@ def in_range(name: str, value: int, low: int = 0, high: int = UINT32_MAX) -> int
 
 
 def positive(name: str, seconds: float) -> float:
+    check_seconds(name, seconds)
     if not 0 < seconds < math.inf:
         raise invalid(f"{name} must be a positive number of seconds, not {seconds}")
     return seconds

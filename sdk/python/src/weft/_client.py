@@ -12,7 +12,7 @@ from weakref import WeakSet
 import grpc
 
 from ._admin import TopicAdmin
-from ._arguments import in_range, positive, to_millis
+from ._arguments import check_seconds, in_range, positive, to_millis
 from ._channel import FailoverChannel
 from ._config import Config, ConnectOptions
 from ._connection import Connection
@@ -202,8 +202,10 @@ class Client(TopicAdmin):
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Drains registrations, closes consumers, flushes producers and disconnects.
 
-        Running handlers, and then buffered events, each get `timeout` seconds to finish.
+        Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
+        itself here, so it should close its consumer instead.
         """
+        check_seconds("timeout", timeout)
         self._closing = self._closing or spawn(self._close(timeout))
         await asyncio.wait([self._closing])
 

@@ -23,7 +23,9 @@ MEMBERS_MAX = 256
 CANCELLATION_GRACE_S = 0.05
 
 # gRPC reports TLS failures only as text. A handshake that is merely interrupted does not match.
-_TLS_FAILURE = re.compile(r"CERTIFICATE|WRONG_VERSION_NUMBER|_ALERT_|peer name|verification check", re.IGNORECASE)
+_TLS_FAILURE = re.compile(
+    r"security handshaker|CERTIFICATE|WRONG_VERSION_NUMBER|_ALERT_|peer name|verification check", re.IGNORECASE
+)
 
 MemberStream = Stream[cluster_pb2.WatchMembersResponse]
 
@@ -197,7 +199,7 @@ class Connection:
             raise error
         # A certificate need not cover the addresses that members advertise.
         if self.config.credentials and address in self.config.seeds and _TLS_FAILURE.search(error.message):
-            message = f"TLS with {address} failed: check tls_ca, tls_cert and the host name ({error.message})"
+            message = f"TLS with {address} failed: check tls_ca, tls_cert, tls_key and the host name ({error.message})"
             raise WeftError(ErrorCode.UNREACHABLE, message)
 
     def _fail(self, error: WeftError) -> None:

@@ -7,10 +7,10 @@ import copy
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Literal, TypedDict
 
-from ._arguments import check_options, choose, in_range, positive, to_list, to_millis
+from ._arguments import check_options, check_seconds, choose, in_range, positive, to_list, to_millis
 from ._connection import Connection
 from ._delivery import Delivery
-from ._dispatch import DeliveryQueue, Handler, WorkerPool
+from ._dispatch import DeliveryQueue, Handler, WorkerPool, check_handler
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._subscription import Subscription
@@ -86,6 +86,7 @@ class Consumer:
         Returning acks the event; returned bytes or text become the result for publishers that wait with
         `ack="handled"`. Raising nacks it. The handler is cancelled if its delivery becomes stale.
         """
+        check_handler(handler)
         if self._pool:
             raise RuntimeError("the consumer already has a handler; create another consumer")
         self._start()
@@ -123,6 +124,7 @@ class Consumer:
 
         In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left.
         """
+        check_seconds("timeout", timeout)
         closing = self._begin_close(timeout)
         if not (self._pool and asyncio.current_task() in self._pool.workers):
             await asyncio.wait([closing])

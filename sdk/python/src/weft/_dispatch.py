@@ -8,6 +8,7 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 
 from . import _tracing
 from ._delivery import Delivery
@@ -16,6 +17,11 @@ from ._tasks import Signal, log
 YIELD_INTERVAL_S = 0.002
 
 Handler = Callable[[Delivery], object]
+
+
+def check_handler(handler: object) -> None:
+    if not callable(handler) or inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError(f"the handler must be a function that does not yield, not {handler!r}")
 
 
 class DeliveryQueue:
@@ -134,4 +140,8 @@ class WorkerPool:
 
     async def _call(self, delivery: Delivery) -> object:
         outcome = self._handler(delivery)
-        return await outcome if inspect.isawaitable(outcome) else outcome
+        result = await outcome if inspect.isawaitable(outcome) else outcome
+        # Its code has not run, so an ack would lose the event.
+        if result is not None and isinstance(result, (CoroutineType, GeneratorType, AsyncGeneratorType)):
+            raise TypeError(f"the handler returned {result!r} without running it")
+        return result

@@ -50,6 +50,8 @@ def _open_request(topic: str, namespace: str, options: ObserverOptions) -> event
         plain=True,
     )
     if "offsets" in options:
+        if not options["offsets"]:
+            raise invalid("offsets is empty: list at least one partition, as in {0: 17}")
         request.start = events_pb2.START_AT_OFFSET
         request.offsets.update(options["offsets"])
     elif "last" in options:

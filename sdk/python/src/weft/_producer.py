@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, TypedDict
 
-from ._arguments import check_options, choose, in_range, positive, to_list, to_millis
+from ._arguments import check_options, check_seconds, choose, in_range, positive, to_list, to_millis
 from ._batches import PendingEvent, encode_frames
 from ._connection import Connection
 from ._errors import ErrorCode, Retry, WeftError, closed
@@ -127,6 +127,7 @@ class Producer:
 
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Flushes for up to `timeout` seconds, and then fails the events that are still buffered."""
+        check_seconds("timeout", timeout)
         deadline = time.monotonic() + timeout
         try:
             while self._task and (self._buffered_bytes() or self._blocked_senders) and time.monotonic() < deadline:

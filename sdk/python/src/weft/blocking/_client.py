@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import grpc
 
 from .. import _client, _key_value, _registration
+from .._arguments import check_seconds
 from .._config import ConnectOptions
 from .._consumer import ConsumerOptions
 from .._events import EventOptions, Payload
@@ -56,20 +57,13 @@ class Client:
 
         The event is retried for up to 120 seconds and stored once. If the wait is interrupted, it may still be stored.
         """
-        self._thread.check_may_block()
-        return self.send(topic, data, ack=ack, **attributes).result()
+        return self._shared_producer(topic, ack).publish(data, **attributes)
 
     def send(
         self, topic: str, data: Payload, *, ack: AckLevel = "committed", **attributes: Unpack[EventOptions]
     ) -> Future[Receipt]:
         """Like `publish`, but returns the future of the receipt once the event is buffered. Use it for throughput."""
-        producer = self._shared_producers.get((topic, ack))
-        if producer is None or producer._inner is not self._inner._shared_producers.get((topic, ack)):
-            if len(self._shared_producers) >= _client.IDLE_PRODUCERS_MAX:
-                self._shared_producers.clear()
-            producer = Producer(self._thread, self._thread.call(lambda: self._inner._shared_producer(topic, ack)))
-            self._shared_producers[topic, ack] = producer
-        return producer.send(data, **attributes)
+        return self._shared_producer(topic, ack).send(data, **attributes)
 
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `weft.ProducerOptions`."""
@@ -117,8 +111,10 @@ class Client:
     def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Drains registrations, closes consumers, flushes producers and disconnects.
 
-        Running handlers, and then buffered events, each get `timeout` seconds to finish.
+        Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
+        itself here, so it should close its consumer instead.
         """
+        check_seconds("timeout", timeout)
         atexit.unregister(self._close_at_exit)
         self._thread.run(lambda: self._inner.close(timeout))
 
@@ -127,6 +123,15 @@ class Client:
 
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         self.close(close_timeout(error))
+
+    def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
+        producer = self._shared_producers.get((topic, ack))
+        if producer is None or producer._inner is not self._inner._shared_producers.get((topic, ack)):
+            if len(self._shared_producers) >= _client.IDLE_PRODUCERS_MAX:
+                self._shared_producers.clear()
+            producer = Producer(self._thread, self._thread.call(lambda: self._inner._shared_producer(topic, ack)))
+            self._shared_producers[topic, ack] = producer
+        return producer
 
     def _close_at_exit(self) -> None:
         if not self._thread.is_inherited():

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from .. import _consumer, _delivery, _observer
 from .._arguments import to_millis
+from .._dispatch import check_handler
 from .._errors import closed
 from .._events import StoredEvent
 from .._producer import CLOSE_TIMEOUT_S, close_timeout
@@ -150,6 +151,7 @@ class Consumer:
         Returning acks the event; returned bytes or text become the result for publishers that wait with
         `ack="handled"`. Raising nacks it.
         """
+        check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError("the handler must not be an `async def` function; for those, use weft.connect")
         pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
