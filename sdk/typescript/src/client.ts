@@ -5,8 +5,8 @@ import { GroupAdmin, TopicAdmin } from "./admin.js";
 import { Connection } from "./connection/connection.js";
 import { type ConnectOptions, resolveOptions } from "./connection/options.js";
 import { type RpcOptions, unary } from "./connection/requests.js";
-import { type ConsumeOptions, Consumer, type Handler } from "./consumer/consumer.js";
-import { checkName, closedError, invalidArgument, toWeftError, WeftError } from "./errors.js";
+import { checkHandler, type ConsumeOptions, Consumer, type Handler } from "./consumer/consumer.js";
+import { checkName, checkOptions, closedError, toWeftError, WeftError } from "./errors.js";
 import type { Bytes, EventOptions, WeftEvent } from "./event.js";
 import { KeyValueStore } from "./key-value.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
@@ -66,6 +66,7 @@ export class Client {
     /** Publishes an event through a shared producer. See {@link Producer.publish}. */
     publish(topic: string, data: Bytes | null, options: PublishOptions & AckOptions = {}): Promise<Receipt> {
         try {
+            checkOptions(options);
             return this.sharedProducer(topic, options).publish(data, options);
         } catch (error) {
             return Promise.reject(toWeftError(error));
@@ -103,7 +104,7 @@ export class Client {
         const join = () => new Consumer(this.whileOpen(), topics, options, this.resources);
         if (handler === undefined) return join();
         return new Promise((resolve) => {
-            if (typeof handler !== "function") throw invalidArgument("handler must be a function");
+            checkHandler(handler);
             resolve(join().run(handler));
         });
     }
@@ -174,7 +175,8 @@ export class Client {
 
     /**
      * Closes consumers, observers and registrations, flushes the producers, and disconnects. Rejects, after
-     * disconnecting, only if an event from `Producer.push` failed and no flush has reported it.
+     * disconnecting, only if an event from `Producer.push` failed and no flush has reported it. A handler must not await
+     * this, because it would wait for itself until the timeout.
      */
     async close(options: CloseOptions = {}): Promise<void> {
         await (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));

@@ -78,6 +78,17 @@ export function checkName(name: string, value: string): string {
     throw invalidArgument(`${name} must be a non-empty string, not ${inspect(value)}`);
 }
 
+/** Throws `INVALID_ARGUMENT` unless `options` is an object whose `signal`, if it has one, is usable. */
+export function checkOptions(options: object): void {
+    if (typeof options !== "object" || options === null) {
+        throw invalidArgument(`options must be an object, not ${inspect(options)}`);
+    }
+    const { signal } = options as { signal?: AbortSignal };
+    if (signal && typeof signal.addEventListener !== "function") {
+        throw invalidArgument("signal must be an AbortSignal, such as the signal property of an AbortController");
+    }
+}
+
 /** Returns the entry of `choices` that `value` names, and throws `INVALID_ARGUMENT` if there is none. */
 export function choose<T>(name: string, value: string, choices: Record<string, T>): T {
     if (Object.hasOwn(choices, value)) return choices[value] as T;
@@ -121,6 +132,10 @@ export function fromStatus(status: StatusObject): WeftError {
             limitMax: Number(trailer("weft-limit-max")) || undefined,
             retryAfterMs: Number(trailer("weft-retry-after-ms")) || undefined,
         });
+    }
+    // This is how grpc-js words the HTTP/2 error with which a TLS port refuses plain text.
+    if (status.details === "Protocol not secure enough") {
+        return new WeftError("PERMISSION_DENIED", "the node requires TLS; use https://, the tls option or WEFT_TLS_CA");
     }
     const final = FINAL_STATUSES[status.code];
     if (final) return new WeftError(final, status.details);

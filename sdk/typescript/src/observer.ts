@@ -4,7 +4,7 @@ import { Deferred, ignore, onAbort } from "./async.js";
 import type { Connection } from "./connection/connection.js";
 import type { NodeCall, NodeChannel } from "./connection/node.js";
 import { encode, keepStreaming } from "./connection/requests.js";
-import { checkInteger, checkName, choose, closedError, invalidArgument, type WeftError } from "./errors.js";
+import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, type WeftError } from "./errors.js";
 import { StoredEvent } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 import type { Closeable } from "./lifecycle.js";
@@ -68,6 +68,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
         private topicId = 0,
     ) {
         checkName("topic", topic);
+        checkOptions(options);
         this.start = { ...startFields(options.start ?? "now"), partition: options.partition };
         owner.add(this);
         this.running = this.run();

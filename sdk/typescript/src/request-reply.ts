@@ -2,7 +2,7 @@ import { fromBinary, toBinary } from "@bufbuild/protobuf";
 
 import type { Connection } from "./connection/connection.js";
 import { unary } from "./connection/requests.js";
-import { checkInteger, choose, invalidArgument } from "./errors.js";
+import { checkInteger, checkOptions, choose, invalidArgument } from "./errors.js";
 import { type Bytes, type EventOptions, WeftEvent } from "./event.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 import { decodeEvent, dueTimeMs, encodeEvent } from "./wire/events.js";
@@ -54,6 +54,7 @@ export async function sendReply(
 }
 
 function toMessage(connection: Connection, data: Bytes | null, options: EventOptions): pb.Event {
+    checkOptions(options);
     const encoded = encodeEvent(data, options, dueTimeMs(options), connection.settings.openTelemetry);
     return fromBinary(pb.EventSchema, encoded);
 }

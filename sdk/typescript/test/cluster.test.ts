@@ -2,6 +2,11 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import * as net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
 
@@ -10,10 +15,13 @@ import { type Client, connect, EpochFence, type OpenTelemetryApi } from "weft-me
 import { Balance, Services } from "weft-mesh-sdk/proto";
 import { type DevCluster, startDevCluster } from "weft-mesh-sdk/testing";
 
-import { Deferred } from "#internal/async";
+import { Deferred, ignore } from "#internal/async";
+import { resolveOptions } from "#internal/connection/options";
 
 let cluster: DevCluster;
 let client: Client;
+const warnings: string[] = [];
+process.on("warning", (warning) => warnings.push(warning.message));
 
 before(async () => {
     cluster = await startDevCluster({ tls: true, access: true });
@@ -25,6 +33,46 @@ test("an untrusted certificate and a missing token are final errors", async () =
     const servers = cluster.servers.map((server) => `https://${server}`);
     await assert.rejects(connect({ servers, timeoutMs: 60_000 }), { retry: "NEVER", message: /TLS failed/ });
     await assert.rejects(cluster.connect({ token: "", timeoutMs: 60_000 }), { code: "UNAUTHENTICATED" });
+});
+
+test("TLS to an IP address causes no warning, and the certificate must cover the address", async (context) => {
+    assert.doesNotMatch(warnings.join(), /ServerName/);
+    const port = Number(cluster.servers[0]?.split(":")[1]);
+    const proxy = net.createServer((socket) => {
+        socket.on("error", ignore).pipe(net.connect(port, "127.0.0.1").on("error", ignore)).pipe(socket);
+    });
+    context.after(() => proxy.close());
+    await once(proxy.listen(0, "127.0.0.2"), "listening");
+    const servers = `127.0.0.2:${(proxy.address() as net.AddressInfo).port}`;
+    await assert.rejects(cluster.connect({ servers, timeoutMs: 60_000 }), { message: /TLS failed.*127.0.0.2 is not/ });
+});
+
+test("a token file may have a byte order mark", (context) => {
+    const directory = mkdtempSync(join(tmpdir(), "weft-token-"));
+    context.after(() => rmSync(directory, { recursive: true }));
+    const tokenFile = join(directory, "token");
+    for (const encoding of ["utf8", "utf16le"] as const) {
+        writeFileSync(tokenFile, "\ufeffweft_secret\r\n", encoding);
+        assert.equal(resolveOptions({ tokenFile }, {}).token, "weft_secret");
+    }
+});
+
+test("mistaken arguments are rejected instead of ignored", async () => {
+    const invalid = { code: "INVALID_ARGUMENT" };
+    await client.topics.create("mistakes", { partitions: 1 });
+    const producer = await client.producer("mistakes");
+    const headers = new Map([["region", "eu"]]);
+    for (const options of ["customer-7", null, { headers }, { delayMs: NaN }, { signal: new AbortController() }]) {
+        await assert.rejects(client.publish("mistakes", "", options as never), invalid);
+        await assert.rejects(producer.publish("", options as never), invalid);
+    }
+    const generator = function* () {
+        yield;
+    };
+    await assert.rejects(client.consume("mistakes", { group: "billing" }, generator), invalid);
+    await assert.rejects(connect(7400 as never), invalid);
+    await assert.rejects(cluster.connect({ server: cluster.servers[0] } as never), invalid);
+    await assert.rejects(client.publish("mistakes", "", { ack: "handled", groups: "absent" as never }), /"absent"/);
 });
 
 test("a group and an observer receive each key's events in order", async () => {

@@ -1,3 +1,5 @@
+import { isIP } from "node:net";
+
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Client as GrpcClient, Metadata, status as GrpcStatus, type StatusObject } from "@grpc/grpc-js";
 
@@ -11,6 +13,8 @@ const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
 const FLOW_CONTROL_WINDOW_BYTES = 2 * 1024 * 1024;
 /** A socket that has not closed gracefully after this long is destroyed. */
 const SOCKET_CLOSE_MS = 100;
+/** grpc-js always sends a TLS server name, and Node.js objects to an IP address as one. This name replaces it. */
+const PLACEHOLDER_SERVER_NAME = "weft.invalid";
 
 /** A gRPC call of any kind, with encoded messages. Its methods do nothing after it has ended. */
 export interface NodeCall {
@@ -34,7 +38,9 @@ export class NodeChannel {
         readonly address: string,
         private readonly settings: ConnectionSettings,
     ) {
-        this.grpc = new GrpcClient(`${RESOLVER_SCHEME}:${address}`, settings.credentials, {
+        const host = address.replace(/^\[|\]?:\d+$/g, "");
+        this.grpc = new GrpcClient(`${RESOLVER_SCHEME}:${address}`, settings.credentialsFor(host), {
+            ...(settings.usesTls && isIP(host) ? { "grpc.ssl_target_name_override": PLACEHOLDER_SERVER_NAME } : {}),
             "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
             "grpc.max_send_message_length": MESSAGE_BYTES_MAX,
             "grpc-node.flow_control_window": FLOW_CONTROL_WINDOW_BYTES,

@@ -1,8 +1,9 @@
 import { readFileSync } from "node:fs";
+import { checkServerIdentity } from "node:tls";
 
 import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
 
-import { checkInteger, invalidArgument, messageOf } from "../errors.js";
+import { checkInteger, checkOptions, invalidArgument, messageOf } from "../errors.js";
 import type { OpenTelemetryApi } from "../tracing.js";
 import { parseServers } from "./address.js";
 
@@ -49,7 +50,8 @@ export interface ConnectionSettings {
     namespace: string;
     token: string | undefined;
     usesTls: boolean;
-    credentials: ChannelCredentials;
+    /** Returns credentials that, with TLS, accept only a certificate for `host`. */
+    credentialsFor(host: string): ChannelCredentials;
     timeoutMs: number;
     logger: Logger;
     openTelemetry: OpenTelemetryApi | undefined;
@@ -57,6 +59,8 @@ export interface ConnectionSettings {
 
 /** Validates the options, and fills in defaults from the environment. */
 export function resolveOptions(options: ConnectOptions, env = process.env): ConnectionSettings {
+    checkOptions(options);
+    if ("server" in options) throw invalidArgument("server is not an option; use servers");
     const servers = parseServers(options.servers ?? (env.WEFT_SERVER || "127.0.0.1:7400"));
     const hasHttps = servers.some((server) => server.tls === true);
     const hasHttp = servers.some((server) => server.tls === false);
@@ -79,7 +83,7 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
         namespace,
         token: resolveToken(options, env),
         usesTls,
-        credentials: usesTls ? tlsCredentials(tls) : credentials.createInsecure(),
+        credentialsFor: usesTls ? tlsCredentials(tls) : () => credentials.createInsecure(),
         timeoutMs: checkInteger("timeoutMs", options.timeoutMs ?? 10_000, 1),
         logger: options.logger ?? console,
         openTelemetry: options.openTelemetry,
@@ -90,21 +94,29 @@ function resolveToken(options: ConnectOptions, env: NodeJS.ProcessEnv): string |
     const isExplicit = options.token !== undefined || options.tokenFile !== undefined;
     const text = isExplicit ? options.token : env.WEFT_TOKEN;
     const file = isExplicit ? options.tokenFile : env.WEFT_TOKEN_FILE;
-    const token = (text || (file ? readFile("tokenFile", file).toString() : undefined))?.trim();
+    const token = (text || (file ? readToken(file) : undefined))?.trim();
     if (token === undefined || /^(weft_|eyJ)[!-~]*$/.test(token)) return token;
     throw invalidArgument("the token is invalid; Weft tokens begin with weft_, and JSON Web Tokens with eyJ");
 }
 
-function tlsCredentials(tls: TlsOptions): ChannelCredentials {
+/** Windows PowerShell redirects output as UTF-16. */
+function readToken(path: string): string {
+    const content = readFile("tokenFile", path);
+    return content.toString(content[0] === 0xff && content[1] === 0xfe ? "utf16le" : "utf8");
+}
+
+function tlsCredentials(tls: TlsOptions): ConnectionSettings["credentialsFor"] {
     const ca = readPem("tls.ca", tls.ca);
     const cert = readPem("tls.cert", tls.cert);
     const key = readPem("tls.key", tls.key);
     if (!cert !== !key) throw invalidArgument("tls.cert and tls.key must be set together");
     try {
-        return credentials.createSsl(ca, key, cert);
+        credentials.createSsl(ca, key, cert);
     } catch (error) {
         throw invalidArgument(`tls.cert or tls.key is unusable: ${messageOf(error)}`);
     }
+    return (host) =>
+        credentials.createSsl(ca, key, cert, { checkServerIdentity: (_, peer) => checkServerIdentity(host, peer) });
 }
 
 function readPem(name: string, source: string | Uint8Array | undefined): Buffer | null {

@@ -1,8 +1,8 @@
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 import { Deferred, ignore, onAbort, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
-import { checkInteger, checkName, choose, invalidArgument, messageOf, type WeftError } from "../errors.js";
+import { checkInteger, checkName, checkOptions, choose, invalidArgument, messageOf, type WeftError } from "../errors.js";
 import { StartAt } from "../generated/weft/v1/events_pb.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
 import { runInTrace } from "../tracing.js";
@@ -36,6 +36,13 @@ export interface ConsumeOptions {
 
 /** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
 export type Handler = (delivery: Delivery) => unknown;
+
+/** Calling a generator function runs none of its code, so its events would be acked without being processed. */
+export function checkHandler(handler: Handler): void {
+    if (typeof handler !== "function" || types.isGeneratorFunction(handler)) {
+        throw invalidArgument("handler must be a function, and not a generator");
+    }
+}
 
 /**
  * A member of a consumer group. Either iterate over it and settle each delivery, or call {@link Consumer.run}.
@@ -71,6 +78,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         const names = [...new Set([topics].flat())].map((topic) => checkName("topic", topic));
         if (names.length === 0) throw invalidArgument("topics is empty; name at least one topic");
         checkName("group", options?.group);
+        checkOptions(options);
         this.concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, PREFETCH_MAX);
         const settings = subscriptionSettings(options, this.concurrency);
         const sink: DeliverySink = {
@@ -98,7 +106,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** Runs `handler` for each delivery until the consumer is closed. Rejects on an error such as `UNKNOWN_TOPIC`. */
     async run(handler: Handler): Promise<void> {
-        if (typeof handler !== "function") throw invalidArgument("handler must be a function");
+        checkHandler(handler);
         if (this.handler) throw invalidArgument("the consumer already has a handler; create another consumer");
         this.handler = handler;
         this.dispatch();
@@ -117,7 +125,10 @@ export class Consumer implements AsyncIterable<Delivery> {
         };
     }
 
-    /** Lets running handlers finish, commits their acks, and returns the other deliveries to the group. */
+    /**
+     * Lets running handlers finish, commits their acks, and returns the other deliveries to the group. A handler must
+     * not await this, because it would wait for itself until the timeout.
+     */
     close(options: CloseOptions = {}): Promise<void> {
         if (!this.isClosing) void this.shutDown(closeTimeoutMs(options));
         return this.closed.promise;

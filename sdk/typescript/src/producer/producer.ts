@@ -1,6 +1,6 @@
 import { abortable, ignore, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
-import { checkInteger, checkName, choose, closedError, invalidArgument, type WeftError } from "../errors.js";
+import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, type WeftError } from "../errors.js";
 import type { Bytes } from "../event.js";
 import { Ack } from "../generated/weft/v1/events_pb.js";
 import { type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
@@ -46,7 +46,7 @@ export class Producer {
             topic: checkName("topic", topic),
             name: options.name ?? "",
             ack: choose("ack", options.ack ?? "committed", ACK_LEVELS),
-            groups: [...(options.groups ?? [])],
+            groups: [options.groups ?? []].flat(),
             handledTimeoutMs: checkInteger("handledTimeoutMs", options.handledTimeoutMs ?? 0, 0, 3_600_000),
             lingerMs: checkInteger("lingerMs", options.lingerMs ?? 20, 0),
             timeoutMs: checkInteger("timeoutMs", options.timeoutMs ?? 120_000, 1),
@@ -61,12 +61,18 @@ export class Producer {
      * Rejects with `OUTCOME_UNKNOWN` if the producer gave up on an event that may be stored.
      */
     publish(data: Bytes | null, options: PublishOptions = {}): Promise<Receipt> {
+        try {
+            checkOptions(options);
+        } catch (error) {
+            return Promise.reject(error);
+        }
         const receipt = new Promise<Receipt>((resolve, reject) => this.enqueue(data, options, resolve, reject));
         return abortable(receipt, options.signal);
     }
 
     /** Buffers an event, and waits only while the buffer is full. `flush` and `close` report its failure. */
     async push(data: Bytes | null, options: PublishOptions = {}): Promise<void> {
+        checkOptions(options);
         this.enqueue(data, options, ignore, this.onPushFailed);
         await abortable(this.buffer.ready(), options.signal);
     }

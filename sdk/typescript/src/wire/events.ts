@@ -25,12 +25,16 @@ function checkString(name: string, value: string): string {
 
 /** The event's due time as Unix time in milliseconds, or 0 if it has no delay. */
 export function dueTimeMs(options: EventOptions): number {
-    if (options.deliverAtMs) return checkInteger("deliverAtMs", options.deliverAtMs, 0, TIME_MS_MAX);
-    return options.delayMs ? Date.now() + checkInteger("delayMs", options.delayMs, 0, 2 ** 48) : 0;
+    const deliverAtMs = checkInteger("deliverAtMs", options.deliverAtMs ?? 0, 0, TIME_MS_MAX);
+    const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0, 2 ** 48);
+    return deliverAtMs || (delayMs && Date.now() + delayMs);
 }
 
 function headersOf(options: EventOptions, tracing: OpenTelemetryApi | undefined): EventOptions["headers"] {
     const { headers, traceparent } = options;
+    if (headers && (typeof headers !== "object" || Symbol.iterator in headers)) {
+        throw invalidArgument("headers must be a plain object; convert a Map or Headers with Object.fromEntries");
+    }
     if (traceparent) return { ...headers, traceparent };
     return tracing && !headers?.traceparent ? { ...activeTraceHeaders(tracing), ...headers } : headers;
 }
