@@ -21,13 +21,15 @@ fn at(entry: &Entry) -> Duration {
     Duration::from_micros(entry.at_us)
 }
 
-/// What a consumer has been given by a moment and did not ack, although nobody else got it since.
+/// The events that a consumer holds at time `by`: it received them last, and has neither acked nor dead-lettered them.
 fn held(verdict: &Verdict, who: &str, by: Duration) -> Vec<Place> {
     let mut holders: BTreeMap<Place, &str> = BTreeMap::new();
     for entry in verdict.history.iter().take_while(|entry| at(entry) <= by) {
         match entry.what {
             What::Delivered { partition, offset, .. } => drop(holders.insert((partition, offset), &entry.who)),
-            What::AckInvoke { partition, offset, .. } => drop(holders.remove(&(partition, offset))),
+            What::AckInvoke { partition, offset, .. } | What::GivenUp { partition, offset, .. } => {
+                holders.remove(&(partition, offset));
+            }
             _ => {}
         }
     }
@@ -43,7 +45,7 @@ fn until_again(verdict: &Verdict, places: &[Place], from: Duration) -> Duration 
             }
             _ => false,
         };
-        at(verdict.history.iter().find(given).unwrap_or_else(|| panic!("{place:?} came again"))) - from
+        at(verdict.history.iter().find(given).unwrap_or_else(|| panic!("{place:?} was not redelivered"))) - from
     };
     places.iter().map(again).max().unwrap_or_default()
 }
