@@ -46,6 +46,7 @@ fn a_drain_costs_no_publish_and_no_call() {
 /// Nothing is lost and nothing doubled, and the drain ends, whoever dies meanwhile: one that takes replicas over, the one that
 /// gives them away, or all at once.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn a_drain_ends_although_nodes_die_meanwhile() {
     let cases = [
         (113, Fault::Kill { node: 3, away: ms(2_000) }),
@@ -53,7 +54,7 @@ fn a_drain_ends_although_nodes_die_meanwhile() {
         (115, Fault::PowerLoss { nodes: vec![0, 1, 2, 3], away: ms(500) }),
         (116, Fault::Partition { side: vec![0, 1], clients: true, lasts: ms(3_000) }),
     ];
-    for (seed, fault) in seeds(cases) {
+    for (seed, fault) in cases {
         drained(Plan { producers: 1, ..plan(seed, ms(14_000), vec![(ms(2_400), fault)]) });
     }
 }

@@ -83,6 +83,7 @@ fn a_slow_disk_holds_up_no_commit_and_no_ping_and_fills_no_queue() {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn slow_links_hold_up_no_commit_and_fill_no_queue() {
     for seed in seeds([43, 44]) {
         let verdict = slowly(seed, Fault::SlowLinks { node: 0, up_to: ms(100), lasts: LASTS });

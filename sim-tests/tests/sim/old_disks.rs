@@ -23,6 +23,7 @@ fn alone_with_an_old_copy(seed: u64, forged: bool) -> Plan {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn an_old_copy_is_refused_also_by_a_node_that_is_alone_with_it() {
     for seed in seeds([71, 72]) {
         let verdict = sound(alone_with_an_old_copy(seed, false));
@@ -69,6 +70,7 @@ fn an_old_copy_meets_one_that_was_away(seed: u64, late: u64) -> Plan {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn an_old_copy_takes_no_part_while_a_peer_may_still_refuse_it() {
     for seed in seeds([75, 76, 77]) {
         let verdict = sound(an_old_copy_meets_one_that_was_away(seed, 400));

@@ -282,6 +282,7 @@ fn two_nodes_whose_segments_rot_at_once_are_both_healed() {
 /// Time decides when, never who: neither the order of events, nor ownership, nor a group's ack deadlines look at a wall
 /// clock.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn wall_clocks_that_jump_by_a_year_delay_nothing() {
     let jump = |at, node, by_ms| (ms(at), Fault::Clock { node, by_ms });
     let faults = vec![

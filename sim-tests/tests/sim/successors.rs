@@ -58,6 +58,7 @@ fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Durati
 
 /// Who hands over goes on where the successor does not take over, and is elected anew where it has voted for the successor.
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn a_successor_that_dies_costs_no_more_than_its_death() {
     // Near the question, and near its first epoch.
     let (early, late) = (seeds([(91, 10), (92, 25), (96, 5)]), seeds([(93, 50), (97, 35), (98, 80)]));

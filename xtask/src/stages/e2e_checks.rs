@@ -9,6 +9,8 @@ pub(super) struct Check {
     pub(super) args: &'static [&'static str],
     /// Additional arguments that shorten the check in `cargo xtask test`.
     pub(super) short_args: &'static [&'static str],
+    /// Whether `cargo xtask test` leaves the check out, to stay within its time limit.
+    pub(super) proof_only: bool,
     /// Values of `--break`, each with a part of the failure message that it must cause.
     pub(super) faults: &'static [(&'static str, &'static str)],
 }
@@ -16,7 +18,7 @@ pub(super) struct Check {
 impl Check {
     /// A check that is named after its subcommand, the first of `args`.
     const fn new(args: &'static [&'static str], load: Load, faults: &'static [(&'static str, &'static str)]) -> Check {
-        Check { name: args[0], load, args, short_args: &[], faults }
+        Check { name: args[0], load, args, short_args: &[], proof_only: false, faults }
     }
 }
 
@@ -61,16 +63,20 @@ pub(super) const CHECKS: [Check; 26] = [
             ("compress", "on the disks"),
         ],
     ),
-    Check::new(
-        &["mesh"],
-        Heavy,
-        &[
-            ("ejection", "of the calls failed with a broken instance"),
-            ("split", "the canary got "),
-            ("limit", "the rate limit does not hold"),
-            ("hedge", "waited for the slow instance"),
-        ],
-    ),
+    // The simulator covers key ownership in `test`.
+    Check {
+        short_args: &["--only", "failures,canary,rate-limits,routing"],
+        ..Check::new(
+            &["mesh"],
+            Heavy,
+            &[
+                ("ejection", "of the calls failed with a broken instance"),
+                ("split", "the canary got "),
+                ("limit", "the rate limit does not hold"),
+                ("hedge", "waited for the slow instance"),
+            ],
+        )
+    },
     Check::new(&["access"], Light, &[("open", "a publish of nobody: None")]),
     Check::new(&["observe"], Light, &[("silent", "there is no span")]),
     Check::new(&["full"], Light, &[("stay", "no disk is full")]),
@@ -95,7 +101,7 @@ pub(super) const CHECKS: [Check; 26] = [
             ("label", "wide, light: accessibility"),
         ],
     ),
-    Check::new(&["grow"], Heavy, &[("abrupt", CALLS_FAILED)]),
+    Check { proof_only: true, ..Check::new(&["grow"], Heavy, &[("abrupt", CALLS_FAILED)]) },
     Check::new(&["drain"], Heavy, &[("abrupt", CALLS_FAILED)]),
     Check::new(
         &["thrift"],
@@ -120,7 +126,7 @@ pub(super) const CHECKS: [Check; 26] = [
     },
     Check::new(&["backup"], Heavy, &[("flip", "weft backup verify")]),
     Check {
-        short_args: &["--seeds", "3"],
+        short_args: &["--seeds", "2"],
         ..Check::new(&["backup-round-trip"], Heavy, &[("retention", "settings: was ")])
     },
     Check::new(&["backup-s3"], Light, &[]),

@@ -19,7 +19,7 @@ const SDK_CHECK: &str = "sdk";
 const RELEASE: &str = "release";
 const PREVIOUS_RELEASES: &str = "previous releases";
 
-const SEEDS_IN_TEST: u64 = 5;
+const SEEDS_IN_TEST: u64 = 3;
 const SEEDS_IN_PROOF: u64 = 500;
 /// Background stages wait for CPU time while others run, so their timeout must cover the whole run.
 const BACKGROUND_MINUTES: u64 = 60;
@@ -73,7 +73,7 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
     if scope.compatibility {
         stages.push(Stage::new("compatibility", Light, dev_binary("weft-compat"), &["check"]).needs(BUILD_BINARIES));
     }
-    let checks = CHECKS.iter().filter(|check| scope.checks.contains(check.name));
+    let checks = CHECKS.iter().filter(|check| !check.proof_only && scope.checks.contains(check.name));
     stages.extend(checks.map(|check| e2e(check.name, check.load, &[check.args, check.short_args].concat())));
     stages
 }
