@@ -1,7 +1,7 @@
 // Measures publishing and consuming with this SDK or with the NATS JetStream client.
 // Usage: main.js weft|nats ADDRESS EVENTS
 
-import { jetstream } from "@nats-io/jetstream";
+import { AckPolicy, jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { connect as connectNats } from "@nats-io/transport-node";
 import { connect } from "weft-mesh-sdk";
 
@@ -39,10 +39,12 @@ async function nats(address: string): Promise<Subject> {
     // Without this option, the client captures a stack trace for every publish.
     const connection = await connectNats({ servers: address, noAsyncTraces: true });
     const stream = jetstream(connection, { timeout: 120_000 });
+    const manager = await jetstreamManager(connection);
     return {
         publish: () => stream.publish(NAME, DATA),
         async consume(events) {
             let remaining = events;
+            await manager.consumers.add(NAME, { durable_name: NAME, ack_policy: AckPolicy.Explicit });
             const consumer = await stream.consumers.get(NAME, NAME);
             for await (const message of await consumer.consume({ max_messages: PREFETCH })) {
                 if (--remaining > 0) {
