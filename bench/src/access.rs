@@ -20,10 +20,11 @@ use weft_proto::v1::{Permission, Role};
 use weft_sdk::{Builder, Client, HealthCheck, Tls, Token, health_check};
 
 use crate::budget::{cost, publishers_of};
-use crate::calls::{self, Protocol, median};
+use crate::calls::{self, Protocol};
 use crate::events::topic;
 use crate::figure::Figure;
 use crate::parts::Parts;
+use crate::rounds::median;
 use crate::table;
 use crate::time::Time;
 

@@ -93,7 +93,7 @@ const PEERS: [(&str, &str, &str); 7] = [
 ];
 
 /// Measures in the order of the table.
-const MEASURES: [&str; 22] = [
+const MEASURES: [&str; 23] = [
     RATE,
     "percent_of_grpc",
     CALLS,
@@ -108,6 +108,7 @@ const MEASURES: [&str; 22] = [
     "p50_us",
     "p50_ms",
     "p99_ms",
+    "floor_ms",
     "behind_ms_max",
     "kib",
     "cpu_percent",

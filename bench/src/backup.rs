@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, weft};
 use weft_sdk::Client;
 
-use crate::events::{Events, NODE_VARIABLES, topic};
+use crate::events::{Events, topic};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::table;
@@ -37,7 +37,7 @@ async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
     let folder = TempDir::with_prefix("weft-bench-backup-").context("make a folder for the backup")?;
     let place = folder.path().to_str().context("a folder with a plain name")?;
     let count = (u64::from(mib) << 20) / EVENT_BYTES as u64;
-    let old = Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let old = Cluster::start(3).await?;
     waits_for("events to be stored");
     let client = Client::connect(old.addresses()).await.context("connect")?;
     let producer = client.producer(&topic(&client, "kept").await?).open().await?;
@@ -51,7 +51,7 @@ async fn there_and_back(mib: u32) -> Result<Vec<Figure>> {
     let (_, verify) = timed(&old, &["verify", "--from", place])?;
     drop((client, old));
     waits_for("a new cluster");
-    let new = Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let new = Cluster::start(3).await?;
     // The verification has a figure of its own.
     let (restored, restore) = timed(&new, &["restore", "--from", place, "--no-verify"])?;
     ensure!(restored["events"] == count, "{count} events were published, and restored is {restored}");

@@ -1,5 +1,6 @@
 //! The clusters, events and topics of benchmarks.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -11,8 +12,6 @@ use weft_sdk::{Client, Event};
 pub(crate) const PARTITIONS: u32 = 8;
 /// Events are spread over so many keys.
 pub(crate) const KEYS: u64 = 10_000;
-/// The links run over loopback, which carries large datagrams. The default is made for the internet's.
-pub(crate) const NODE_VARIABLES: [(&str, &str); 1] = [("WEFT_LINK__MTU", "6000")];
 /// The default of `storage.journal_slots`.
 const JOURNAL_FILES: u32 = 4;
 /// How long new nodes may take to pre-write them.
@@ -34,6 +33,12 @@ pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) ->
 pub(crate) async fn topic(client: &Client, name: &str) -> Result<String> {
     client.topics().create(name, PARTITIONS).await.with_context(|| format!("create {name}"))?;
     Ok(name.to_owned())
+}
+
+/// Returns a topic or stream name that this process has not used, so that a benchmark can run several rounds on one cluster.
+pub(crate) fn unique_name(prefix: &str) -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(1);
+    format!("{prefix}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Makes events of one size; what does not change is made once, so that the races measure Weft.

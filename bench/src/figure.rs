@@ -26,6 +26,17 @@ impl Figure {
         Figure { name: name.to_owned(), ..self }
     }
 
+    /// Returns the median of each measure, or `None` without figures.
+    pub(crate) fn median(name: &str, figures: &[&Figure]) -> Option<Figure> {
+        let number = |value: &Value| value.as_f64().unwrap_or_default();
+        let median = |measure: &str| {
+            let mut values: Vec<&Value> = figures.iter().filter_map(|figure| figure.values.get(measure)).collect();
+            values.sort_by(|one, other| number(one).total_cmp(&number(other)));
+            (measure.to_owned(), values[values.len() / 2].clone())
+        };
+        Some(Figure { name: name.to_owned(), values: figures.first()?.measures().map(median).collect() })
+    }
+
     /// Adds a value, to three decimals.
     pub(crate) fn set(&mut self, measure: &str, value: f64) {
         self.values.insert(measure.to_owned(), json!((value * 1000.0).round() / 1000.0));

@@ -16,6 +16,7 @@ mod parts;
 mod peers;
 mod process;
 mod race;
+mod rounds;
 mod spine;
 mod table;
 mod time;

@@ -15,7 +15,7 @@ use weft_sdk::{Client, Producer};
 use self::memory::Counters;
 use self::syscalls::Counting;
 use crate::calls;
-use crate::events::{Events, NODE_VARIABLES, settled_cluster, topic};
+use crate::events::{Events, settled_cluster, topic};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::Threads;
@@ -84,7 +84,7 @@ impl Count<'_> {
 
 /// All operations on a cluster of their own.
 async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Result<()> {
-    let variables: Vec<_> = NODE_VARIABLES.into_iter().chain(count.variable()).collect();
+    let variables = Vec::from_iter(count.variable());
     let cluster = settled_cluster(3, &variables).await?;
     let mut nodes = Vec::new();
     for address in cluster.addresses() {

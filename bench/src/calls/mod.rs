@@ -12,12 +12,13 @@ use std::time::Duration;
 use anyhow::Result;
 
 use self::load::Load;
-use self::ways::{HAPROXY, Way, Ways};
+use self::ways::{DIRECT, HAPROXY, ONE_HOP, TWO_ENVOYS, TWO_HOPS, Way, Ways};
 use crate::aims;
 use crate::figure::Figure;
 use crate::http1;
 use crate::parts::{Parts, in_time, waits_for};
 use crate::process::Cpu;
+use crate::rounds::Rounds;
 use crate::table;
 use crate::time::Time;
 
@@ -25,7 +26,7 @@ pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
 pub(crate) use self::proxies::{Process, installed, start_echo};
 pub(crate) use self::thrift::{Wire, call as thrift_call, read_head};
-pub(crate) use self::ways::{ONE_HOP, TWO_ENVOYS, TWO_HOPS, start_behind};
+pub(crate) use self::ways::start_behind;
 
 /// How long a way may leave its last calls without an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -116,14 +117,6 @@ pub(crate) async fn echo(protocol: Protocol) -> Result<()> {
     }
 }
 
-/// One measurement of one way.
-struct Measured {
-    per_second: f64,
-    p50_us: f64,
-    p99_us: f64,
-    cpu_s_per_million: f64,
-}
-
 /// Runs all loads and prints one JSON line for each way, then a table.
 pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let mut parts = Parts::new(&args.only);
@@ -168,62 +161,60 @@ pub(crate) async fn measured(
     Ok(())
 }
 
-/// All ways side by side under one load. One that does not answer has no figure.
+/// Measures all ways under one load, in alternating rounds. A way that never responds has no figure.
 async fn compare(name: &str, load: Load, ways: &[Way], rounds: u32, time: Duration) -> Result<Vec<Figure>> {
-    let mut measured: Vec<Vec<Measured>> = ways.iter().map(|_| Vec::new()).collect();
+    let mut measured: Vec<Rounds> = ways.iter().map(|way| Rounds::new(name, way.name)).collect();
     for _ in 0..rounds.max(1) {
         for (way, measured) in ways.iter().zip(&mut measured) {
             waits_for("answers of the echo");
-            match in_time(time + ANSWER_MAX, Box::pin(measure(way, load, time))).await {
-                Ok(round) => measured.push(round),
-                Err(error) => eprintln!("a round of {name}, {} is left out: {error:#}", way.name),
-            }
+            measured.push(in_time(time + ANSWER_MAX, Box::pin(measure(way, load, time))).await);
         }
     }
-    let (mut figures, mut haproxy_cpu, mut direct_us, mut haproxy_us) = (Vec::new(), None, None, None);
-    for (way, measured) in ways.iter().zip(&measured).filter(|(_, measured)| !measured.is_empty()) {
-        let median = |of: fn(&Measured) -> f64| median(measured.iter().map(of).collect());
-        let mut figure = Figure::new(format!("{name}, {}", way.name));
-        figure.set("calls_per_s", median(|it| it.per_second).round());
-        let p50_us = median(|it| it.p50_us);
-        figure.set("p50_us", p50_us);
-        figure.set("p99_us", median(|it| it.p99_us));
-        if way.processes.is_empty() {
-            direct_us = Some(p50_us);
-        } else {
-            let added_us = direct_us.map(|direct_us| p50_us - direct_us);
-            if let Some((added_us, haproxy_us)) = added_us.zip(haproxy_us).filter(|(_, haproxy_us)| *haproxy_us > 0.0) {
-                figure.set("added_p50_to_haproxy", added_us / haproxy_us);
-            }
-            haproxy_us = haproxy_us.or(added_us.filter(|_| way.name == HAPROXY));
-            let cpu = median(|it| it.cpu_s_per_million);
-            figure.set("proxy_cpu_s_per_million", cpu);
-            // Of the ways behind it, among which are Weft's.
-            if let Some(haproxy) = haproxy_cpu.filter(|haproxy| *haproxy > 0.0) {
-                figure.set("cpu_to_haproxy", cpu / haproxy);
-            }
-            haproxy_cpu = haproxy_cpu.or((way.name == HAPROXY).then_some(cpu));
+    let rounds_of = |name: &str| ways.iter().position(|way| way.name == name).map(|index| &measured[index]);
+    let summary = |name: &str| {
+        let weft = match name {
+            ONE_HOP | TWO_HOPS => None,
+            TWO_ENVOYS => rounds_of(TWO_HOPS),
+            _ => rounds_of(ONE_HOP),
+        };
+        rounds_of(name)?.summary(weft)
+    };
+    let mut figures: Vec<Figure> = ways.iter().filter_map(|way| summary(way.name)).collect();
+    if let Some(haproxy) = summary(HAPROXY) {
+        let direct_us = summary(DIRECT).and_then(|direct| direct.get("p50_us"));
+        for figure in figures.iter_mut().skip_while(|figure| figure.name != haproxy.name).skip(1) {
+            compare_with_haproxy(figure, &haproxy, direct_us);
         }
-        figures.push(figure);
     }
     Ok(figures)
 }
 
-async fn measure(way: &Way, load: Load, time: Duration) -> Result<Measured> {
+fn compare_with_haproxy(figure: &mut Figure, haproxy: &Figure, direct_us: Option<f64>) {
+    let cpu = |figure: &Figure| figure.get("proxy_cpu_s_per_million");
+    let added_us = |figure: &Figure| Some(figure.get("p50_us")? - direct_us?);
+    let pairs = [
+        ("cpu_to_haproxy", cpu(figure).zip(cpu(haproxy))),
+        ("added_p50_to_haproxy", added_us(figure).zip(added_us(haproxy))),
+    ];
+    for (measure, pair) in pairs {
+        if let Some((own, haproxy)) = pair.filter(|(_, haproxy)| *haproxy > 0.0) {
+            figure.set(measure, own / haproxy);
+        }
+    }
+}
+
+async fn measure(way: &Way, load: Load, time: Duration) -> Result<Figure> {
     let before = Cpu::of(&way.processes)?;
     let started = std::time::Instant::now();
     let micros = load::run(load, &way.address, time).await?;
     let seconds = started.elapsed().as_secs_f64();
     let cpu = Cpu::of(&way.processes)?.since(&before).total();
-    Ok(Measured {
-        per_second: micros.len() as f64 / seconds,
-        p50_us: micros.value_at_quantile(0.5) as f64,
-        p99_us: micros.value_at_quantile(0.99) as f64,
-        cpu_s_per_million: cpu / (micros.len().max(1) as f64 / 1e6),
-    })
-}
-
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    let mut figure = Figure::new(way.name);
+    figure.set("calls_per_s", (micros.len() as f64 / seconds).round());
+    figure.set("p50_us", micros.value_at_quantile(0.5) as f64);
+    figure.set("p99_us", micros.value_at_quantile(0.99) as f64);
+    if !way.processes.is_empty() {
+        figure.set("proxy_cpu_s_per_million", cpu / (micros.len().max(1) as f64 / 1e6));
+    }
+    Ok(figure)
 }

@@ -17,12 +17,14 @@ const ANSWERS_MAX: Duration = Duration::from_secs(20);
 
 /// The way through HAProxy.
 pub(super) const HAPROXY: &str = "HAProxy";
+/// The way without a proxy.
+pub(super) const DIRECT: &str = "direct";
 /// That through two Envoys, with mTLS between them.
-pub(crate) const TWO_ENVOYS: &str = "two Envoys";
+pub(super) const TWO_ENVOYS: &str = "two Envoys";
 /// That through the echo's home node.
-pub(crate) const ONE_HOP: &str = "Weft, one hop";
+pub(super) const ONE_HOP: &str = "Weft, one hop";
 /// That through another node, and then the home node.
-pub(crate) const TWO_HOPS: &str = "Weft, two hops";
+pub(super) const TWO_HOPS: &str = "Weft, two hops";
 
 /// One way: its name, where it begins, and the processes between client and echo.
 pub(super) struct Way {
@@ -48,7 +50,7 @@ impl Ways {
         let cluster = Cluster::start(3).await?;
         register(&cluster.addresses()[0], &address, protocol)?;
         let mut processes = vec![echo];
-        let mut all = vec![Way { name: "direct", address: address.clone(), processes: Vec::new() }];
+        let mut all = vec![Way { name: DIRECT, address: address.clone(), processes: Vec::new() }];
         let mut proxies = Vec::new();
         if protocol != Protocol::Thrift {
             proxies.push(("nginx", start_nginx(folder.path(), &address, protocol)));

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event};
 
-use crate::events::{Events, NODE_VARIABLES, PARTITIONS, settled_cluster};
+use crate::events::{Events, PARTITIONS, settled_cluster};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::allow_all_descriptors;
@@ -132,7 +132,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Result<Figure> {
     waits_for("a healthy cluster");
     let (topics, shards) = (size.topics, size.shards.to_string());
-    let variables = [NODE_VARIABLES[0], ("WEFT_RAFT__SHARDS", shards.as_str())];
+    let variables = [("WEFT_RAFT__SHARDS", shards.as_str())];
     let cluster = settled_cluster(size.nodes, &variables).await?;
     waits_for("connections");
     let doors = cluster.addresses().into_iter().cycle().take(size.connections.unwrap_or(size.nodes));
@@ -188,7 +188,7 @@ async fn create(client: &Client, numbers: Range<usize>, partitions: u32) -> Resu
 
 /// Topics without events, on three nodes.
 async fn unused(name: &str, count: usize, partitions: u32, time: Duration) -> Result<Figure> {
-    let mut cluster = Cluster::start_with(3, &NODE_VARIABLES).await?;
+    let mut cluster = Cluster::start(3).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     let started = Instant::now();
     for first in (0..count).step_by(TOLD_EVERY) {

@@ -16,7 +16,6 @@ use weft_sdk::Client;
 
 use crate::aims;
 use crate::calls::{self as proxies, Protocol};
-use crate::events::NODE_VARIABLES;
 use crate::http1::{Connection, Posts};
 use crate::parts::Parts;
 use crate::time::Time;
@@ -44,7 +43,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
     let time = args.time.each(3, 1);
     if ["console", "publish", "observe", "call", "upload", "download"].iter().any(|name| parts.wants(name)) {
-        let cluster = Cluster::start_with(3, &NODE_VARIABLES).await?;
+        let cluster = Cluster::start(3).await?;
         let client = Client::connect(cluster.addresses()).await.context("connect")?;
         parts.run("console", time, || console::first_page(&cluster)).await;
         parts.run("publish", 5 * time, || publish::all(&cluster, &client, time)).await;

@@ -1,4 +1,4 @@
-//! Weft and its peers in one run, one after the other: NATS and Kafka for events, nginx, HAProxy and Envoy for calls.
+//! Weft and its peers in alternating rounds: NATS and Kafka for events, nginx, HAProxy and Envoy for calls.
 
 mod kafka;
 mod nats;
@@ -8,20 +8,24 @@ pub(crate) mod sdks;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
+use tokio::sync::Mutex;
+use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
 use self::kafka::Kafka;
 use self::nats::Nats;
-use crate::calls::{self, ONE_HOP, Protocol, TWO_ENVOYS, TWO_HOPS};
-use crate::events::{NODE_VARIABLES, settled_cluster};
+use crate::calls::{self, Protocol};
+use crate::events::settled_cluster;
 use crate::figure::Figure;
 use crate::parts::{Parts, in_time};
+use crate::rounds::{Ratio, Rounds};
 use crate::spine::{bulk, idle, latency, single};
 use crate::table;
 use crate::time::Time;
 
-const WEFT: &str = "Weft";
+/// A round may take this many times its measured time, because it also warms up and waits for the disk.
+const ROUND_FACTOR: u32 = 4;
 /// Of the bulk races.
 const BATCH_BYTES: usize = 128 << 10;
 /// How long Kafka may take to start, beside its warming up.
@@ -71,6 +75,7 @@ const TABLES: [&[(&str, &str)]; 3] = [
         ("servers' CPU s per million", "node_cpu_s_per_million"),
         ("p50 ms", "p50_ms"),
         ("p99 ms", "p99_ms"),
+        ("floor ms", "floor_ms"),
     ],
     &[
         ("calls/s", "calls_per_s"),
@@ -85,6 +90,9 @@ const TABLES: [&[(&str, &str)]; 3] = [
 pub(crate) struct Args {
     #[command(flatten)]
     time: Time,
+    /// Rounds for each row. Every round measures Weft and each peer in turn.
+    #[arg(long, default_value_t = 3)]
+    rounds: u32,
     /// Only the rows whose name begins so: idle, "one at", end, single, bulk; of calls: unary, "one call", 2,000, 64.
     #[arg(long, default_value = "")]
     only: String,
@@ -101,156 +109,152 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 }
 
 async fn all(args: &Args, parts: &mut Parts) -> Result<()> {
-    let time = args.time.each(5, 2);
     let rows: Vec<Row> = ROWS.into_iter().filter(|row| parts.wants(&row.name())).collect();
-    let (bulk, others): (Vec<Row>, Vec<Row>) = rows.iter().partition(|row| matches!(row, Row::Bulk { .. }));
     if calls::is_wanted(parts) {
-        calls::measured(parts, Protocol::Grpc, "", args.time.pick(3, 1), args.time.each(3, 1)).await?;
+        calls::measured(parts, Protocol::Grpc, "", args.rounds, args.time.each(3, 1)).await?;
     }
-    if !rows.is_empty() {
-        of_weft(parts, &rows, time).await?;
+    if rows.is_empty() {
+        return Ok(());
     }
+    let cluster = settled_cluster(3, &[]).await?;
+    let (bulk, others): (Vec<Row>, Vec<Row>) = rows.iter().partition(|row| matches!(row, Row::Bulk { .. }));
     if !others.is_empty() {
-        match nats::find() {
-            Ok((version, can_sync)) => of_nats(parts, &others, &version, can_sync, time).await?,
-            Err(error) => eprintln!("NATS is left out: {error:#}"),
+        let servers = start_nats()?;
+        for row in others {
+            // An idle server has nothing to sync.
+            let is_measured = |server: &&NatsSystem| !(server.syncs && matches!(row, Row::Idle));
+            let peers = servers.iter().filter(is_measured).map(System::Nats);
+            compare(parts, args, row, &Vec::from_iter([System::Weft(&cluster)].into_iter().chain(peers))).await;
         }
     }
     if !bulk.is_empty() {
-        match crate::kafka::brokers::find(&args.kafka) {
-            Ok(()) => of_kafka(parts, &bulk, args, time).await?,
-            Err(error) => eprintln!("Kafka is left out: {error:#}"),
+        let kafka = start_kafka(args).await?.map(Mutex::new);
+        let peers = kafka.iter().flat_map(|kafka| [true, false].map(|syncs| System::Kafka { kafka, syncs }));
+        let systems = Vec::from_iter([System::Weft(&cluster)].into_iter().chain(peers));
+        for row in bulk {
+            compare(parts, args, row, &systems).await;
         }
     }
     Ok(())
 }
 
-/// Runs a row as a part; its figure is named after the row and the system.
-async fn part(parts: &mut Parts, row: Row, system: &str, time: Duration, work: impl AsyncFnOnce() -> Result<Figure>) {
-    let name = format!("{}, {system}", row.name());
-    parts.run(&name, time, || async { work().await.map(|figure| figure.named(&name)) }).await;
-}
-
-async fn of_weft(parts: &mut Parts, rows: &[Row], time: Duration) -> Result<()> {
-    let cluster = &settled_cluster(3, &NODE_VARIABLES).await?;
-    for row in rows {
-        let connect = async || Client::connect(cluster.addresses()).await.context("connect");
-        let work = async || match *row {
-            Row::Idle => idle::idle(cluster, time).await,
-            Row::OneAtATime => latency::stream(cluster, &connect().await?, time).await,
-            Row::EndToEnd => latency::end_to_end(cluster, &connect().await?, time).await,
-            Row::Single { event_bytes, publishers } => {
-                single::single(cluster, &connect().await?, event_bytes, publishers, time).await
+/// Measures a row on all systems, of which Weft is the first.
+async fn compare(parts: &mut Parts, args: &Args, row: Row, systems: &[System<'_>]) {
+    let name = row.name();
+    let time = args.time.each(5, 2);
+    // Idle figures hardly vary, and each takes half a minute.
+    let rounds = if matches!(row, Row::Idle) { 1 } else { args.rounds.max(1) };
+    let part = async || {
+        let mut measured: Vec<Rounds> = systems.iter().map(|system| Rounds::new(&name, &system.name())).collect();
+        for _ in 0..rounds {
+            for (system, measured) in systems.iter().zip(&mut measured) {
+                let figure = Box::pin(system.measure(row, time)).await.with_context(|| system.name())?;
+                measured.push(Ok(figure));
             }
-            Row::Bulk { event_bytes } => bulk::bulk(cluster, &connect().await?, event_bytes, BATCH_BYTES, time).await,
-        };
-        part(parts, *row, WEFT, time, work).await;
-    }
-    Ok(())
+        }
+        let peers = measured[1..].iter().filter_map(|peer| peer.summary(Some(&measured[0])));
+        Ok(Vec::from_iter(measured[0].summary(None).into_iter().chain(peers)))
+    };
+    parts.run(&name, ROUND_FACTOR * time * rounds * systems.len() as u32, part).await;
 }
 
-async fn of_nats(parts: &mut Parts, rows: &[Row], version: &str, can_sync: bool, time: Duration) -> Result<()> {
+/// A running system.
+enum System<'a> {
+    Weft(&'a Cluster),
+    Nats(&'a NatsSystem),
+    Kafka { kafka: &'a Mutex<Kafka>, syncs: bool },
+}
+
+struct NatsSystem {
+    servers: Nats,
+    version: String,
+    syncs: bool,
+}
+
+impl System<'_> {
+    fn name(&self) -> String {
+        let with_sync = |system: &str, syncs| format!("{system} {} sync", if syncs { "with" } else { "without" });
+        match self {
+            System::Weft(_) => "Weft".to_owned(),
+            System::Nats(nats) => with_sync(&format!("NATS {}", nats.version), nats.syncs),
+            System::Kafka { syncs, .. } => with_sync("Kafka", *syncs),
+        }
+    }
+
+    async fn measure(&self, row: Row, time: Duration) -> Result<Figure> {
+        match (self, row) {
+            (System::Weft(cluster), row) => measure_weft(cluster, row, time).await,
+            (System::Nats(nats), row) => measure_nats(&nats.servers, row, time).await,
+            (System::Kafka { kafka, syncs }, Row::Bulk { event_bytes }) => {
+                kafka.lock().await.bulk(*syncs, event_bytes, time).await
+            }
+            (System::Kafka { .. }, _) => bail!("Kafka is measured only in bulk"),
+        }
+    }
+}
+
+async fn measure_weft(cluster: &Cluster, row: Row, time: Duration) -> Result<Figure> {
+    let connect = async || Client::connect(cluster.addresses()).await.context("connect");
+    match row {
+        Row::Idle => idle::idle(cluster, time).await,
+        Row::OneAtATime => latency::stream(cluster, &connect().await?, time).await,
+        Row::EndToEnd => latency::end_to_end(cluster, &connect().await?, time).await,
+        Row::Single { event_bytes, publishers } => single::single(cluster, event_bytes, publishers, time).await,
+        Row::Bulk { event_bytes } => bulk::bulk(cluster, &connect().await?, event_bytes, BATCH_BYTES, time).await,
+    }
+}
+
+async fn measure_nats(nats: &Nats, row: Row, time: Duration) -> Result<Figure> {
+    match row {
+        Row::Idle => {
+            nats.stream("idle").await?;
+            idle::at_rest(&nats.pids(), time).await
+        }
+        Row::OneAtATime => nats.single(latency::EVENT_BYTES, (1, 1), time).await,
+        Row::EndToEnd => nats.end_to_end(time).await,
+        Row::Single { event_bytes, publishers } => {
+            nats.single(event_bytes, (single::connections(publishers), single::IN_FLIGHT), time).await
+        }
+        Row::Bulk { .. } => bail!("NATS has no batches"),
+    }
+}
+
+/// Starts a cluster with sync and one without, as far as the installed version allows.
+fn start_nats() -> Result<Vec<NatsSystem>> {
+    let Ok((version, can_sync)) = nats::find().inspect_err(|error| eprintln!("skipping NATS: {error:#}")) else {
+        return Ok(Vec::new());
+    };
     if !can_sync {
-        eprintln!("NATS with sync is left out: that takes version 2.10 or newer, and the one in PATH is {version}");
+        eprintln!("skipping NATS with sync: it needs version 2.10 or later, and PATH has {version}");
     }
-    for syncs in [true, false].into_iter().filter(|syncs| can_sync || !syncs) {
-        let (nats, system) = (Nats::start(syncs)?, with_sync(&format!("NATS {version}"), syncs));
-        // At rest there is nothing to sync.
-        for row in rows.iter().filter(|row| !(syncs && matches!(row, Row::Idle))) {
-            let work = async || match *row {
-                Row::Idle => {
-                    nats.stream("idle").await?;
-                    idle::at_rest(&nats.pids(), time).await
-                }
-                Row::OneAtATime => nats.single(latency::EVENT_BYTES, (1, 1), time).await,
-                Row::EndToEnd => nats.end_to_end(time).await,
-                // Its publishers are no more than a subject, so they share 8 connections.
-                Row::Single { event_bytes, publishers } => {
-                    nats.single(event_bytes, (publishers.min(8), single::IN_FLIGHT), time).await
-                }
-                Row::Bulk { .. } => anyhow::bail!("NATS has no batches"),
-            };
-            part(parts, *row, &system, time, work).await;
-        }
-    }
-    Ok(())
+    let start = |syncs| Ok(NatsSystem { servers: Nats::start(syncs)?, version: version.clone(), syncs });
+    [true, false].into_iter().filter(|syncs| can_sync || !syncs).map(start).collect()
 }
 
-async fn of_kafka(parts: &mut Parts, rows: &[Row], args: &Args, time: Duration) -> Result<()> {
+async fn start_kafka(args: &Args) -> Result<Option<Kafka>> {
+    if let Err(error) = crate::kafka::brokers::find(&args.kafka) {
+        eprintln!("skipping Kafka: {error:#}");
+        return Ok(None);
+    }
     let warm_up = Duration::from_secs(args.time.pick(90, 25));
-    let mut kafka = in_time(START_MAX + 2 * warm_up, Box::pin(Kafka::start(&args.kafka, warm_up))).await?;
-    for syncs in [true, false] {
-        for row in rows {
-            if let Row::Bulk { event_bytes } = *row {
-                let work = async || kafka.bulk(syncs, event_bytes, time).await;
-                part(parts, *row, &with_sync("Kafka", syncs), 2 * time, work).await;
-            }
-        }
-    }
-    Ok(())
+    in_time(START_MAX + 2 * warm_up, Box::pin(Kafka::start(&args.kafka, warm_up))).await.map(Some)
 }
 
-fn with_sync(system: &str, syncs: bool) -> String {
-    format!("{system} {} sync", if syncs { "with" } else { "without" })
-}
-
-/// Prints the tables. Beside a peer's value is how many times Weft's it is.
 fn print(figures: &[Figure]) {
     for columns in TABLES {
-        let mut rows: Vec<&Figure> = figures.iter().filter(|figure| figure.get(columns[0].1).is_some()).collect();
-        // Each peer goes below the figure of Weft that it is compared with.
-        rows.sort_by_key(|figure| (of_weft_beside(figure, figures), !is_of_weft(figure)));
+        let rows: Vec<&Figure> = figures.iter().filter(|figure| figure.get(columns[0].1).is_some()).collect();
         if !rows.is_empty() {
             eprintln!();
-            table::print_with(rows, columns, |figure, measure| cell(figure, figures, measure));
+            table::print_with(rows, columns, cell);
         }
     }
-    eprintln!("\nIn brackets: times Weft's value. Two Envoys are compared with two hops, all other proxies with one.");
+    eprintln!(
+        "\nValues are medians. In brackets: Weft's value divided by the peer's, as the median and range of the rounds. Two Envoys are \
+         compared with two hops, and all other proxies with one."
+    );
 }
 
-fn cell(figure: &Figure, figures: &[Figure], measure: &str) -> Option<String> {
-    let value = figure.get(measure)?;
-    let weft = of_weft_beside(figure, figures).filter(|_| !is_of_weft(figure)).and_then(|it| figures[it].get(measure));
-    let ratio = weft.filter(|weft| *weft > 0.0).map(|weft| format!(" ({:.2})", value / weft));
-    Some(table::number(value) + &ratio.unwrap_or_default())
-}
-
-fn is_of_weft(figure: &Figure) -> bool {
-    figure.name.contains(WEFT)
-}
-
-/// The place of Weft's figure of the same row; of one of Weft's, its own.
-fn of_weft_beside(figure: &Figure, figures: &[Figure]) -> Option<usize> {
-    let (row, system) = figure.name.rsplit_once(", ")?;
-    let names = match system {
-        _ if is_of_weft(figure) => vec![figure.name.clone()],
-        TWO_ENVOYS => vec![format!("{row}, {TWO_HOPS}")],
-        _ => vec![format!("{row}, {WEFT}"), format!("{row}, {ONE_HOP}")],
-    };
-    figures.iter().position(|other| names.contains(&other.name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_peer_is_compared_with_weft_in_its_row() {
-        let figures = [
-            ("bulk 1 KiB, Weft", 400.0),
-            ("unary, HAProxy", 300.0),
-            ("unary, two Envoys", 25.0),
-            ("unary, Weft, one hop", 200.0),
-            ("unary, Weft, two hops", 100.0),
-            ("bulk 1 KiB, Kafka with sync", 200.0),
-            ("bulk 128 B, Kafka with sync", 900.0),
-        ]
-        .map(|(name, rate)| {
-            let mut figure = Figure::new(name);
-            figure.set("rate", rate);
-            figure
-        });
-        let cells: Vec<String> = figures.iter().filter_map(|figure| cell(figure, &figures, "rate")).collect();
-        assert_eq!(cells, ["400", "300 (1.50)", "25.0 (0.25)", "200", "100", "200 (0.50)", "900"]);
-    }
+fn cell(figure: &Figure, measure: &str) -> Option<String> {
+    let ratio = Ratio::of(figure, measure).map(|it| format!(" ({:.2}; {:.2} to {:.2})", it.median, it.min, it.max));
+    Some(table::number(figure.get(measure)?) + &ratio.unwrap_or_default())
 }

@@ -16,6 +16,7 @@ use weft_e2e::cluster::free_ports;
 
 use super::nats_client::{Connection, HELLO, publish};
 use crate::calls::{Process, installed};
+use crate::events::unique_name;
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 use crate::race::gather;
@@ -110,7 +111,7 @@ impl Nats {
         (connections, in_flight): (usize, usize),
         time: Duration,
     ) -> Result<Figure> {
-        let stream = format!("single-{event_bytes}-{connections}-{in_flight}");
+        let stream = unique_name("single");
         let leader = self.stream(&stream).await?;
         quiet_disk().await?;
         waits_for("receipts of NATS");
@@ -135,29 +136,31 @@ impl Nats {
 
     /// As `latency::end_to_end`, to a consumer that is pushed to and acks nothing.
     pub(super) async fn end_to_end(&self, time: Duration) -> Result<Figure> {
-        const STREAM: &str = "end-to-end";
-        const INBOX: &str = "observer";
-        let leader = self.stream(STREAM).await?;
+        let stream = unique_name("end-to-end");
+        let inbox = unique_name("observer");
+        let leader = self.stream(&stream).await?;
         quiet_disk().await?;
         waits_for("events of NATS to be observed");
         // It gets the receipts, too: the publisher then has nothing to read.
-        let mut observer = Connection::open(leader, INBOX).await?;
-        let consumer = json!({"stream_name": STREAM, "config": {"deliver_subject": INBOX, "ack_policy": "none"}});
-        observer.request(&format!("$JS.API.CONSUMER.CREATE.{STREAM}"), &consumer).await?;
+        let mut observer = Connection::open(leader, &inbox).await?;
+        let consumer = json!({"stream_name": stream, "config": {"deliver_subject": inbox, "ack_policy": "none"}});
+        observer.request(&format!("$JS.API.CONSUMER.CREATE.{stream}"), &consumer).await?;
         let mut publisher = std::net::TcpStream::connect(leader).context("connect to NATS")?;
         publisher.set_nodelay(true)?;
         publisher.write_all(HELLO.as_bytes())?;
         let (schedule, stretch) = (Schedule::new(time), Stretch::of(self.pids())?);
+        let subject = stream.clone();
         let sender = std::thread::spawn(move || {
-            let event =
-                |number| publish(STREAM, INBOX, format!("{number:0width$}", width = latency::EVENT_BYTES).as_bytes());
+            let event = |number| {
+                publish(&subject, &inbox, format!("{number:0width$}", width = latency::EVENT_BYTES).as_bytes())
+            };
             // The connection stays open until all is observed.
             schedule.each(|number| Ok(publisher.write_all(&event(number))?)).map(|()| publisher)
         });
         let (mut histogram, mut observed) = (micros()?, 0);
         while observed < schedule.count {
             let message = observer.next().await?;
-            if message.subject == STREAM {
+            if message.subject == stream {
                 schedule.arrived(str::from_utf8(&message.data)?.parse().context("an event's number")?, &mut histogram);
                 observed += 1;
             } else {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, weft};
 
 use super::nats::{self, Nats};
+use crate::rounds::median;
 
 /// The topic, and the stream, that the programs use.
 const TOPIC: &str = "bench";
@@ -74,10 +75,4 @@ fn measure(language: &str, system: &str, address: &str, events: u32) -> Result<[
     let rates: Value = serde_json::from_str(printed.lines().last().unwrap_or_default()).context("parse its result")?;
     let rate = |name: &str| rates[name].as_f64().with_context(|| format!("{rates} has no {name}"));
     Ok([rate(MEASURES[0])?, rate(MEASURES[1])?])
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }

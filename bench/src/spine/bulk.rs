@@ -9,7 +9,7 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
 use super::quiet_disk;
-use crate::events::{Events, size, topic};
+use crate::events::{Events, size, topic, unique_name};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
@@ -32,7 +32,7 @@ pub(crate) async fn bulk(
     quiet_disk().await?;
     waits_for("receipts");
     let name = name(event_bytes, batch_bytes);
-    let topic = topic(client, &format!("bulk-{event_bytes}-{batch_bytes}")).await?;
+    let topic = topic(client, &unique_name("bulk")).await?;
     let producer = client.producer(&topic).batch_bytes(batch_bytes).open().await?;
     let mut load = Load { producer, events: Events::of(event_bytes), number: 0, micros: micros()? };
     load.run(time / 5).await?;

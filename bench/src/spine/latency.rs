@@ -8,8 +8,8 @@ use tokio::runtime::Handle;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Ack, Client, Producer, StartAt};
 
-use super::quiet_disk;
-use crate::events::{Events, topic};
+use super::{floor, quiet_disk};
+use crate::events::{Events, topic, unique_name};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 
@@ -39,7 +39,7 @@ pub(super) async fn unary(cluster: &Cluster, client: &Client, time: Duration) ->
 
 /// The same over a producer's stream.
 pub(crate) async fn stream(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
-    let topic = topic(client, "one-stream").await?;
+    let topic = topic(client, &unique_name("one-stream")).await?;
     let events = Events::of(EVENT_BYTES);
     let producer = client.producer(&topic).open().await?;
     one_by_one(cluster, STREAM, time, async |number| {
@@ -68,6 +68,7 @@ async fn one_by_one(
     }
     stretch.end()?.of(histogram.len(), &mut figure);
     figure.percentiles(&histogram);
+    figure.set("floor_ms", floor::commit_floor().await?.as_secs_f64() * 1e3);
     Ok(figure)
 }
 
@@ -75,7 +76,7 @@ async fn one_by_one(
 pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("events to be observed");
-    let topic = topic(client, "end-to-end").await?;
+    let topic = topic(client, &unique_name("end-to-end")).await?;
     let mut observer = client.subscriber(&topic).start(StartAt::Earliest).observe().await?;
     let producer = client.producer(&topic).open().await?;
     let schedule = Schedule::new(time);

@@ -2,6 +2,7 @@
 
 pub(crate) mod bulk;
 mod consume;
+mod floor;
 pub(crate) mod idle;
 pub(crate) mod kills;
 pub(crate) mod latency;
@@ -11,7 +12,7 @@ use anyhow::{Context, Result};
 use weft_sdk::Client;
 
 use crate::aims;
-use crate::events::{NODE_VARIABLES, settled_cluster};
+use crate::events::settled_cluster;
 use crate::parts::{Parts, waits_for};
 use crate::time::Time;
 
@@ -34,7 +35,7 @@ pub(crate) struct Args {
 
 /// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let mut cluster = settled_cluster(3, &NODE_VARIABLES).await?;
+    let mut cluster = settled_cluster(3, &[]).await?;
     let mut parts = Parts::new(&args.only);
     let time = args.time.each(5, 2);
     parts.run("idle", time, || idle::idle(&cluster, time)).await;
@@ -45,7 +46,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     parts.run(latency::END_TO_END, time, || latency::end_to_end(&cluster, &client, time)).await;
     for event_bytes in EVENT_BYTES {
         for publishers in [1, 64] {
-            let part = || single::single(&cluster, &client, event_bytes, publishers, time);
+            let part = || single::single(&cluster, event_bytes, publishers, time);
             parts.run(&single::name(event_bytes, publishers), time, part).await;
         }
     }

@@ -12,33 +12,37 @@ use weft_e2e::cluster::Cluster;
 use weft_sdk::{Client, Producer};
 
 use super::quiet_disk;
-use crate::events::{Events, size, topic};
+use crate::events::{Events, size, topic, unique_name};
 use crate::figure::{Figure, Stretch, micros};
 use crate::parts::waits_for;
 use crate::race::gather;
 
 /// Publishes in flight, over all publishers.
 pub(crate) const IN_FLIGHT: usize = 1_000;
+const CONNECTIONS_MAX: usize = 8;
 
 pub(crate) fn name(event_bytes: usize, publishers: usize) -> String {
     format!("single {}, {publishers} publishers", size(event_bytes)).replace(" 1 publishers", " 1 publisher")
 }
 
+/// Returns the number of connections that the publishers share, in every system.
+pub(crate) fn connections(publishers: usize) -> usize {
+    publishers.min(CONNECTIONS_MAX)
+}
+
 /// `publishers` producers, each with a stream of its own, share 1,000 publishes in flight. The first fifth of the time
 /// warms up and is not counted.
-pub(crate) async fn single(
-    cluster: &Cluster,
-    client: &Client,
-    event_bytes: usize,
-    publishers: usize,
-    time: Duration,
-) -> Result<Figure> {
+pub(crate) async fn single(cluster: &Cluster, event_bytes: usize, publishers: usize, time: Duration) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("receipts");
-    let topic = topic(client, &format!("single-{event_bytes}-{publishers}")).await?;
+    let mut clients = Vec::new();
+    for _ in 0..connections(publishers) {
+        clients.push(Client::connect(cluster.addresses()).await?);
+    }
+    let topic = topic(&clients[0], &unique_name("single")).await?;
     let events = Arc::new(Events::of(event_bytes));
     let mut producers = Vec::new();
-    for _ in 0..publishers {
+    for client in clients.iter().cycle().take(publishers) {
         producers.push(client.producer(&topic).open().await?);
     }
     let begin = Instant::now() + time / 5;

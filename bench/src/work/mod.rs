@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use weft_sdk::Client;
 
 use crate::aims;
-use crate::events::{NODE_VARIABLES, settled_cluster};
+use crate::events::settled_cluster;
 use crate::parts::Parts;
 use crate::time::Time;
 
@@ -26,7 +26,7 @@ pub(crate) struct Args {
 
 /// Runs all figures: a line of JSON for each on stdout, then a table against the aims on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let cluster = settled_cluster(3, &NODE_VARIABLES).await?;
+    let cluster = settled_cluster(3, &[]).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
     let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
     parts.run(pushed::CONSUMER, time, || pushed::consumer(&cluster, &client)).await;
