@@ -74,6 +74,11 @@ impl SessionManager {
 }
 
 impl TopicSchema {
+    /// Returns the ID of this version of the schema.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Sets the schema's content type on an event that has none.
     pub fn name_content(&self, event: &mut Event) {
         if !event.datacontenttype.is_empty() {

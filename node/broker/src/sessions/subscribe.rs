@@ -1,10 +1,12 @@
 //! Opens a subscription (validation, group lookup, start offsets) and runs the loop between the client and the shards.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
+use tokio::sync::mpsc::Permit;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
@@ -31,6 +33,8 @@ use super::subscription_watch::SubscriptionWatch;
 use super::{SessionManager, first_frame};
 use crate::forward::DeliverySpec;
 
+/// Frames that move in one direction before the other work of a stream has its turn.
+const FRAMES_PER_TURN: usize = 64;
 /// Credit of a subscriber that names none.
 const GROUP_CREDIT_DEFAULT: u64 = 256;
 const OBSERVER_CREDIT_DEFAULT: u64 = 1 << 20;
@@ -97,6 +101,9 @@ async fn relay<E: ProtocolError>(
     let opened_by = Instant::now() + GROUP_TIMEOUT;
     let mut reading = true;
     let mut leaving: Option<Leaving> = None;
+    // These are created once, because starting to wait takes a lock, which all streams share for `stop`.
+    let mut gone = pin!(responses.closed());
+    let mut stopped = pin!(events.inner.stop.cancelled());
     loop {
         // Outside the `select!`, whose last branches get no turn on a busy stream.
         if let Some(settings) = watch.check().map_err(E::of)? {
@@ -126,8 +133,7 @@ async fn relay<E: ProtocolError>(
             biased;
             permit = responses.reserve(), if may_send => {
                 let Ok(permit) = permit else { return Ok(()) };
-                let response = subscription.next_response().expect("it is not empty");
-                permit.send(Ok(response));
+                send_ready(subscription, permit, responses).map_err(E::of)?;
                 heartbeat.restart();
             }
             () = heartbeat.due(), if opened.is_none() && !may_send => subscription.heartbeat(),
@@ -150,6 +156,7 @@ async fn relay<E: ProtocolError>(
                 Some((shard, frame)) => {
                     configure_isolation(events, subscription);
                     subscription.delivered(shard, frame);
+                    take_ready(subscription);
                 }
                 None => subscription.end(),
             },
@@ -159,8 +166,8 @@ async fn relay<E: ProtocolError>(
                 }
                 subscription.resume().await;
             }
-            () = responses.closed() => return Ok(()),
-            () = events.inner.stop.cancelled(), if leaving.is_none() => {
+            () = &mut gone => return Ok(()),
+            () = &mut stopped, if leaving.is_none() => {
                 if !subscription.leave() {
                     return Err(E::of(events.leaving()));
                 }
@@ -182,6 +189,33 @@ fn configure_isolation(events: &SessionManager, subscription: &mut Subscription)
     let view = events.inner.forward.view();
     if let Some(settings) = view.registry.group_by_id(group).and_then(|group| group.settings.as_ref()) {
         subscription.isolation.configure(settings.max_deliveries(), Config::of(settings).ack_deadline);
+    }
+}
+
+/// Sends the next response, and as many more as the frontend takes without waiting.
+fn send_ready<'a, E>(
+    subscription: &mut Subscription,
+    mut permit: Permit<'a, Result<SubscribeResponse, E>>,
+    responses: &'a Responses<E>,
+) -> Result<(), Error> {
+    for _ in 0..FRAMES_PER_TURN {
+        let Some(response) = subscription.next_response() else { break };
+        permit.send(Ok(response));
+        subscription.fill()?;
+        let Ok(next) = responses.try_reserve() else { break };
+        permit = next;
+    }
+    Ok(())
+}
+
+/// Takes the frames that have already arrived from the shards, so that their deliveries share a response.
+fn take_ready(subscription: &mut Subscription) {
+    for _ in 0..FRAMES_PER_TURN {
+        if !subscription.takes() || subscription.missed.is_some() {
+            break;
+        }
+        let Some((shard, frame)) = subscription.deliveries.ready() else { break };
+        subscription.delivered(shard, frame);
     }
 }
 

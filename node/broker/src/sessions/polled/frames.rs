@@ -15,6 +15,10 @@ use crate::sessions::RESPONSES_WAITING_MAX;
 
 /// Requests on their way to the session: each call sends one or two, and waits.
 const REQUESTS_MAX: usize = 4;
+/// An observer's responses are single batches, often of one event, and a frontend writes those that are buffered together. So
+/// many are buffered if the observer's credit limits them to `SMALL_CREDIT_BYTES`.
+const OBSERVER_RESPONSES_MAX: usize = 128;
+const SMALL_CREDIT_BYTES: u64 = 64 << 10;
 
 /// Sends a client's frames to its session.
 pub type SessionRequests = mpsc::Sender<Result<SubscribeRequest, Error>>;
@@ -50,14 +54,17 @@ impl SessionFrames {
         open: SubscribeOpen,
     ) -> Result<(SessionFrames, SubscribeOpened), Error> {
         let (requests, requests_out) = mpsc::channel(REQUESTS_MAX);
-        let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
+        let is_observer = open.group.is_empty();
+        let has_small_credit = is_observer && (1..=SMALL_CREDIT_BYTES).contains(&open.credit);
+        let responses_max = if has_small_credit { OBSERVER_RESPONSES_MAX } else { RESPONSES_WAITING_MAX };
+        let (responses, responses_out) = mpsc::channel(responses_max);
         let sessions = opener.sessions.clone();
         opener.tasks.spawn("polled subscription", async move {
             if let Err(error) = sessions.subscribe(caller, ReceiverStream::new(requests_out), &responses).await {
                 let _ = responses.send(Err(error)).await;
             }
         });
-        let tasks = (!open.group.is_empty()).then(|| opener.tasks.clone());
+        let tasks = (!is_observer).then(|| opener.tasks.clone());
         let mut frames = SessionFrames { requests: Some(requests), responses: responses_out, ended: None, tasks };
         frames.send(subscribe_request::Frame::Open(open)).await;
         match frames.next().await? {

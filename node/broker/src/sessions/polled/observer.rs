@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_batch::{Batch, COMPRESSIONS, is_event};
 use weft_cluster::caller::Caller;
+use weft_cluster::ids::TopicId;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{Error, ErrorCode, PackedFrame, SubscribeOpen};
@@ -20,11 +21,15 @@ use super::frames::SessionFrames;
 pub struct PolledObserver {
     frames: SessionFrames,
     topic: String,
+    topic_id: TopicId,
     unreadable: Counter,
     filter: String,
     /// Where the client is, by partition.
     offsets: BTreeMap<u32, u64>,
     waiting: VecDeque<ObservedEvent>,
+    waiting_bytes: usize,
+    /// Bytes of batches that were taken from the session, and not yet returned to it as credit.
+    owed_credit: u64,
     /// It was to read until the end, and is there.
     over: bool,
 }
@@ -62,10 +67,13 @@ impl PolledObserver {
         Ok(PolledObserver {
             frames,
             topic,
+            topic_id: TopicId(opened.topic.map_or(0, |topic| topic.id)),
             unreadable,
             filter,
             offsets: opened.offsets,
             waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            owed_credit: 0,
             over: false,
         })
     }
@@ -77,7 +85,12 @@ impl PolledObserver {
 
     /// Returns the bytes of events buffered for the client.
     pub fn bytes(&self) -> usize {
-        self.waiting.iter().map(|seen| seen.record.len() + size_of::<ObservedEvent>()).sum()
+        self.waiting_bytes + self.waiting.len() * size_of::<ObservedEvent>()
+    }
+
+    /// Returns the ID of the observed topic.
+    pub fn topic_id(&self) -> TopicId {
+        self.topic_id
     }
 
     /// Waits for events and returns at most `events_max`, stopping after `bytes_max` bytes. Returns none at `until` or at shutdown.
@@ -93,20 +106,22 @@ impl PolledObserver {
         stop: &CancellationToken,
     ) -> Result<Vec<ObservedEvent>, Error> {
         while self.waiting.is_empty() && !self.over {
+            self.return_credit().await;
             let frame = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
                 frame = self.frames.next() => frame?,
                 () = sleep_until(until) => break,
             };
-            self.take(frame).await?;
+            self.take(frame)?;
         }
         while self.waiting.len() < events_max
             && self.bytes() < bytes_max
             && let Some(frame) = self.frames.ready()
         {
-            self.take(frame).await?;
+            self.take(frame)?;
         }
+        self.return_credit().await;
         let (mut events, mut bytes) = (Vec::new(), 0);
         while events.len() < events_max
             && bytes < bytes_max
@@ -116,6 +131,7 @@ impl PolledObserver {
             self.offsets.insert(seen.partition, seen.next);
             events.push(seen);
         }
+        self.waiting_bytes -= bytes;
         Ok(events)
     }
 
@@ -129,7 +145,15 @@ impl PolledObserver {
         self.over && self.waiting.is_empty()
     }
 
-    async fn take(&mut self, frame: Response) -> Result<(), Error> {
+    /// Cancel-safe.
+    async fn return_credit(&mut self) {
+        if self.owed_credit > 0 {
+            self.frames.send(Request::Credit(self.owed_credit)).await;
+            self.owed_credit = 0;
+        }
+    }
+
+    fn take(&mut self, frame: Response) -> Result<(), Error> {
         let PackedFrame { partition, from_offset, packed, places } = match frame {
             Response::Packed(frame) => frame,
             frame => {
@@ -137,8 +161,7 @@ impl PolledObserver {
                 return Ok(());
             }
         };
-        // It is off the session's hands.
-        self.frames.send(Request::Credit(packed.len() as u64)).await;
+        self.owed_credit += packed.len() as u64;
         let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode a stored batch: {wrong}"));
         let batch = Batch::parse(packed).map_err(wrong)?;
         let (first, end) = (batch.header().base_offset, batch.header().base_offset + u64::from(batch.count()));
@@ -154,6 +177,7 @@ impl PolledObserver {
                 skipped.push(offset);
                 continue;
             }
+            self.waiting_bytes += record.len();
             self.waiting.push_back(ObservedEvent { partition, offset, epoch, stored_ms, next: offset + 1, record });
         }
         if let Some(offset) = skipped.first() {
