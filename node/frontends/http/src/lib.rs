@@ -66,6 +66,7 @@ impl HttpState {
         Events {
             sessions: self.sessions.clone(),
             consumers: SharedConsumers::new(opener, self.stop.clone()),
+            documents: Arc::default(),
             memory: self.memory.clone(),
             body_bytes_max: self.body_bytes_max,
             stop: self.stop.clone(),

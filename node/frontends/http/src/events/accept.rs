@@ -20,6 +20,8 @@ const ANSWERS: [&str; 4] = [JSON, JSON_BATCH, SERVER_SENT, "application/problem+
 pub(super) struct Accepted {
     /// `None`: the client has not said.
     accept: Option<Accept>,
+    /// `accept` as the client wrote it.
+    text: String,
     /// Whose events they are. The newest schema counts, also where that is younger than the subscription.
     topic: Option<(SessionManager, QualifiedName)>,
     /// The group that it consumes for.
@@ -32,12 +34,17 @@ impl Accepted {
         let wanted = asked.get("accept").map_or_else(|| of_data(asked.header(ACCEPT)), str::to_owned);
         let accept = (!wanted.is_empty()).then(|| Accept::parse(&wanted)).transpose();
         let accept = accept.map_err(|wrong| invalid(format!("accept: {wrong}")))?;
-        Ok(Accepted { accept, topic: Some((node.sessions.clone(), asked.topic())), group: None })
+        Ok(Accepted { accept, text: wanted, topic: Some((node.sessions.clone(), asked.topic())), group: None })
     }
 
     /// The same for a consumer of a group.
     pub(super) fn of_consumer(node: &Events, asked: &RequestContext) -> Result<Accepted, Problem> {
         Ok(Accepted { group: Some(asked.group().name), ..Accepted::of(node, asked)? })
+    }
+
+    /// Returns the accepted formats as the client wrote them, or an empty string.
+    pub(super) fn text(&self) -> &str {
+        &self.text
     }
 
     /// An event with its data in that format, or as it was and with the reason.

@@ -3,6 +3,7 @@
 
 mod accept;
 mod consume;
+mod documents;
 mod keys;
 mod observe;
 pub(super) mod publish;
@@ -10,6 +11,8 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod websocket;
+
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -34,6 +37,7 @@ use super::page;
 pub(super) struct Events {
     pub(super) sessions: SessionManager,
     pub(super) consumers: SharedConsumers,
+    pub(super) documents: Arc<documents::DocumentCaches>,
     pub(super) memory: MemoryBudget,
     pub(super) body_bytes_max: u64,
     /// The node leaves.

@@ -20,6 +20,7 @@ use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 
 use super::Events;
 use super::accept::Accepted;
+use super::documents::DocumentEncoder;
 use super::start::{self, LAST_EVENT_ID, PARAMETERS};
 use crate::body::{counted, reserve};
 use crate::request::RequestContext;
@@ -40,6 +41,8 @@ pub(super) const SENT_EVENTS_MAX: usize = 100;
 pub(super) const SENT_BYTES_MAX: usize = 64 << 10;
 /// With more partitions, the last event alone of those written together has an id: it would take more room than the event.
 const IDS_MAX: usize = 16;
+/// Estimate of what a server-sent event adds to the stored one.
+const ENVELOPE_BYTES: usize = 384;
 
 pub(super) const SERVER_SENT: &str = "text/event-stream";
 
@@ -108,7 +111,8 @@ async fn stream(node: Events, asked: &RequestContext) -> Result<Response, Proble
     let open = start::open(asked, StartAt::Now)?;
     let observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
     let grant = node.memory.grant();
-    let sent = Sent { topic: asked.topic(), accepted, observer, grant, stop: node.stop, phase: Phase::Opening };
+    let encoder = DocumentEncoder::new(&node, asked.topic(), observer.topic_id(), accepted);
+    let sent = Sent { encoder, observer, grant, stop: node.stop, phase: Phase::Opening };
     // It is read as fast as the client takes it, and what is not read waits in its session, under the session's limits.
     let body = futures::stream::unfold(sent, |mut sent| async move {
         let bytes = sent.next().await?;
@@ -140,8 +144,7 @@ fn event_stream(body: Body) -> Response {
 
 /// A stream of server-sent events.
 struct Sent {
-    topic: QualifiedName,
-    accepted: Accepted,
+    encoder: DocumentEncoder,
     observer: PolledObserver,
     /// What waits for the client.
     grant: MemoryGrant,
@@ -188,24 +191,30 @@ impl Sent {
 
     /// `offsets`: where the client was before these.
     fn write(&mut self, seen: Vec<ObservedEvent>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
-        let mut out = Vec::new();
+        let encode = self.encoder.for_current_schema();
+        let mut out = Vec::with_capacity(seen.iter().map(|seen| seen.record.len() + ENVELOPE_BYTES).sum());
         for (id, seen) in with_ids(seen, offsets) {
             if let Some(id) = id {
-                out.extend_from_slice(format!("id: {id}\n").as_bytes());
+                write_field(&mut out, "id: ", id.as_bytes());
             }
-            let mut document = Vec::new();
-            cloudevents::write_json(&Read::of(seen, &self.accepted)?.delivered(&self.topic), &mut document);
-            // Data that is JSON may have line ends between its members.
-            for line in document.split(|byte| matches!(byte, b'\n' | b'\r')) {
-                out.extend_from_slice(b"data: ");
-                out.extend_from_slice(line);
-                out.push(b'\n');
+            let document = encode(seen)?;
+            if document.is_multiline {
+                let lines = document.json.split(|byte| matches!(byte, b'\n' | b'\r'));
+                lines.for_each(|line| write_field(&mut out, "data: ", line));
+            } else {
+                write_field(&mut out, "data: ", &document.json);
             }
             out.push(b'\n');
         }
         reserve(&mut self.grant, out.len() + self.observer.bytes())?;
         Ok(out)
     }
+}
+
+fn write_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(value);
+    out.push(b'\n');
 }
 
 /// Events that are written together, each with the place of a client that has it. `offsets`: where the client was before them.

@@ -80,8 +80,18 @@ fn time_ms(text: &str) -> Option<i64> {
 
 /// The token of a place in all partitions that are observed.
 pub(super) fn write(offsets: &BTreeMap<u32, u64>) -> String {
-    let places: Vec<String> = offsets.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
-    places.join(",")
+    // A stream writes one for every event, which `format!` would make its largest cost.
+    let mut token = String::with_capacity(12 * offsets.len());
+    let mut digits = itoa::Buffer::new();
+    for (partition, offset) in offsets {
+        if !token.is_empty() {
+            token.push(',');
+        }
+        token.push_str(digits.format(*partition));
+        token.push(':');
+        token.push_str(digits.format(*offset));
+    }
+    token
 }
 
 fn read(token: &str) -> Option<BTreeMap<u32, u64>> {

@@ -64,6 +64,7 @@ impl World {
         let events = Events {
             sessions,
             consumers: SharedConsumers::new(opener, stop.clone()),
+            documents: Default::default(),
             memory: MemoryBudget::new(1 << 20, Gauge::default()),
             body_bytes_max: 64 << 10,
             stop: stop.clone(),

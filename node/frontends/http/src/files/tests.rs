@@ -58,7 +58,14 @@ fn router_for(node: &TestNode, origins: &[String]) -> Router {
     let memory = MemoryBudget::new(64 << 20, Gauge::default());
     let transfers = Transfers { files: FileStore::new(opener()), memory: memory.clone() };
     let consumers = SharedConsumers::new(opener(), stop.clone());
-    let events = Events { sessions: sessions.clone(), consumers, memory, body_bytes_max: 64 << 10, stop };
+    let events = Events {
+        sessions: sessions.clone(),
+        consumers,
+        documents: Default::default(),
+        memory,
+        body_bytes_max: 64 << 10,
+        stop,
+    };
     routes(transfers, origins).merge(events::routes(events))
 }
 

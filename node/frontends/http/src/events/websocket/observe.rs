@@ -6,14 +6,14 @@ use axum::extract::State as With;
 use axum::response::Response;
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
-use weft_broker::sessions::polled::{PolledObserver, QualifiedName};
-use weft_formats::cloudevents;
+use weft_broker::sessions::polled::PolledObserver;
 use weft_proto::v1::StartAt;
 
 use super::connection::{self, End, In, Out, Upgrade};
 use crate::events::Events;
 use crate::events::accept::Accepted;
-use crate::events::observe::{Read, SENT_BYTES_MAX, SENT_EVENTS_MAX, with_ids};
+use crate::events::documents::DocumentEncoder;
+use crate::events::observe::{SENT_BYTES_MAX, SENT_EVENTS_MAX, with_ids};
 use crate::events::start::{self, PARAMETERS};
 use crate::request::RequestContext;
 
@@ -28,7 +28,8 @@ pub(in crate::events) async fn observe(
     let accepted = Accepted::of(&node, &asked)?;
     let open = start::open(&asked, StartAt::Now)?;
     let observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
-    let sent = Sent { topic: asked.topic(), accepted, observer, stop: node.stop };
+    let encoder = DocumentEncoder::new(&node, asked.topic(), observer.topic_id(), accepted);
+    let sent = Sent { encoder, observer, stop: node.stop };
     let grant = node.memory.grant();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let (mut out, heard) = connection::split(socket, grant);
@@ -49,8 +50,7 @@ async fn listen(mut heard: In) -> Result<Infallible, End> {
 
 /// What an observer is sent.
 struct Sent {
-    topic: QualifiedName,
-    accepted: Accepted,
+    encoder: DocumentEncoder,
     observer: PolledObserver,
     stop: CancellationToken,
 }
@@ -67,6 +67,7 @@ impl Sent {
                 return Err(End::Leaving);
             }
             let mut waiting: usize = self.observer.bytes() + seen.iter().map(|seen| seen.record.len()).sum::<usize>();
+            let encode = self.encoder.for_current_schema();
             for (id, seen) in with_ids(seen, before) {
                 waiting -= seen.record.len();
                 let mut frame = br#"{"type":"event","#.to_vec();
@@ -74,7 +75,7 @@ impl Sent {
                     frame.extend_from_slice(format!(r#""id":"{id}","#).as_bytes());
                 }
                 frame.extend_from_slice(br#""event":"#);
-                cloudevents::write_json(&Read::of(seen, &self.accepted)?.delivered(&self.topic), &mut frame);
+                frame.extend_from_slice(&encode(seen)?.json);
                 frame.push(b'}');
                 out.send(frame, waiting).await?;
             }
