@@ -3,6 +3,7 @@
 //! A fetch keeps no state between requests. It alternates between reading all partitions and waiting, until it has `min_bytes`, a
 //! partition has more than fits or has failed, or `max_wait_ms` is over.
 
+mod allocator;
 mod partition;
 mod space;
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
             break;
         }
     }
+    allocator::retain_buffers_for(fetch.space.bytes());
     fetch.into_response()
 }
 
