@@ -1,6 +1,5 @@
-//! The tripwire: one idle TCP connection beside each link. The kernel closes it the moment the process at
-//! its other end dies, which QUIC does not show. It says nothing but a node id and is believed in nothing:
-//! when it closes, the link is probed.
+//! The liveness connection: one idle TCP connection beside each link. The kernel closes it the moment the process at its other end
+//! dies, which QUIC does not show. It is not authenticated, so its closing only starts a probe of the link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,8 @@ use weft_host::{Connection, Io, Listener};
 /// "weft tripwire ", 16 hex digits of the node id, newline.
 const LINE_BYTES: usize = 31;
 const LINE_START: &str = "weft tripwire ";
+/// Sent before closing the connection of a duplicate link. Earlier releases ignore it.
+const RELEASE: u8 = b'.';
 /// Connections that have not said who they are yet.
 const PENDING_MAX: usize = 64;
 /// Between two tries to connect.
@@ -40,7 +41,7 @@ pub(super) async fn keep(inner: Arc<Inner>, link: Arc<Link>) {
                 let line = format!("{LINE_START}{}\n", inner.me.id);
                 if connection.io.write_all(line.as_bytes()).await.is_ok() {
                     failures = 0;
-                    watch(&link, &mut connection.io).await;
+                    watch(&inner, &link, &mut connection.io).await;
                 }
             }
             None => {
@@ -81,7 +82,7 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
                 Some((slot.current()?, wire))
             });
             match held {
-                Some((link, _wire)) => watch(&link, &mut io).await,
+                Some((link, _wire)) => watch(&serving, &link, &mut io).await,
                 // A scanner, or a peer whose link has just ended: it will come again with the next.
                 None => drop(serving.metrics.tripwires_refused.inc()),
             }
@@ -89,14 +90,46 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
     }
 }
 
-/// Returns when the wire closes, or the link. What comes over the wire is thrown away.
-async fn watch(link: &Link, io: &mut Box<dyn Io>) {
-    let mut nothing = [0; 64];
-    let tripped = async { while matches!(io.read(&mut nothing).await, Ok(1..)) {} };
-    tokio::select! {
-        _ = link.connection.closed() => {}
-        () = tripped => link.probe.notify_one(),
+/// Returns when the connection or the link closes, and probes the link if the peer may have died.
+async fn watch(inner: &Inner, link: &Link, io: &mut Box<dyn Io>) {
+    let link_end = async {
+        link.connection.closed().await;
+        let current = inner.slot(link.peer.id).and_then(|slot| slot.current());
+        if current.is_some_and(|other| !other.is_closed()) { LinkEnd::Duplicate } else { LinkEnd::Last }
+    };
+    if is_tripped(link_end, io).await {
+        link.probe.notify_one();
     }
+}
+
+/// Whether the link that closed was the only one to its peer.
+enum LinkEnd {
+    Last,
+    Duplicate,
+}
+
+/// Returns whether the peer closed the connection without releasing it.
+///
+/// The peer may be watching this connection for the link in use. Without a release, closing a duplicate would start a probe, which
+/// declares a busy node dead within 60 ms.
+async fn is_tripped(link_end: impl Future<Output = LinkEnd>, io: &mut Box<dyn Io>) -> bool {
+    let closed_abruptly = async {
+        let mut received = [0; 64];
+        let mut is_released = false;
+        while let Ok(count @ 1..) = io.read(&mut received).await {
+            is_released = received[count - 1] == RELEASE;
+        }
+        !is_released
+    };
+    let end = tokio::select! {
+        end = link_end => end,
+        is_tripped = closed_abruptly => return is_tripped,
+    };
+    if matches!(end, LinkEnd::Duplicate) {
+        // The send buffer is empty, so this does not wait. If it fails, the peer has closed its end already.
+        let _ = io.write_all(&[RELEASE]).await;
+    }
+    false
 }
 
 async fn read_line(io: &mut Box<dyn Io>) -> Option<NodeId> {
@@ -113,6 +146,18 @@ fn parse(line: &[u8; LINE_BYTES]) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn closing_a_duplicate_link_does_not_trip_the_peer() {
+        for (end, trips) in [(LinkEnd::Duplicate, false), (LinkEnd::Last, true)] {
+            let (ours, theirs) = tokio::io::duplex(64);
+            let mut ours: Box<dyn Io> = Box::new(ours);
+            let mut theirs: Box<dyn Io> = Box::new(theirs);
+            assert!(!is_tripped(std::future::ready(end), &mut ours).await);
+            drop(ours);
+            assert_eq!(is_tripped(std::future::pending(), &mut theirs).await, trips);
+        }
+    }
 
     #[test]
     fn lines_name_a_node_or_nothing() {
