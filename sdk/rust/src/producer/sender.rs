@@ -119,6 +119,12 @@ impl Sender {
                 slot = requests.reserve(), if !frames.is_empty() => {
                     let slot = slot.map_err(|_| Error::Lost("the publish stream is closed".into()))?;
                     slot.send(frames.pop_front().expect("checked by the arm's condition"));
+                    // The batches of all partitions then share a write.
+                    while !frames.is_empty()
+                        && let Ok(slot) = requests.try_reserve()
+                    {
+                        slot.send(frames.pop_front().expect("it is not empty"));
+                    }
                 }
                 () = self.shared.work.notified() => {}
                 () = until(deadline) => self.check_timeout()?,
