@@ -113,6 +113,10 @@ async fn relay<E: ProtocolError>(
             watch.authorize(&events.inner.forward.view()).map_err(E::of)?;
         }
         if let Some(error) = subscription.missed.take() {
+            // Events from before the gap may have arrived together with it.
+            if let (None, Ok(permit)) = (&opened, responses.try_reserve()) {
+                subscription.fill().and_then(|()| send_ready(subscription, permit, responses)).map_err(E::of)?;
+            }
             return Err(E::of(error));
         }
         if opened.is_some() && (subscription.settled() || leaving.is_some() || Instant::now() >= opened_by) {
