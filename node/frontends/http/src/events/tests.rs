@@ -201,6 +201,31 @@ async fn server_sent_events_go_on_where_their_client_was() {
 }
 
 #[tokio::test]
+async fn observers_share_documents_only_with_those_of_their_format() {
+    let world = World::start(1).await;
+    let mut streams = Vec::new();
+    for query in ["", "?accept=application/cbor", "", "?accept=application/cbor"] {
+        streams
+            .push(world.ask(&format!("GET {EVENTS}{query}"), &[("accept", "text/event-stream")], "").await.into_body());
+    }
+    for total in [1, 2] {
+        let data = format!("{{\"total\":\r\n{total}}}");
+        let published = world.json(&format!("POST {EVENTS}"), &[("content-type", "application/json")], &data).await;
+        assert_eq!(published.0, StatusCode::OK);
+        let mut documents = Vec::new();
+        for stream in &mut streams {
+            let sent = next_sent(stream).await;
+            let lines: Vec<&str> = sent.lines().filter_map(|line| line.strip_prefix("data: ")).collect();
+            documents.push(serde_json::from_str::<Value>(&lines.join("\n")).expect("a JSON document"));
+        }
+        assert_eq!(documents[0]["data"], json!({"total": total}));
+        assert_eq!(documents[1]["datacontenttype"], "application/cbor");
+        assert_eq!(documents[..2], documents[2..]);
+    }
+    world.node.stop().await;
+}
+
+#[tokio::test]
 async fn a_group_is_polled_and_its_events_are_settled_by_token() {
     let world = World::start(1).await;
     let group = "/v1/topics/t/groups/g";
