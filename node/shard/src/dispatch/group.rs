@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -524,8 +524,6 @@ impl Task {
                 bytes = 0;
             }
             bytes += event.len();
-            // A copy: an event that waits holds its own bytes and not those of its batch.
-            let event = Bytes::copy_from_slice(&event);
             frame.deliveries.push(Delivery {
                 partition: delivery.partition,
                 offset: delivery.offset,
@@ -544,7 +542,13 @@ impl Task {
     }
 
     /// Hands a frame to the consumer's stream.
-    fn send(&mut self, consumer: ConsumerId, frame: DeliveryFrame) {
+    fn send(&mut self, consumer: ConsumerId, mut frame: DeliveryFrame) {
+        // The events are copied, so that a frame that waits does not keep their whole batches in memory.
+        let mut copies = BytesMut::with_capacity(frame.deliveries.iter().map(|delivery| delivery.event.len()).sum());
+        for delivery in &mut frame.deliveries {
+            copies.extend_from_slice(&delivery.event);
+            delivery.event = copies.split().freeze();
+        }
         if self.consumers.get(&consumer).is_some_and(|frames| frames.send(frame).is_err()) {
             self.consumers.remove(&consumer);
             self.input(Input::Leave { consumer, lost: true });
