@@ -278,7 +278,8 @@ impl<P: Protocol> WholeClient<P> {
         }
     }
 
-    /// Opens a stream for the rest of the response, and sends the part that has been gathered.
+    /// Opens a stream for the rest of the response, and sends the part that has been gathered. Callers box the future, which is large
+    /// and rarely needed.
     async fn stream(&mut self) -> Result<(), CallError> {
         let gathered = std::mem::replace(&mut self.state, State::Waiting);
         let opened = self.router.links.open(self.from, Lane::Call).await;
@@ -321,7 +322,7 @@ impl<P: Protocol> BodySink<P> for WholeClient<P> {
                     Ok(())
                 }
                 BodyPart::Data(..) => {
-                    self.stream().await?;
+                    Box::pin(self.stream()).await?;
                     self.pass_on(part).await
                 }
                 BodyPart::Trailers(last) => {
@@ -352,7 +353,7 @@ impl<P: Protocol> BodySink<P> for WholeClient<P> {
     async fn attend(&mut self) -> Result<(), CallError> {
         match &mut self.state {
             State::Waiting => Ok(()),
-            State::Gathering { .. } => self.stream().await,
+            State::Gathering { .. } => Box::pin(self.stream()).await,
             State::Streaming { client, .. } => client.attend().await,
         }
     }
@@ -370,7 +371,7 @@ impl<P: Protocol> CallClient<P> for WholeClient<P> {
 
     async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
         if matches!(self.state, State::Waiting) && self.router.has_http_extensions() {
-            self.stream().await?;
+            Box::pin(self.stream()).await?;
         }
         match &mut self.state {
             State::Streaming { client, .. } => client.interim(head).await,

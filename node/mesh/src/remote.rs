@@ -115,7 +115,8 @@ impl<P: Protocol> CallProxy<P> {
     ) -> Result<(), CallError> {
         match request.take_whole() {
             Some(body) => self.remote_whole(to, caller, request, body, client).await,
-            None => self.remote_stream(to, caller, request, client).await,
+            // Streams are boxed here and below, so that they do not enlarge the future of a small call.
+            None => Box::pin(self.remote_stream(to, caller, request, client)).await,
         }
     }
 
@@ -145,18 +146,25 @@ impl<P: Protocol> CallProxy<P> {
             Some(call_answer::Answer::Whole(whole)) => pass_whole(whole, client).await,
             Some(call_answer::Answer::Failure(failure)) => Err(frames::failed(failure)),
             Some(call_answer::Answer::Reset(code)) => Err(CallError::Reset(code)),
-            Some(call_answer::Answer::Continued(_)) => {
-                let stream = tokio::time::timeout(router.shared.config.connect_timeout, &mut place.stream);
-                let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
-                    return Err(unreadable("the stream for the rest of the response did not arrive"));
-                };
-                let (answer, mut target) = link_stream::ends(stream, false);
-                let mut no_more = NoMore;
-                let up = pass_and_stay(&mut no_more, &mut target, true);
-                answer.relay_to(pin!(up), client).await
-            }
+            Some(call_answer::Answer::Continued(_)) => Box::pin(self.relay_continued(&mut place.stream, client)).await,
             None => Err(unreadable("it is empty")),
         }
+    }
+
+    /// Passes on a response that was too large or too slow for one frame.
+    async fn relay_continued(
+        &self,
+        stream: &mut oneshot::Receiver<LinkStream>,
+        client: &mut impl CallClient<P>,
+    ) -> Result<(), CallError> {
+        let stream = tokio::time::timeout(self.router.shared.config.connect_timeout, stream);
+        let Ok(Ok(stream)) = beside(client, pin!(stream)).await? else {
+            return Err(unreadable("the stream for the rest of the response did not arrive"));
+        };
+        let (answer, mut target) = link_stream::ends(stream, false);
+        let mut no_more = NoMore;
+        let up = pass_and_stay(&mut no_more, &mut target, true);
+        answer.relay_to(pin!(up), client).await
     }
 
     async fn remote_stream(
