@@ -59,7 +59,8 @@ impl State {
             return Err(invalid(format!("there is no pool {:?}; use {POOL_DEFAULT:?}", command.pool)));
         }
         if self.topic(namespace, &command.name).is_some() {
-            return Err(error(ErrorCode::TopicExists, format!("topic {namespace}/{} exists", command.name)));
+            let message = format!("topic {namespace}/{} exists; use it, or choose another name", command.name);
+            return Err(error(ErrorCode::TopicExists, message));
         }
         if !command.beyond_quota {
             self.check_quota_of_topics(namespace)?;

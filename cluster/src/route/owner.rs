@@ -67,7 +67,7 @@ pub fn key_owner<'a>(view: &'a ClusterView, service: &Service, key: u64) -> Resu
 pub fn missing_key(service: &str) -> Error {
     let remedy = match names::is_grpc(service) {
         true => "set the weft-key metadata",
-        false => "set the weft-key header, or say where the key is with `weft service configure NAME --key`",
+        false => "set the weft-key header, or configure the key's source with `weft service configure NAME --key`",
     };
     let message =
         format!("weft-key is missing: service {} is owned, so each call needs a key; {remedy}", names::shown(service));
