@@ -53,8 +53,13 @@ export function connectionLost(message: string): WeftError {
     return new WeftError("UNREACHABLE", message, { retry: "IF_IDEMPOTENT" });
 }
 
+/** Whether a node rejected a token that the token file replaces, so that a new call can succeed. */
+export function isStaleToken(error: WeftError): boolean {
+    return error.code === "UNAUTHENTICATED" && error.retry !== "NEVER";
+}
+
 export function isAccessError(error: WeftError): boolean {
-    return error.code === "UNAUTHENTICATED" || error.code === "PERMISSION_DENIED";
+    return (error.code === "UNAUTHENTICATED" && !isStaleToken(error)) || error.code === "PERMISSION_DENIED";
 }
 
 export function messageOf(thrown: unknown): string {

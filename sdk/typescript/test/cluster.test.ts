@@ -53,7 +53,7 @@ test("a token file may have a byte order mark", (context) => {
     const tokenFile = join(directory, "token");
     for (const encoding of ["utf8", "utf16le"] as const) {
         writeFileSync(tokenFile, "\ufeffweft_secret\r\n", encoding);
-        assert.equal(resolveOptions({ tokenFile }, {}).token, "weft_secret");
+        assert.equal(resolveOptions({ tokenFile }, {}).tokens.current(), "weft_secret");
     }
 });
 

@@ -134,8 +134,8 @@ test("options override the environment", () => {
     const env = { WEFT_SERVER: "a:1,b:2", WEFT_TOKEN: " weft_env\n" };
     assert.deepEqual(resolveOptions({}, {}).seeds, ["127.0.0.1:7400"]);
     assert.deepEqual(resolveOptions({}, env).seeds, ["a:1", "b:2"]);
-    assert.equal(resolveOptions({}, env).token, "weft_env");
-    assert.equal(resolveOptions({ token: "weft_own" }, env).token, "weft_own");
+    assert.equal(resolveOptions({}, env).tokens.current(), "weft_env");
+    assert.equal(resolveOptions({ token: "weft_own" }, env).tokens.current(), "weft_own");
     assert.equal(resolveOptions({ servers: "http://a:1", tls: { ca: "missing" } }, {}).usesTls, false);
     assert.throws(() => resolveOptions({ token: "secret" }, {}), { code: "INVALID_ARGUMENT" });
     assert.throws(() => resolveOptions({ servers: "http://a:1,https://b:2" }, {}), { code: "INVALID_ARGUMENT" });

@@ -5,3 +5,4 @@ import "./consumer.js";
 import "./encoding.js";
 import "./partition-queue.js";
 import "./producer.js";
+import "./token.js";

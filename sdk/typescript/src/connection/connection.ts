@@ -1,11 +1,11 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 
 import { backoffMs, Deferred, onAbort, pause, sharedController } from "../async.js";
-import { closedError, connectionLost, isAccessError, toWeftError, WeftError } from "../errors.js";
+import { closedError, connectionLost, isAccessError, isStaleToken, toWeftError, WeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/cluster_pb.js";
 import { tryParseAddress } from "./address.js";
 import { NodeChannel } from "./node.js";
-import type { ConnectionSettings } from "./options.js";
+import { type ConnectionSettings, logWarning } from "./options.js";
 
 const HEARTBEAT_MS = 500;
 /** The watchdog counts ticks and not elapsed time, so that a blocked event loop does not blame the node. */
@@ -78,11 +78,7 @@ export class Connection {
     }
 
     warn(message: string): void {
-        try {
-            this.settings.logger.warn(`weft: ${message}`);
-        } catch {
-            // A failing logger must not end the retry loop that called it.
-        }
+        logWarning(this.settings.logger, message);
     }
 
     /** Fails all pending and later operations with `reason`. */
@@ -160,7 +156,8 @@ export class Connection {
             this.channels.delete(node);
             node.close(isAccessError(error) ? error : connectionLost(`lost node ${address}: ${error.message}`));
         };
-        if (wasConnected && error.code === "NOT_READY") void pause(DRAIN_GRACE_MS, this.closed).then(retire);
+        const mayFinishCalls = error.code === "NOT_READY" || isStaleToken(error);
+        if (wasConnected && mayFinishCalls) void pause(DRAIN_GRACE_MS, this.closed).then(retire);
         else retire();
         return { wasConnected, error };
     }

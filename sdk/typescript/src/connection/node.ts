@@ -25,6 +25,8 @@ export interface NodeCall {
     pause(): void;
     resume(): void;
     cancel(error?: WeftError): void;
+    /** Makes an error in a response retryable if it rejects this call's token, and the token file has been rotated. */
+    classify(error: WeftError): WeftError;
 }
 
 /** The channel to one node. Closing a gRPC channel leaves its calls running, so this class cancels them. */
@@ -56,12 +58,15 @@ export class NodeChannel {
 
     /** Starts a call with its first message. If `onMessage` throws, the call ends with that error. */
     start(method: DescMethod, first: Uint8Array, onMessage: (message: Buffer) => void, timeoutMs?: number): NodeCall {
+        const { tokens } = this.settings;
+        const token = tokens.current();
+        const classify = (error: WeftError): WeftError => tokens.classify(error, token);
         if (this.closeReason) {
             const ended = Promise.resolve(this.closeReason);
-            return { ended, write: ignore, halfClose: ignore, pause: ignore, resume: ignore, cancel: ignore };
+            return { ended, write: ignore, halfClose: ignore, pause: ignore, resume: ignore, cancel: ignore, classify };
         }
         const metadata = new Metadata();
-        if (this.settings.token) metadata.set("weft-token", this.settings.token);
+        if (token) metadata.set("weft-token", token);
         const stream = this.grpc.makeBidiStreamRequest(
             `/${method.parent.typeName}/${method.name}`,
             (message: Uint8Array) => Buffer.from(message.buffer, message.byteOffset, message.length),
@@ -86,6 +91,7 @@ export class NodeChannel {
                 finish(error ?? connectionLost("the call was cancelled"));
                 stream.cancel();
             },
+            classify,
         };
         this.calls.add(call);
 
@@ -99,7 +105,7 @@ export class NodeChannel {
         });
         stream.on("error", ignore);
         stream.on("status", (status: StatusObject) => {
-            if (status.code !== GrpcStatus.OK) failure = fromStatus(status);
+            if (status.code !== GrpcStatus.OK) failure = classify(fromStatus(status));
         });
         stream.on("end", () => finish(failure));
 

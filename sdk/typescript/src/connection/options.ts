@@ -6,6 +6,7 @@ import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
 import { checkInteger, checkOptions, invalidArgument, messageOf } from "../errors.js";
 import type { OpenTelemetryApi } from "../tracing.js";
 import { parseServers } from "./address.js";
+import { TokenSource } from "./token.js";
 
 /** TLS files, each as a path or as PEM bytes. */
 export interface TlsOptions {
@@ -32,7 +33,12 @@ export interface ConnectOptions {
     namespace?: string;
     /** Authentication token. Defaults to `WEFT_TOKEN`. */
     token?: string;
-    /** File that contains the token. Defaults to `WEFT_TOKEN_FILE`. */
+    /**
+     * File that contains the token. Defaults to `WEFT_TOKEN_FILE`. It must hold a token when the client connects.
+     *
+     * The file is read again at most once per second, and whenever a node rejects the token. While it is missing,
+     * empty or invalid, the previous token stays in use.
+     */
     tokenFile?: string;
     /** Enables TLS, unless the addresses start with `http://`. An `https://` address also enables it. */
     tls?: TlsOptions;
@@ -48,7 +54,7 @@ export interface ConnectionSettings {
     seeds: string[];
     seedsOnly: boolean;
     namespace: string;
-    token: string | undefined;
+    tokens: TokenSource;
     usesTls: boolean;
     /** Returns credentials that, with TLS, accept only a certificate for `host`. */
     credentialsFor(host: string): ChannelCredentials;
@@ -77,32 +83,34 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
     if (!/^[!-~]+$/.test(namespace)) {
         throw invalidArgument(`namespace ${JSON.stringify(namespace)} is invalid; use ASCII without spaces`);
     }
+    const logger = options.logger ?? console;
     return {
         seeds: [...new Set(servers.map((server) => server.target))],
         seedsOnly: options.seedsOnly ?? false,
         namespace,
-        token: resolveToken(options, env),
+        tokens: resolveTokens(options, env, logger),
         usesTls,
         credentialsFor: usesTls ? tlsCredentials(tls) : () => credentials.createInsecure(),
         timeoutMs: checkInteger("timeoutMs", options.timeoutMs ?? 10_000, 1),
-        logger: options.logger ?? console,
+        logger,
         openTelemetry: options.openTelemetry,
     };
 }
 
-function resolveToken(options: ConnectOptions, env: NodeJS.ProcessEnv): string | undefined {
+/** Logs a warning, and never throws. */
+export function logWarning(logger: Logger, message: string): void {
+    try {
+        logger.warn(`weft: ${message}`);
+    } catch {
+        // A failing logger must not end the retry loop that called it.
+    }
+}
+
+function resolveTokens(options: ConnectOptions, env: NodeJS.ProcessEnv, logger: Logger): TokenSource {
     const isExplicit = options.token !== undefined || options.tokenFile !== undefined;
     const text = isExplicit ? options.token : env.WEFT_TOKEN;
     const file = isExplicit ? options.tokenFile : env.WEFT_TOKEN_FILE;
-    const token = (text || (file ? readToken(file) : undefined))?.trim();
-    if (token === undefined || /^(weft_|eyJ)[!-~]*$/.test(token)) return token;
-    throw invalidArgument("the token is invalid; Weft tokens begin with weft_, and JSON Web Tokens with eyJ");
-}
-
-/** Windows PowerShell redirects output as UTF-16. */
-function readToken(path: string): string {
-    const content = readFile("tokenFile", path);
-    return content.toString(content[0] === 0xff && content[1] === 0xfe ? "utf16le" : "utf8");
+    return new TokenSource(text, file, (message) => logWarning(logger, message));
 }
 
 function tlsCredentials(tls: TlsOptions): ConnectionSettings["credentialsFor"] {

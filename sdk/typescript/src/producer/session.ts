@@ -4,7 +4,7 @@ import { Deferred, sharedController } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import type { NodeCall, NodeChannel } from "../connection/node.js";
 import { encode, keepStreaming, unary } from "../connection/requests.js";
-import { closedError, fromProto, toWeftError, WeftError } from "../errors.js";
+import { closedError, fromProto, isStaleToken, toWeftError, WeftError } from "../errors.js";
 import { WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
 import { decodeEvent, encodedKey } from "../wire/events.js";
@@ -169,10 +169,12 @@ export class ProducerSession {
             batch.complete(answer.result.value, answer.rejected);
             return;
         }
-        const error = fromProto(answer.result.value);
+        const reported = fromProto(answer.result.value);
+        const error = this.call?.classify(reported) ?? reported;
         if (!queue.onError(batch, error, this.activeAt)) this.end(error);
         else if (error.code !== "SEQUENCE_GAP") this.lastError = error;
-        if (error.code === "NOT_READY" && queue.failures >= NOT_READY_RETRIES) this.call?.cancel(error);
+        const isNodeUnready = error.code === "NOT_READY" && queue.failures >= NOT_READY_RETRIES;
+        if (isNodeUnready || isStaleToken(error)) this.call?.cancel(error);
     }
 
     private onStreamLost(error: WeftError): void {

@@ -57,10 +57,10 @@ class ForwardedCall implements GrpcCall {
     ) {}
 
     start(original: Metadata, listener: CallListener): void {
-        const { token, namespace, timeoutMs, openTelemetry } = this.connection.settings;
+        const { namespace, timeoutMs, openTelemetry } = this.connection.settings;
         const metadata = original.clone();
         const traceHeaders = openTelemetry && activeTraceHeaders(openTelemetry);
-        const defaults = { ...traceHeaders, "weft-token": token, "weft-namespace": namespace };
+        const defaults = { ...traceHeaders, "weft-namespace": namespace };
         for (const [name, value] of Object.entries(defaults)) {
             if (value && metadata.get(name).length === 0) metadata.set(name, value);
         }
@@ -125,6 +125,10 @@ class ForwardedCall implements GrpcCall {
     }
 
     private attach(node: NodeChannel, metadata: Metadata, listener: CallListener): void {
+        // The token may have been rotated while the call waited for a node.
+        const token = this.connection.settings.tokens.current();
+        if (token && metadata.get("weft-token").length === 0) metadata.set("weft-token", token);
+
         const call = node.grpc.getChannel().createCall(...this.callArguments);
         const tracked = { cancel: (error: WeftError) => call.cancelWithStatus(statusCodeOf(error), error.message) };
         this.call = call;

@@ -5,7 +5,6 @@ import io.grpc.InsecureChannelCredentials;
 import io.grpc.TlsChannelCredentials;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -22,6 +21,7 @@ public final class ClientBuilder {
   private boolean seedsOnly;
   private String namespace = "";
   private String token;
+  private Path tokenFile;
   private Path caFile;
   private Path certificateFile;
   private Path keyFile;
@@ -64,6 +64,22 @@ public final class ClientBuilder {
   /** Sets the token. Defaults to {@code WEFT_TOKEN}, or the content of {@code WEFT_TOKEN_FILE}. */
   public ClientBuilder token(String token) {
     this.token = Objects.requireNonNull(token, "token");
+    return this;
+  }
+
+  /**
+   * Sets the file that contains the token ({@code WEFT_TOKEN_FILE}). A non-empty {@link #token}
+   * takes precedence. The file must hold a token when the client connects.
+   *
+   * <p>The file is read again at most once per second, and whenever a node rejects the token. While
+   * it is missing, empty or invalid, the previous token stays in use.
+   *
+   * <pre>{@code
+   * WeftClient.builder().tokenFile(Path.of("/var/run/secrets/weft/token")).connect();
+   * }</pre>
+   */
+  public ClientBuilder tokenFile(Path tokenFile) {
+    this.tokenFile = Objects.requireNonNull(tokenFile, "tokenFile");
     return this;
   }
 
@@ -126,24 +142,17 @@ public final class ClientBuilder {
         seeds.stream().map(ServerAddress::withoutScheme).distinct().toList(),
         seedsOnly,
         credentials(seeds),
-        resolveToken(),
+        resolveTokens(),
         namespace,
         requestTimeoutMs,
         closeTimeoutMs);
   }
 
-  private String resolveToken() {
-    String text = token == null ? variable("WEFT_TOKEN") : token;
-    Path file = pathVariable("WEFT_TOKEN_FILE");
-    if (token == null && text.isEmpty() && file != null) {
-      text = new String(read("token", file), StandardCharsets.UTF_8).replace("\uFEFF", "");
-    } else if (text.isEmpty()) {
-      return "";
+  private TokenSource resolveTokens() {
+    if (token == null && tokenFile == null) {
+      return TokenSource.of(variable("WEFT_TOKEN"), pathVariable("WEFT_TOKEN_FILE"));
     }
-    if (!text.strip().matches("(weft_|eyJ)[!-~]*")) {
-      throw Errors.invalid("the token is invalid; Weft tokens begin with weft_, and JWTs with eyJ");
-    }
-    return text.strip();
+    return TokenSource.of(Objects.requireNonNullElse(token, ""), tokenFile);
   }
 
   private ChannelCredentials credentials(List<ServerAddress> seeds) {

@@ -3,12 +3,12 @@ package weft;
 import io.grpc.ChannelCredentials;
 import java.util.List;
 
-/** The validated settings of a client. An empty token means none. */
+/** The validated settings of a client. */
 record ClientSettings(
     List<ServerAddress> seeds,
     boolean seedsOnly,
     ChannelCredentials credentials,
-    String token,
+    TokenSource tokens,
     String namespace,
     int requestTimeoutMs,
     int closeTimeoutMs) {

@@ -185,7 +185,7 @@ final class ConnectionManager {
   /** The WatchMembers stream of one connection, whose heartbeats show that the node is alive. */
   private final class MemberWatch extends ClientCall.Listener<WatchMembersResponse> {
     private final NodeConnection connection;
-    private ClientCall<WatchMembersRequest, WatchMembersResponse> call;
+    private AuthenticatedCall<WatchMembersRequest, WatchMembersResponse> call;
     private Future<?> watchdog;
 
     /** Ticks are counted, not elapsed time, so that a pause of this process is not a timeout. */
@@ -239,7 +239,7 @@ final class ConnectionManager {
 
     @Override
     public void onClose(Status status, Metadata trailers) {
-      end(Errors.fromStatus(status, trailers));
+      end(call.classify(Errors.fromStatus(status, trailers)));
     }
 
     void end(WeftException error) {
@@ -252,7 +252,8 @@ final class ConnectionManager {
       isWarm |= error.getCause() == null;
       watchdog.cancel(false);
       call.cancel("the client leaves this node", null);
-      if (wasUp && (error.code() == Code.NOT_READY || error.isAccessError())) {
+      boolean isRejected = error.isAccessError() || error.isStaleToken();
+      if (wasUp && (error.code() == Code.NOT_READY || isRejected)) {
         drain();
       } else {
         connection.channel().shutdownNow();

@@ -109,7 +109,7 @@ final class FailoverChannel extends Channel {
     }
 
     private void replay(NodeConnection connection, Listener<R> listener, Metadata headers) {
-      ClientCall<Q, R> call = connection.channel().newCall(method, options);
+      ClientCall<Q, R> call = connection.newCallInContext(method, options);
       started = call;
       call.start(listener, headers);
       while (true) {

@@ -175,15 +175,17 @@ final class ProducerSession
     }
     long nowMs = nowMs();
     List<PendingEvent> resolved = new ArrayList<>();
-    WeftException notReady = null;
+    WeftException reopenCause = null;
     for (PublishAnswer answer : response.getAnswersList()) {
       Batch batch = inFlight.remove(answer.getRequestId());
       if (batch != null && answer.hasReceipt()) {
         batch.queue().onReceipt(batch, answer, nowMs);
         resolved.addAll(batch.events);
       } else if (batch != null) {
-        WeftException error = Errors.fromProto(answer.getError());
-        notReady = error.code() == Code.NOT_READY ? error : notReady;
+        WeftException error = classify(Errors.fromProto(answer.getError()));
+        if (error.code() == Code.NOT_READY || error.isStaleToken()) {
+          reopenCause = error;
+        }
         onBatchError(batch, error, nowMs);
       }
     }
@@ -191,8 +193,8 @@ final class ProducerSession
 
     if (endError != null && inFlight.isEmpty()) {
       fail(endError);
-    } else if (endError == null && notReady != null) {
-      restart(notReady);
+    } else if (endError == null && reopenCause != null) {
+      restart(reopenCause);
     } else {
       sendReady();
     }

@@ -15,7 +15,7 @@ abstract class ReconnectingStream<Q, R> {
   final EventLoop loop;
 
   private final MethodDescriptor<Q, R> method;
-  private ClientCall<Q, R> call;
+  private AuthenticatedCall<Q, R> call;
   private Future<?> pendingOpen;
   private boolean isReading;
   private boolean isStopped;
@@ -92,6 +92,11 @@ abstract class ReconnectingStream<Q, R> {
     }
   }
 
+  /** Makes the rejection of the stream's token retryable if the token file has been rotated. */
+  final WeftException classify(WeftException error) {
+    return call == null ? error : call.classify(error);
+  }
+
   /** Resets the backoff. */
   final void markHealthy() {
     failures = 0;
@@ -130,7 +135,8 @@ abstract class ReconnectingStream<Q, R> {
   }
 
   private void open(NodeConnection connection) {
-    ClientCall<Q, R> opened = connection.newCall(method, CallOptions.DEFAULT.withExecutor(loop));
+    AuthenticatedCall<Q, R> opened =
+        connection.newCall(method, CallOptions.DEFAULT.withExecutor(loop));
     call = opened;
     isReading = false;
     opened.start(
@@ -147,7 +153,7 @@ abstract class ReconnectingStream<Q, R> {
           @Override
           public void onClose(Status status, Metadata trailers) {
             if (call == opened) {
-              WeftException error = Errors.fromStatus(status, trailers);
+              WeftException error = classify(Errors.fromStatus(status, trailers));
               connections.report(connection, error);
               restart(error);
             }

@@ -67,7 +67,7 @@ final class UnaryCall<Q, R> {
 
   private void send(NodeConnection connection) {
     CallOptions options = CallOptions.DEFAULT.withExecutor(connections.loop).withDeadline(deadline);
-    ClientCall<Q, R> call = connection.newCall(method, options);
+    AuthenticatedCall<Q, R> call = connection.newCall(method, options);
     call.start(
         new ClientCall.Listener<>() {
           private R response;
@@ -82,7 +82,7 @@ final class UnaryCall<Q, R> {
             if (status.isOk() && response != null) {
               result.complete(response);
             } else {
-              retryOrFail(connection, Errors.fromStatus(status, trailers));
+              retryOrFail(connection, call.classify(Errors.fromStatus(status, trailers)));
             }
           }
         },

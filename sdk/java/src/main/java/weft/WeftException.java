@@ -124,8 +124,13 @@ public final class WeftException extends RuntimeException {
     return retry != RetryClass.NEVER;
   }
 
+  /** Returns whether a node rejected a token that the token file replaces. */
+  boolean isStaleToken() {
+    return code == Code.UNAUTHENTICATED && isRetryable();
+  }
+
   boolean isAccessError() {
-    return code == Code.UNAUTHENTICATED || code == Code.PERMISSION_DENIED;
+    return code == Code.UNAUTHENTICATED && !isStaleToken() || code == Code.PERMISSION_DENIED;
   }
 
   /** Returns a copy with the current thread's stack trace, which shows the application's call. */

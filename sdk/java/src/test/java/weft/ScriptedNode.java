@@ -3,8 +3,13 @@ package weft;
 import static org.junit.Assert.assertNotNull;
 import static org.junit.Assert.assertThrows;
 
+import io.grpc.Context;
+import io.grpc.Contexts;
 import io.grpc.Metadata;
 import io.grpc.Server;
+import io.grpc.ServerCall;
+import io.grpc.ServerCallHandler;
+import io.grpc.ServerInterceptor;
 import io.grpc.Status;
 import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.StreamObserver;
@@ -33,8 +38,11 @@ import weft.v1.WatchMembersResponse;
 
 /** A node on loopback whose event streams are driven by the test. */
 final class ScriptedNode implements AutoCloseable {
+  private static final Context.Key<String> TOKEN = Context.key("token");
+
   /** The node's end of a stream. */
   static final class Stream<Q, R> implements StreamObserver<Q> {
+    final String token = TOKEN.get();
     private final BlockingQueue<Q> requests = new LinkedBlockingQueue<>();
     private final StreamObserver<R> responses;
     private final CompletableFuture<Void> halfClosed = new CompletableFuture<>();
@@ -82,6 +90,12 @@ final class ScriptedNode implements AutoCloseable {
   volatile boolean isSilent;
   volatile boolean isTokenRevoked;
 
+  /** Member watches that were opened with this token are rejected. */
+  volatile String expiredToken = "";
+
+  /** The token of the latest call. */
+  volatile String lastToken;
+
   private final AtomicLong producerIds = new AtomicLong();
   private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
   private final Server server;
@@ -91,6 +105,7 @@ final class ScriptedNode implements AutoCloseable {
         NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
             .addService(new Members())
             .addService(new Events())
+            .intercept(new TokenRecorder())
             .build()
             .start();
   }
@@ -130,14 +145,25 @@ final class ScriptedNode implements AutoCloseable {
     return Status.UNKNOWN.withDescription("scripted").asRuntimeException(trailers);
   }
 
+  private final class TokenRecorder implements ServerInterceptor {
+    @Override
+    public <Q, R> ServerCall.Listener<Q> interceptCall(
+        ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+      String token = headers.get(Metadata.Key.of("weft-token", Metadata.ASCII_STRING_MARSHALLER));
+      lastToken = token;
+      return Contexts.interceptCall(Context.current().withValue(TOKEN, token), call, headers, next);
+    }
+  }
+
   private final class Members extends ClusterGrpc.ClusterImplBase {
     @Override
     public void watchMembers(
         WatchMembersRequest request, StreamObserver<WatchMembersResponse> out) {
+      String token = TOKEN.get();
       // The task ends when it throws, which it does once the stream is closed.
       Runnable heartbeat =
           () -> {
-            if (isTokenRevoked) {
+            if (isTokenRevoked || expiredToken.equals(token)) {
               out.onError(status("UNAUTHENTICATED", "NEVER"));
             } else if (!isSilent) {
               out.onNext(WatchMembersResponse.newBuilder().setHeartbeatMs(heartbeatMs).build());

@@ -54,10 +54,10 @@ public class SettingsTest {
     ClientBuilder builder =
         new ClientBuilder(Map.of("WEFT_SERVER", "b:2, a:1", "WEFT_TOKEN", "weft_x\n"));
     assertEquals("[b:2, a:1]", builder.settings().seeds().toString());
-    assertEquals("weft_x", builder.settings().token());
+    assertEquals("weft_x", builder.settings().tokens().current());
     ClientSettings settings = builder.servers("c:3").token("eyJy").settings();
     assertEquals("[c:3]", settings.seeds().toString());
-    assertEquals("eyJy", settings.token());
+    assertEquals("eyJy", settings.tokens().current());
   }
 
   @Test
