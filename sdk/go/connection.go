@@ -56,6 +56,8 @@ func (m *connector) dial(address string, timeout time.Duration) (*connection, []
 	ctx, cancel := context.WithCancel(m.ctx)
 	conn := &connection{address: address, channel: channel, retired: make(chan struct{}), cancel: cancel}
 	timer := time.AfterFunc(timeout, cancel)
+	// The previous connection may have ended because its token expired.
+	m.token.current(0)
 	first, failure := conn.watchMembers(ctx)
 	if !timer.Stop() {
 		failure = newError(ErrUnreachable, RetrySame, "no response within %v", timeout)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -41,6 +42,8 @@ func (c *clientConfig) transportCredentials() (credentials.TransportCredentials,
 	}
 	return credentials.NewTLS(config), nil
 }
+
+const tokenRereadInterval = time.Second
 
 // tokenSource adds the token to each call as weft-token, which leaves authorization to the application.
 type tokenSource struct {
@@ -81,14 +84,42 @@ func (s *tokenSource) set(token string) *Error {
 	return nil
 }
 
-func (s *tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+// current returns the headers with the content that the token file had at most maxAge ago.
+func (s *tokenSource) current(maxAge time.Duration) map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.file != "" && time.Since(s.readAt) > time.Second {
+	if s.file != "" && time.Since(s.readAt) >= maxAge {
 		// While the file is being replaced, the previous token stays in use.
 		_ = s.read()
 	}
-	return s.headers, nil
+	return s.headers
+}
+
+func (s *tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return s.current(tokenRereadInterval), nil
 }
 
 func (*tokenSource) RequireTransportSecurity() bool { return false }
+
+// callToken is the token with which a call started.
+type callToken struct {
+	source *tokenSource
+	sent   map[string]string
+}
+
+func (s *tokenSource) forCall() callToken {
+	return callToken{source: s, sent: s.current(tokenRereadInterval)}
+}
+
+func (t callToken) isReplaced() bool {
+	return !maps.Equal(t.sent, t.source.current(0))
+}
+
+// classify makes the rejection of the token retryable if the token file has been rotated. A node also terminates calls
+// in progress when their token expires, so the call may have taken effect.
+func (t callToken) classify(failure *Error) *Error {
+	if failure != nil && failure.Code == ErrUnauthenticated && t.isReplaced() {
+		failure.Retry = RetryIfIdempotent
+	}
+	return failure
+}

@@ -129,8 +129,9 @@ func closedError(object string) *Error {
 	return newError(ErrClosed, RetryNever, "the %s is closed", object)
 }
 
+// isAccessError excludes the rejection of a token that has been replaced, which is retryable.
 func (e *Error) isAccessError() bool {
-	return e.Code == ErrUnauthenticated || e.Code == ErrPermissionDenied
+	return e.Code == ErrUnauthenticated && e.Retry == RetryNever || e.Code == ErrPermissionDenied
 }
 
 // contextError explains why an operation ended with its context. last is the latest failure of its retries, or nil.

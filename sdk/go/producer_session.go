@@ -116,7 +116,7 @@ func (s *producerSession) handleAnswer(answer *weftv1.PublishAnswer, now time.Ti
 	if !isExplainedGap {
 		s.lastRetried = failure
 	}
-	if failure.Code == ErrNotReady {
+	if failure.Code == ErrNotReady || failure.Code == ErrUnauthenticated {
 		return failure
 	}
 	return nil

@@ -165,6 +165,11 @@ func startPublishPipes(stream *publishStream) *publishPipes {
 				pipes.failure = failure
 				return
 			}
+			for _, answer := range response.Answers {
+				if answer.GetError().GetCode() == weftv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED && stream.token.isReplaced() {
+					answer.GetError().Retry = weftv1.Retry_RETRY_IF_IDEMPOTENT
+				}
+			}
 			pipes.responses <- response
 		}
 	}()

@@ -28,7 +28,8 @@ func (r requestConn) Invoke(ctx context.Context, method string, request, respons
 	for failures := 1; ; failures++ {
 		conn, failure := r.client.connector.acquire(ctx)
 		if failure == nil {
-			failure = conn.invoke(ctx, method, request, response)
+			token := r.client.connector.token.forCall()
+			failure = token.classify(conn.invoke(ctx, method, request, response))
 		}
 		switch {
 		case failure == nil:
@@ -61,6 +62,7 @@ func (c *connection) invoke(ctx context.Context, method string, request, respons
 // nodeStream is a stream whose first response has arrived. Its owner must call cancel.
 type nodeStream[Response any] struct {
 	stream grpc.ClientStream
+	token  callToken
 	first  *Response
 	cancel context.CancelFunc
 }
@@ -80,8 +82,9 @@ func openStream[Response any](
 	keepOpen := context.AfterFunc(waiting, cancel)
 	// grpc-go half-closes after the request unless the method has a request stream.
 	description := &grpc.StreamDesc{ClientStreams: method != weftv1.Ownership_WatchSlots_FullMethodName, ServerStreams: true}
+	token := c.connector.token.forCall()
 	stream, err := conn.channel.NewStream(ctx, description, method)
-	opened := &nodeStream[Response]{stream: stream, cancel: cancel}
+	opened := &nodeStream[Response]{stream: stream, token: token, cancel: cancel}
 	if err != nil {
 		failure = errorFromStatus(err, nil)
 	} else if failure = opened.send(request); failure == nil {
@@ -109,7 +112,7 @@ func (s *nodeStream[Response]) send(request any) *Error {
 func (s *nodeStream[Response]) receive() (*Response, *Error) {
 	response := new(Response)
 	if err := s.stream.RecvMsg(response); err != nil {
-		return nil, errorFromStatus(err, s.stream.Trailer())
+		return nil, s.token.classify(errorFromStatus(err, s.stream.Trailer()))
 	}
 	return response, nil
 }

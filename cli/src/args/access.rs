@@ -76,7 +76,7 @@ impl TokenFlags {
     pub(crate) fn token(&self) -> Result<Option<weft_sdk::Token>, Error> {
         match (&self.token, &self.file) {
             (Some(token), _) => weft_sdk::Token::new(token).map(Some),
-            (None, Some(file)) => weft_sdk::Token::read(file).map(Some),
+            (None, Some(file)) => weft_sdk::Token::follow(file).map(Some),
             (None, None) => Ok(None),
         }
     }

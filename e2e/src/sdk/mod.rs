@@ -99,7 +99,9 @@ impl Suite {
     async fn connect<'a>(&self, driver: &'a Driver, name: &str, mut options: Value) -> Result<DriverClient<'a>> {
         let fields = options.as_object_mut().context("the options are an object")?;
         fields.entry("servers").or_insert(json!(self.nodes));
-        fields.entry("token").or_insert(json!(self.token));
+        if !fields.contains_key("token_file") {
+            fields.entry("token").or_insert(json!(self.token));
+        }
         driver.connect(name, options).await
     }
 
@@ -201,6 +203,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::Access) {
         suite.each("tls", report, access::tls_and_namespace).await;
         suite.each("revoked", report, access::revoked_token).await;
+        suite.each("rotated", report, access::rotated_token).await;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

@@ -98,6 +98,9 @@ async fn connect(command: Command) -> Result<Client> {
     if let Some(token) = command.token {
         builder = builder.token(Token::new(&token)?);
     }
+    if let Some(file) = command.token_file {
+        builder = builder.token(Token::follow(file)?);
+    }
     if let Some(namespace) = command.namespace {
         builder = builder.namespace(namespace);
     }

@@ -43,7 +43,7 @@ class Driver:
         return self.clients[command.get("client", "")]
 
     async def connect(self, command: Json) -> None:
-        options = present(command, "seeds_only", "token", "namespace", "tls_ca")
+        options = present(command, "seeds_only", "token", "token_file", "namespace", "tls_ca")
         self.clients[command.get("client", "")] = await weft.connect(command.get("servers"), **options)
 
     async def close(self, command: Json) -> None:

@@ -54,12 +54,16 @@ def test_reads_the_environment(monkeypatch, tmp_path):
     monkeypatch.setenv("WEFT_TOKEN_FILE", str(token_file))
     config = Config(None, {})
     assert config.seeds == ["b:2", "a:1"]
-    assert config.metadata == (("weft-token", "weft_first"),)
-    assert not config.reload_token()
+    first = config.tokens.metadata()
+    assert first == (("weft-token", "weft_first"),)
+    assert not config.tokens.is_replaced(first)
+
+    token_file.unlink()
+    assert not config.tokens.is_replaced(first)
 
     token_file.write_text("weft_second")
-    assert config.reload_token()
-    assert Config(None, {"token": "weft_given"}).metadata == (("weft-token", "weft_given"),)
+    assert config.tokens.is_replaced(first)
+    assert Config(None, {"token": "weft_given"}).tokens.metadata() == (("weft-token", "weft_given"),)
 
 
 def test_names_an_unknown_option():

@@ -288,7 +288,7 @@ impl Client {
     /// let client = Client::builder()
     ///     .servers(["weft.example:7400"])
     ///     .tls(Tls::default().ca_file("ca.pem"))
-    ///     .token(Token::read("token.txt")?)
+    ///     .token(Token::follow("token.txt")?)
     ///     .namespace("shop")
     ///     .timeout(Duration::from_secs(5))
     ///     .connect()
@@ -535,7 +535,7 @@ impl Client {
             let calling = call(connection.channel.clone(), request.clone());
             let error = match tokio::time::timeout_at(deadline, calling).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) => Error::from(status),
+                Ok(Err(status)) => connection.channel.classify(status.into()),
                 // What was said before says why. This try may have taken effect all the same.
                 Err(_) => {
                     let before = last.map_or_else(String::new, |why| format!("; previous error: {why}"));
@@ -568,13 +568,13 @@ impl Client {
         let up = link.wait_for(|link| matches!(link, Link::Up(_) | Link::Revoked(_)));
         if let Ok(up) = tokio::time::timeout_at(deadline, up).await {
             return match &*up.map_err(|_| Error::Closed)? {
-                Link::Up(connection) => Ok(connection.clone()),
+                Link::Up(connection) => Ok(connection.for_call()),
                 Link::Revoked(error) => Err(error.clone()),
                 Link::Down(_) | Link::Refused(_) => Err(Error::Closed),
             };
         }
         match &*self.inner.link.borrow() {
-            Link::Up(connection) => Ok(connection.clone()),
+            Link::Up(connection) => Ok(connection.for_call()),
             Link::Down(Some(error)) | Link::Refused(error) | Link::Revoked(error) => Err(error.clone()),
             Link::Down(None) => Err(Error::Unreachable("timed out".into())),
         }

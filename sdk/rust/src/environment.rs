@@ -19,7 +19,7 @@ impl Builder {
     /// Returns a builder with the settings in the environment. Empty variables are ignored.
     ///
     /// - `WEFT_SERVER`: comma-separated node addresses. Defaults to `127.0.0.1:7400`.
-    /// - `WEFT_TOKEN`, or else `WEFT_TOKEN_FILE`.
+    /// - `WEFT_TOKEN`, or else `WEFT_TOKEN_FILE`, which is [followed](Token::follow).
     /// - `WEFT_TLS_CA`, `WEFT_TLS_CERT` and `WEFT_TLS_KEY`: paths of PEM files.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Builder {
         if let Some(token) = variable("WEFT_TOKEN") {
             builder = builder.token(Token::new(&token)?);
         } else if let Some(file) = variable("WEFT_TOKEN_FILE") {
-            builder = builder.token(Token::read(file)?);
+            builder = builder.token(Token::follow(file)?);
         }
 
         let tls = variable("WEFT_TLS_CA").map_or_else(Tls::default, |file| Tls::default().ca_file(file));

@@ -37,6 +37,13 @@ pub(crate) struct Connection {
     pub(crate) channel: Channel,
 }
 
+impl Connection {
+    /// Returns a copy for one request or stream, with the current token.
+    pub(crate) fn for_call(&self) -> Connection {
+        Connection { id: self.id, address: self.address.clone(), channel: self.channel.clone().with_current_token() }
+    }
+}
+
 /// What the manager publishes.
 #[derive(Clone)]
 pub(crate) enum Link {
@@ -110,7 +117,8 @@ impl ConnectionManager {
 
     /// Connects, and has the node answer one request: a process that hangs accepts connections too.
     async fn connect(&self, address: &str) -> Result<(Channel, Watch), Error> {
-        let channel = connect::open(&self.connector, address, self.token.clone(), self.timeout).await?;
+        let token = self.token.as_ref().map(|token| token.refreshed(Duration::ZERO));
+        let channel = connect::open(&self.connector, address, token, self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
         let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms() };
         match tokio::time::timeout(self.timeout.connect, cluster.watch_members(request)).await {

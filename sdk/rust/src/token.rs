@@ -1,26 +1,41 @@
 //! Authentication tokens, and the channel that sends them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport;
 use tower::Service;
 
-use crate::error::Error;
+use crate::error::{Error, ErrorCode, Retry};
 use crate::greeting::Greeting;
 use crate::liveness::Liveness;
 
 /// Where nodes look for it. Calls of services keep an `authorization` of their own.
 const HEADER: &str = "weft-token";
 
+/// How long the content of a followed token file is cached.
+const REREAD_INTERVAL: Duration = Duration::from_secs(1);
+
 /// An authentication token: one from `weft token create`, or a JSON Web Token from an identity provider that the nodes
 /// trust.
 #[derive(Clone, Debug)]
-pub struct Token(HeaderValue);
+pub struct Token {
+    value: HeaderValue,
+    file: Option<Arc<TokenFile>>,
+}
+
+#[derive(Debug)]
+struct TokenFile {
+    path: PathBuf,
+    /// The latest valid content, and when the file was last read.
+    cached: Mutex<(HeaderValue, Instant)>,
+}
 
 impl Token {
     /// Creates a token from its text, ignoring surrounding whitespace.
@@ -36,15 +51,15 @@ impl Token {
             .ok_or_else(|| Error::invalid("invalid token: Weft tokens begin with weft_, JSON Web Tokens with eyJ"))?;
         // It is in no log.
         value.set_sensitive(true);
-        Ok(Token(value))
+        Ok(Token { value, file: None })
     }
 
     /// Returns the token's secret text, for use with other protocols.
     pub fn text(&self) -> &str {
-        self.0.to_str().unwrap_or_default()
+        self.value.to_str().unwrap_or_default()
     }
 
-    /// Reads a token from a file.
+    /// Reads a token from a file once. See also [`Token::follow`].
     ///
     /// # Errors
     ///
@@ -55,6 +70,35 @@ impl Token {
         let bytes = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
         let text = weft_batch::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
         Token::new(&text).map_err(|error| unusable(error.to_string()))
+    }
+
+    /// Reads a token from a file that may be rotated, such as a Kubernetes service account token.
+    ///
+    /// A [`Client`](crate::Client) picks up a new token within a second, and reopens its streams when the old one stops
+    /// working. While the file is missing or invalid, the previous token stays in use. A pipe is read only once.
+    ///
+    /// # Errors
+    ///
+    /// `Invalid` if the file cannot be read or does not contain a token.
+    pub fn follow(file: impl AsRef<Path>) -> Result<Token, Error> {
+        let path = file.as_ref().to_owned();
+        let Token { value, .. } = Token::read(&path)?;
+        let cached = Mutex::new((value.clone(), Instant::now()));
+        Ok(Token { value, file: path.is_file().then(|| Arc::new(TokenFile { path, cached })) })
+    }
+
+    /// Returns the token with the content that its file had at most `age_max` ago.
+    pub(crate) fn refreshed(&self, age_max: Duration) -> Token {
+        let Some(file) = &self.file else { return self.clone() };
+        let (value, read_at) = &mut *file.cached.lock();
+        if read_at.elapsed() >= age_max {
+            *read_at = Instant::now();
+            match Token::read(&file.path) {
+                Ok(token) => *value = token.value,
+                Err(error) => tracing::debug!(%error, "keeping the previous token"),
+            }
+        }
+        Token { value: value.clone(), file: Some(file.clone()) }
     }
 }
 
@@ -77,6 +121,30 @@ impl Channel {
         liveness: Arc<Liveness>,
     ) -> Channel {
         Channel { inner, token, greeting, liveness }
+    }
+
+    /// Returns the same connection with the current content of the token file.
+    pub(crate) fn with_current_token(mut self) -> Channel {
+        self.token = self.token.map(|token| token.refreshed(REREAD_INTERVAL));
+        self
+    }
+
+    /// Returns whether the token file now holds another token than the one that this channel sends.
+    pub(crate) fn is_token_replaced(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| token.refreshed(Duration::ZERO).value != token.value)
+    }
+
+    /// Makes the rejection of this channel's token retryable if the token has been replaced.
+    pub(crate) fn classify(&self, error: Error) -> Error {
+        match error {
+            // A node also terminates calls in progress when their token expires, so the call may have taken effect.
+            Error::Refused { code: code @ ErrorCode::Unauthenticated, message, owner, .. }
+                if self.is_token_replaced() =>
+            {
+                Error::Refused { code, message, retry: Retry::IfIdempotent, owner }
+            }
+            error => error,
+        }
     }
 
     /// Waits for the node's first response on the connection, without sending a request.
@@ -103,8 +171,8 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(Token(token)) = &self.token {
-            request.headers_mut().insert(HEADER, token.clone());
+        if let Some(token) = &self.token {
+            request.headers_mut().insert(HEADER, token.value.clone());
         }
         self.inner.call(request)
     }
@@ -120,5 +188,21 @@ mod tests {
         let token = Token::new("weft_1_2\n").expect("files end with a line");
         assert!(!format!("{token:?}").contains("weft_1"));
         assert!(Token::read("nowhere.token").expect_err("no file").to_string().contains("nowhere.token"));
+    }
+
+    #[test]
+    fn followed_token_changes_only_with_valid_content() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let write = |content: &str| std::fs::write(&file, content).expect("the file is writable");
+        write("weft_first\n");
+        let (followed, fixed) = (Token::follow(&file).expect("a token"), Token::read(&file).expect("a token"));
+
+        write("weft_second\n");
+        assert_eq!(followed.refreshed(Duration::MAX).text(), "weft_first");
+        assert_eq!(followed.refreshed(Duration::ZERO).text(), "weft_second");
+        assert_eq!(fixed.refreshed(Duration::ZERO).text(), "weft_first");
+        write("");
+        assert_eq!(followed.refreshed(Duration::ZERO).text(), "weft_second");
+        assert!(!format!("{followed:?}").contains("weft_"));
     }
 }

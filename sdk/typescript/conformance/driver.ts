@@ -82,8 +82,8 @@ function call(client: Client, { service, key, data }: Command): Promise<object> 
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
     const { id, op, topic, group } = command;
     if (op === "connect") {
-        const { servers, seeds_only: seedsOnly, token, namespace, tls_ca: ca } = command;
-        const client = await connect({ servers, seedsOnly, token, namespace, tls: ca ? { ca } : undefined });
+        const { servers, seeds_only: seedsOnly, token, token_file: tokenFile, namespace, tls_ca: ca } = command;
+        const client = await connect({ servers, seedsOnly, token, tokenFile, namespace, tls: ca ? { ca } : undefined });
         return void clients.set(command.client, client);
     }
     if (op === "stop") {

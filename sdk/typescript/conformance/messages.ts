@@ -26,6 +26,7 @@ export interface Command {
     servers?: string[];
     seeds_only?: boolean;
     token?: string;
+    token_file?: string;
     namespace?: string;
     tls_ca?: string;
     topic: string;

@@ -108,6 +108,9 @@ func (d *driver) connect(ctx context.Context, cmd *command) error {
 	if cmd.Token != "" {
 		options = append(options, weft.WithToken(cmd.Token))
 	}
+	if cmd.TokenFile != "" {
+		options = append(options, weft.WithTokenFile(cmd.TokenFile))
+	}
 	if cmd.TLSCA != "" {
 		options = append(options, weft.WithTLSCA(cmd.TLSCA))
 	}

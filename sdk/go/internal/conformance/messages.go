@@ -19,6 +19,7 @@ type command struct {
 	Servers   []string
 	SeedsOnly bool `json:"seeds_only"`
 	Token     string
+	TokenFile string `json:"token_file"`
 	Namespace string
 	TLSCA     string `json:"tls_ca"`
 

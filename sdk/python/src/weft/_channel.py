@@ -27,7 +27,7 @@ def call_metadata(config: Config, metadata: Iterable[tuple[str, Any]] | None) ->
     """Adds the token, the namespace and the trace context, unless the caller has set them."""
     given = tuple(metadata or ())
     names = {name for name, _ in given}
-    defaults = list(config.metadata)
+    defaults = list(config.tokens.metadata())
     if config.namespace:
         defaults.append(("weft-namespace", config.namespace))
     if "traceparent" not in names:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import ipaddress
 import os
 import re
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import TypedDict
 
@@ -14,6 +14,7 @@ import grpc
 
 from ._arguments import check_options, positive, to_list
 from ._errors import invalid
+from ._token import TokenSource
 
 MESSAGE_BYTES_MAX = 64 << 20
 
@@ -30,7 +31,7 @@ class ConnectOptions(TypedDict, total=False):
     token: str | None
     """The authentication token. Defaults to WEFT_TOKEN."""
     token_file: str | os.PathLike[str] | None
-    """A file with the token, read again if the token is rejected. Defaults to WEFT_TOKEN_FILE."""
+    """A file with the token. Changes are picked up within a second. Defaults to WEFT_TOKEN_FILE."""
     tls_ca: str | os.PathLike[str] | None
     """A PEM file with the CA certificates to trust. Enables TLS. Defaults to WEFT_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
@@ -109,25 +110,7 @@ class Config:
         if not token and not token_file:
             token = os.environ.get("WEFT_TOKEN")
             token_file = os.environ.get("WEFT_TOKEN_FILE")
-        self._token_file = None if token else token_file
-        self.metadata: tuple[tuple[str, str], ...] = ()
-        if token:
-            self._set_token(token)
-        self.reload_token()
-
-    def reload_token(self) -> bool:
-        """Reads the token file, if there is one. Returns whether the token has changed."""
-        before = self.metadata
-        if self._token_file:
-            content = _read("token_file", self._token_file)
-            is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-            self._set_token(content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace"))
-        return self.metadata != before
-
-    def _set_token(self, token: str) -> None:
-        if not re.fullmatch(r"(weft_|eyJ)[!-~]*", token.strip()):
-            raise invalid("the token is invalid: Weft tokens begin with weft_, JSON Web Tokens with eyJ")
-        self.metadata = (("weft-token", token.strip()),)
+        self.tokens = TokenSource(token, partial(_read, "token_file", token_file) if token_file else None)
 
     def channel_options(self, address: str) -> list[tuple[str, int]]:
         return [

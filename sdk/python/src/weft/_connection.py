@@ -162,7 +162,8 @@ class Connection:
                 self._silent_ticks = 0
                 self._learn(await stream.read())
         except WeftError as error:
-            is_draining = error.code is ErrorCode.NOT_READY or self.node is None
+            is_token_replaced = error.code is ErrorCode.UNAUTHENTICATED and error.retry is not Retry.NEVER
+            is_draining = error.code is ErrorCode.NOT_READY or is_token_replaced or self.node is None
             self.node = None
             self._failed_address = node.address
             if is_draining:
@@ -195,7 +196,7 @@ class Connection:
     def _note_failure(self, address: str, error: WeftError) -> None:
         """Records why a node is unusable. Raises if no other node would do better."""
         self.last_error = error
-        if error.code in ACCESS_ERRORS and not self.config.reload_token():
+        if error.code in ACCESS_ERRORS and error.retry is Retry.NEVER:
             raise error
         # A certificate need not cover the addresses that members advertise.
         if self.config.credentials and address in self.config.seeds and _TLS_FAILURE.search(error.message):

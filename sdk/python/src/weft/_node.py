@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from ._config import Config
 from ._errors import WeftError, unreachable
 from ._tasks import spawn
+from ._token import Metadata
 
 T = TypeVar("T")
 Response = TypeVar("Response", bound=Message)
@@ -44,29 +45,32 @@ class Node:
     async def unary(self, method: str, request: Message, response: type[Response], timeout: float) -> Response:
         self._check_open()
         invoke: Any = self.channel.unary_unary(f"/weft.v1.{method}", None, response.FromString)
-        call = invoke(request.SerializeToString(), timeout=timeout, metadata=self.config.metadata)
+        metadata = self.config.tokens.metadata()
+        call = invoke(request.SerializeToString(), timeout=timeout, metadata=metadata)
         self.track(call)
-        result: Response = await self.wait(call)
+        result: Response = await self.wait(call, metadata)
         return result
 
     def watch(self, method: str, request: Message, response: type[Response]) -> Stream[Response]:
         """Starts a server-streaming call."""
         self._check_open()
         invoke: Any = self.channel.unary_stream(f"/weft.v1.{method}", None, response.FromString)
-        return Stream(self, invoke(request.SerializeToString(), metadata=self.config.metadata))
+        metadata = self.config.tokens.metadata()
+        return Stream(self, invoke(request.SerializeToString(), metadata=metadata), metadata)
 
     def duplex(self, method: str, response: type[Response]) -> Stream[Response]:
         """Starts a bidirectional call."""
         self._check_open()
         invoke: Any = self.channel.stream_stream(f"/weft.v1.{method}", None, response.FromString)
-        return Stream(self, invoke(metadata=self.config.metadata))
+        metadata = self.config.tokens.metadata()
+        return Stream(self, invoke(metadata=metadata), metadata)
 
-    async def wait(self, operation: Awaitable[T], timeout: float | None = None) -> T:
-        """Awaits an operation of a call, and converts its failure to a WeftError."""
+    async def wait(self, operation: Awaitable[T], sent: Metadata, timeout: float | None = None) -> T:
+        """Awaits an operation of a call that has the metadata `sent`, and converts its failure to a WeftError."""
         try:
             return await self.isolate(operation, timeout)
         except grpc.RpcError as error:
-            raise WeftError.from_rpc_error(error) from None
+            raise self.config.tokens.classify(WeftError.from_rpc_error(error), sent) from None
 
     async def isolate(self, operation: Awaitable[T], timeout: float | None = None) -> T:
         """Awaits an operation of a call in a task of its own.
@@ -105,14 +109,15 @@ class Node:
 class Stream(Generic[Response]):
     """A streaming call. Only reads report its failure."""
 
-    def __init__(self, node: Node, call: Any) -> None:
+    def __init__(self, node: Node, call: Any, metadata: Metadata) -> None:
         self.node = node
+        self._metadata = metadata
         self._call = call
         node.track(call)
 
     async def read(self, timeout: float | None = None) -> Response:
         """Returns the next response. Raises UNREACHABLE if the stream ends without an error."""
-        response: Response = await self.node.wait(self._call.read(), timeout)
+        response: Response = await self.node.wait(self._call.read(), self._metadata, timeout)
         if not isinstance(response, Message):
             raise unreachable(f"{self.node.address} ended the stream")
         return response
@@ -120,7 +125,9 @@ class Stream(Generic[Response]):
     async def write(self, frame: bytes | None) -> bool:
         """Sends a frame, or half-closes the stream with None. Returns False if the stream has ended."""
         try:
-            await self.node.wait(self._call.done_writing() if frame is None else self._call.write(frame))
+            await self.node.wait(
+                self._call.done_writing() if frame is None else self._call.write(frame), self._metadata
+            )
         except (WeftError, asyncio.InvalidStateError, grpc.aio.BaseError):
             return False
         return True
@@ -129,6 +136,9 @@ class Stream(Generic[Response]):
         """Sends the first frame, and returns the first response."""
         await self.write(request.SerializeToString())
         return await self.read(self.node.config.timeout)
+
+    def is_token_replaced(self) -> bool:
+        return self.node.config.tokens.is_replaced(self._metadata)
 
     def cancel(self) -> None:
         self._call.cancel()

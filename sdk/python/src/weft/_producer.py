@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, TypedDict
 from ._arguments import check_options, check_seconds, choose, in_range, positive, to_list, to_millis
 from ._batches import PendingEvent, encode_frames
 from ._connection import Connection
-from ._errors import ErrorCode, Retry, WeftError, closed
+from ._errors import ErrorCode, Retry, WeftError, closed, unreachable
 from ._events import EventOptions, Payload, build
 from ._node import Stream
 from ._producer_state import ProducerState
 from ._receipts import ACK_LEVELS, AckLevel, Receipt
 from ._tasks import Signal, backoff, log, spawn
-from .v1 import events_pb2
+from .v1 import errors_pb2, events_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -264,6 +264,8 @@ class Producer:
                 response = await stream.read(FINAL_ANSWERS_TIMEOUT_S if state.failure else None)
                 if response.HasField("opened"):
                     state.configure(response.opened.topic)
+                if any(map(_rejects_token, response.answers)) and stream.is_token_replaced():
+                    raise unreachable("the stream's token has been replaced")
                 now = time.monotonic()
                 errors = [error for answer in response.answers if (error := state.on_answer(answer, now))]
                 if len(errors) < len(response.answers):
@@ -327,3 +329,7 @@ class Producer:
             self._open.producer_id = 0
         self._state = None
         self._progress.notify()
+
+
+def _rejects_token(answer: events_pb2.PublishAnswer) -> bool:
+    return answer.HasField("error") and answer.error.code == errors_pb2.ERROR_CODE_UNAUTHENTICATED

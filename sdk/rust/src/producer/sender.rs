@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
-use weft_proto::v1::{PublishOpen, PublishStreamRequest, PublishStreamResponse};
+use weft_proto::v1::{PublishAnswer, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer};
 
 use super::{Settings, Shared, open_identity};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
@@ -32,12 +32,12 @@ pub(super) async fn run(client: Client, shared: Arc<Shared>, settings: Settings)
     let mut sender = Sender { client, shared, settings, last_error: None, tries: 0 };
     while let Some(connection) = sender.next_connection().await {
         let ended = match sender.open(&connection).await {
-            Ok(stream) => sender.serve(stream).await,
+            Ok(stream) => sender.serve(&connection, stream).await,
             Err(error) => Err(error),
         };
         match ended {
             Ok(()) => return,
-            Err(error) => sender.between(&connection, error).await,
+            Err(error) => sender.between(&connection, connection.channel.classify(error)).await,
         }
     }
 }
@@ -99,7 +99,7 @@ impl Sender {
     }
 
     /// Sends and takes answers until the stream fails; `Ok` when the producer is over.
-    async fn serve(&mut self, stream: Stream) -> Result<(), Error> {
+    async fn serve(&mut self, connection: &Connection, stream: Stream) -> Result<(), Error> {
         let Stream { requests, mut answers } = stream;
         let mut frames: VecDeque<PublishStreamRequest> = VecDeque::new();
         loop {
@@ -112,7 +112,7 @@ impl Sender {
             tokio::select! {
                 biased;
                 answered = answers.message() => {
-                    self.answered(answered?)?;
+                    self.answered(connection, answered?)?;
                     // Who was told may publish again: that goes with what has waited for this answer.
                     tokio::task::yield_now().await;
                 }
@@ -141,7 +141,7 @@ impl Sender {
         answer.into_iter().chain(state.deadline()).min()
     }
 
-    fn answered(&mut self, response: Option<PublishStreamResponse>) -> Result<(), Error> {
+    fn answered(&mut self, connection: &Connection, response: Option<PublishStreamResponse>) -> Result<(), Error> {
         let Some(response) = response else { return Err(Error::Lost("the node ended the publish stream".into())) };
         if let Some(topic) = response.opened.and_then(|opened| opened.topic) {
             let known = &self.shared.topic;
@@ -151,6 +151,9 @@ impl Sender {
         }
         if response.answers.is_empty() {
             return Ok(());
+        }
+        if response.answers.iter().any(rejects_token) && connection.channel.is_token_replaced() {
+            return Err(Error::Lost("the stream's token has been replaced".into()));
         }
         self.tries = 0;
         let mut finished = Vec::new();
@@ -236,6 +239,10 @@ impl Sender {
         let state = self.shared.lock();
         state.ended.is_some() || state.closing && state.is_idle()
     }
+}
+
+fn rejects_token(answer: &PublishAnswer) -> bool {
+    matches!(&answer.result, Some(publish_answer::Result::Error(error)) if error.code() == ErrorCode::Unauthenticated)
 }
 
 async fn until(deadline: Option<Instant>) {

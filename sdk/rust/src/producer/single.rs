@@ -115,7 +115,7 @@ impl Client {
             let error =
                 match tokio::time::timeout_at(deadline, exchange(connection.channel.clone(), frames.clone())).await {
                     Ok(Ok(outcome)) => return Ok(outcome),
-                    Ok(Err(error)) => error,
+                    Ok(Err(error)) => connection.channel.classify(error),
                     Err(_) => return Err(Error::Deadline(format!("publish at {}", connection.address).into())),
                 };
             self.give_up(&connection, &error);

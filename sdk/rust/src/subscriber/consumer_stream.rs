@@ -42,7 +42,7 @@ pub(super) async fn run(client: Client, shared: Arc<Shared>, open: SubscribeOpen
                 Ok(stream) => consumer.serve(stream).await,
                 Err(error) => Err(error),
             }
-            .map_err(|error| (error, Some(connection))),
+            .map_err(|error| (connection.channel.classify(error), Some(connection))),
             Err(error) => Err((error, None)),
         };
         match ended {

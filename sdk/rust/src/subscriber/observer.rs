@@ -287,6 +287,7 @@ impl Observer {
     /// Plans to go on where a lost feed was, one feed for each partition, because each is at another offset.
     fn resume(&mut self, feed: u64, error: Error) -> Result<(), Error> {
         let Some(state) = self.open.remove(&feed) else { return Ok(()) };
+        let error = state.connection.channel.classify(error);
         if error.retry() == Retry::Never {
             return Err(error);
         }
@@ -334,7 +335,7 @@ impl Observer {
             let connection = self.client.connection(deadline).await?;
             let error = match self.subscribe_at(&connection, open.clone()).await {
                 Ok(()) => return Ok(()),
-                Err(error) => error,
+                Err(error) => connection.channel.classify(error),
             };
             self.client.give_up(&connection, &error);
             let pause = self.client.backoff(tries);

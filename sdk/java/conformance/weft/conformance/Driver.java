@@ -163,6 +163,9 @@ public final class Driver {
     if (command.has("token")) {
       builder.token(command.text("token"));
     }
+    if (command.has("token_file")) {
+      builder.tokenFile(Path.of(command.text("token_file")));
+    }
     if (command.has("tls_ca")) {
       builder.tlsCa(Path.of(command.text("tls_ca")));
     }
