@@ -57,7 +57,8 @@ public class Load {
             }
         }
         producer.flush();
-        if (failure.get() != null) throw failure.get();
+        // Wrapped, because the source launcher of Java 17 cannot print an exception from another thread.
+        if (failure.get() != null) throw new IllegalStateException("a publish failed", failure.get());
         return count;
     }
 }

@@ -12,6 +12,11 @@ use crate::parts::waits_for;
 
 /// One client.
 pub(crate) trait Asks: Send + 'static {
+    /// Waits until the next request is due. The wait does not count as latency.
+    fn due(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Asks, and reads the whole answer. `turn`: how often it has asked before.
     fn ask(&mut self, turn: usize) -> impl Future<Output = Result<()>> + Send;
 }
@@ -43,6 +48,7 @@ pub(crate) async fn race(all: Vec<impl Asks>, time: Duration) -> Result<Histogra
         tasks.spawn(async move {
             let (mut measured, end) = (micros()?, Instant::now() + time);
             for turn in 0.. {
+                client.due().await;
                 let sent = Instant::now();
                 if sent >= end {
                     break;

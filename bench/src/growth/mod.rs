@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Interval;
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_sdk::{Ack, Client, Event};
 
@@ -28,17 +29,21 @@ struct Size {
     /// Of clients, spread over the nodes. `None`: one to each node.
     connections: Option<usize>,
     shards: u32,
+    /// Whether the load is `PACED_EVENTS_PER_S` instead of as much as the cluster accepts.
+    is_paced: bool,
 }
 
 /// The size that all others differ from in one thing, and its name.
-const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64 };
+const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64, is_paced: false };
 const BASE: &str = "3 nodes, 1 topic, 64 shards";
 
 /// A cluster of its own for each.
-const SIZES: [(&str, Size); 10] = [
+const SIZES: [(&str, Size); 12] = [
     (BASE, SMALL),
     ("5 nodes", Size { nodes: 5, ..SMALL }),
     ("7 nodes", Size { nodes: 7, ..SMALL }),
+    ("20,000/s, 3 nodes", Size { is_paced: true, ..SMALL }),
+    ("20,000/s, 7 nodes", Size { nodes: 7, is_paced: true, ..SMALL }),
     ("100 topics", Size { topics: 100, ..SMALL }),
     ("10,000 topics", Size { topics: 10_000, ..SMALL }),
     ("1 connection", Size { connections: Some(1), ..SMALL }),
@@ -52,6 +57,8 @@ const SIZES: [(&str, Size); 10] = [
 const PUBLISHERS: usize = 32;
 const REQUEST_EVENTS: usize = 100;
 const EVENT_BYTES: usize = 128;
+/// A load that seven nodes sustain on two cores, so that the cost of an event can be compared at equal load.
+const PACED_EVENTS_PER_S: u32 = 20_000;
 
 /// Topics that are created, or connections that are opened, at a time.
 const CREATED_AT_ONCE: usize = 64;
@@ -145,7 +152,8 @@ async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Res
     let publishers = async || {
         let publisher = |first| {
             let own = clients.iter().cycle().skip(first).step_by(PUBLISHERS).take(clients.len().div_ceil(PUBLISHERS));
-            Publisher { clients: own.cloned().collect(), events: events.clone(), first, topics }
+            let pace = size.is_paced.then(|| pace(first));
+            Publisher { clients: own.cloned().collect(), events: events.clone(), first, topics, pace }
         };
         anyhow::Ok((0..PUBLISHERS).map(publisher).collect())
     };
@@ -160,9 +168,22 @@ struct Publisher {
     events: Vec<Event>,
     first: usize,
     topics: usize,
+    pace: Option<Interval>,
+}
+
+/// Returns the ticks of one publisher. Those of all publishers are evenly spaced.
+fn pace(publisher: usize) -> Interval {
+    let spacing = Duration::from_secs(1) * REQUEST_EVENTS as u32 / PACED_EVENTS_PER_S;
+    tokio::time::interval_at(tokio::time::Instant::now() + spacing * publisher as u32, spacing * PUBLISHERS as u32)
 }
 
 impl Asks for Publisher {
+    async fn due(&mut self) {
+        if let Some(pace) = &mut self.pace {
+            pace.tick().await;
+        }
+    }
+
     async fn ask(&mut self, turn: usize) -> Result<()> {
         let topic = topic((self.first + turn * PUBLISHERS) % self.topics);
         let client = &self.clients[turn % self.clients.len()];
