@@ -24,7 +24,7 @@ pub(crate) fn build(tag: &str) -> Result<String> {
     let builder = BUILDERS.into_iter().find(|name| is_there(name));
     let Some(builder) = builder else {
         bail!(
-            "neither buildah nor podman is here. With Docker: docker build --tag {tag} --file deploy/Dockerfile {}",
+            "neither buildah nor podman is installed. With Docker, run: docker build --tag {tag} --file deploy/Dockerfile {}",
             context.display()
         );
     };
