@@ -38,12 +38,10 @@ const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64, i
 const BASE: &str = "3 nodes, 1 topic, 64 shards";
 
 /// A cluster of its own for each.
-const SIZES: [(&str, Size); 12] = [
+const SIZES: [(&str, Size); 10] = [
     (BASE, SMALL),
     ("5 nodes", Size { nodes: 5, ..SMALL }),
     ("7 nodes", Size { nodes: 7, ..SMALL }),
-    ("20,000/s, 3 nodes", Size { is_paced: true, ..SMALL }),
-    ("20,000/s, 7 nodes", Size { nodes: 7, is_paced: true, ..SMALL }),
     ("100 topics", Size { topics: 100, ..SMALL }),
     ("10,000 topics", Size { topics: 10_000, ..SMALL }),
     ("1 connection", Size { connections: Some(1), ..SMALL }),
@@ -51,6 +49,12 @@ const SIZES: [(&str, Size); 12] = [
     ("10,000 connections", Size { connections: Some(10_000), ..SMALL }),
     ("8 shards", Size { shards: 8, ..SMALL }),
     ("1,024 shards", Size { shards: 1_024, ..SMALL }),
+];
+
+/// Sizes at equal load. They appear in the table, but not in the plot of throughput.
+const PACED_SIZES: [(&str, Size); 2] = [
+    ("20,000/s, 3 nodes", Size { is_paced: true, ..SMALL }),
+    ("20,000/s, 7 nodes", Size { nodes: 7, is_paced: true, ..SMALL }),
 ];
 
 /// Clients that publish, over all nodes, each with one request at a time.
@@ -122,7 +126,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         return parts.end(|figures| table::print(figures, &UNUSED_COLUMNS));
     }
     allow_all_descriptors()?;
-    for (name, size) in SIZES {
+    for (name, size) in SIZES.into_iter().chain(PACED_SIZES) {
         parts.run(name, time + TOPIC_MAX * size.topics as u32, || at_size(name, size, partitions, time)).await;
     }
     let mut drawn = Ok(());
