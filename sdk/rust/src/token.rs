@@ -1,11 +1,10 @@
 //! Authentication tokens, and the channel that sends them.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
@@ -33,7 +32,7 @@ pub struct Token {
 #[derive(Debug)]
 struct TokenFile {
     path: PathBuf,
-    /// The latest valid content, and when the file was last read.
+    /// The latest valid content, and when the file was last read. The standard mutex keeps `Token` unwind safe.
     cached: Mutex<(HeaderValue, Instant)>,
 }
 
@@ -90,7 +89,7 @@ impl Token {
     /// Returns the token with the content that its file had at most `age_max` ago.
     pub(crate) fn refreshed(&self, age_max: Duration) -> Token {
         let Some(file) = &self.file else { return self.clone() };
-        let (value, read_at) = &mut *file.cached.lock();
+        let (value, read_at) = &mut *file.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if read_at.elapsed() >= age_max {
             *read_at = Instant::now();
             match Token::read(&file.path) {
