@@ -98,6 +98,7 @@ impl RaftReplica {
             metrics: metrics.clone(),
             group: id.0,
             from: replica.0,
+            log: log.clone(),
             acked: Acked::default(),
             kept_from: Arc::default(),
             commit_linger: config.commit_linger,

@@ -13,6 +13,9 @@ use super::convert::{entry_from_log, entry_to_log, log_id, position, vote_from_s
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use weft_storage::{Done, GroupLog, LogEntry};
 
+/// The limit of a read that does not continue the previous one. It is for a probe or a retry, whose entries are often not needed.
+const PROBE_BYTES_MAX: usize = 64 << 10;
+
 /// The log of one group, as openraft sees it.
 #[derive(Clone)]
 pub(super) struct Log {
@@ -20,6 +23,8 @@ pub(super) struct Log {
     acked: Acked,
     pub(super) unwritten: Unwritten,
     append_bytes: usize,
+    /// The index after this reader's last read for a follower. Each replication stream has its own reader.
+    next_index: Option<u64>,
 }
 
 impl Log {
@@ -30,6 +35,7 @@ impl Log {
             acked,
             unwritten: Unwritten { bytes: watch::Sender::default(), bytes_max: append_bytes },
             append_bytes,
+            next_index: None,
         }
     }
 
@@ -100,7 +106,10 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.log.read(start..end, self.append_bytes).await?.iter().map(entry_from_log).collect()
+        let bytes_max = if self.next_index == Some(start) { self.append_bytes } else { PROBE_BYTES_MAX };
+        let entries = self.log.read(start..end, bytes_max).await?;
+        self.next_index = entries.last().map(|entry| entry.at.index + 1);
+        entries.iter().map(entry_from_log).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

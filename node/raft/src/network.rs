@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryFutureExt};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -31,10 +31,13 @@ use super::pipeline::pipeline;
 use super::probe::Probes;
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
 use weft_link::{Lane, LinkError, Links, Parts, Verdict, Verdicts};
+use weft_storage::GroupLog;
 
 /// How long the answer to entries may take. A link loses nothing, and says when it has ended: to send them again on the same one only
 /// puts them behind themselves, and on a slow one nothing would ever be answered in time again.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long replication waits for a dead node before it reports a failure, after which openraft can purge the log.
+const DEAD_PEER_WAIT: Duration = Duration::from_millis(500);
 
 /// The Raft lane to all peers. Nothing passes it, in either direction, until this node takes part. Cheap to clone.
 #[derive(Clone)]
@@ -87,6 +90,7 @@ pub(super) struct Network {
     pub(super) metrics: Metrics,
     pub(super) group: u64,
     pub(super) from: u64,
+    pub(super) log: GroupLog,
     pub(super) acked: Acked,
     /// The first index that the log is to keep.
     pub(super) kept_from: Arc<AtomicU64>,
@@ -182,6 +186,15 @@ impl Client {
         }
     }
 
+    /// Waits until the replica's node is not known to be dead.
+    async fn wait_while_dead(&self) -> Result<(), Failure> {
+        let mut verdicts = self.network.lane.verdicts();
+        let not_dead = verdicts.wait_for(|verdicts| !matches!(verdicts.get(&self.node), Some((_, Verdict::Dead))));
+        // If this node is stopping, the request fails instead.
+        let waited = tokio::time::timeout(DEAD_PEER_WAIT, not_dead).await;
+        waited.map(drop).map_err(|_| RPCError::Unreachable(Unreachable::from_string("the node is dead")))
+    }
+
     /// Resolves when the link to the replica's node has gone silent or is lost.
     pub(super) async fn lost(&self) {
         let mut verdicts = self.network.lane.verdicts();
@@ -223,9 +236,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let (client, timeout) = (&*self, option.soft_ttl());
         let send = move |append: Append| {
             let timeout = if append.entries.is_empty() { timeout } else { ENTRIES_TIMEOUT };
-            client.probes.append(append, move |append| client.append(append, timeout))
+            let (log, term) = (&client.network.log, append.vote.leader_id.term);
+            // After a later vote, another leader may have replaced the entries.
+            let is_current = move || log.state().vote.is_some_and(|vote| vote.term == term);
+            let term_at = move |index| log.term_at(index).filter(|_| is_current());
+            client.probes.append(append, term_at, move |append| client.append(append, timeout))
         };
         let results = pipeline(appends, self.network.in_flight_max, send);
+        // Polling `input` reads entries, possibly from disk, so it must not begin for a node that cannot receive them.
+        let results = self.wait_while_dead().map_ok(|()| results).try_flatten_stream();
         Box::pin(std::future::ready(Ok(results.boxed())))
     }
 

@@ -27,7 +27,9 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
             match response {
                 // It may have overtaken the one before, on a new link. openraft would take that for a follower that has lost entries.
                 AppendEntriesResponse::Conflict if follows => Err(unexpected("an append arrived out of order")),
-                AppendEntriesResponse::PartialSuccess(_) => Err(unexpected("an append was only partly accepted")),
+                AppendEntriesResponse::PartialSuccess(matched) if matched < last.or(prev) => {
+                    Err(unexpected("an append was only partly accepted"))
+                }
                 response => Ok(response.into_stream_result(prev, last.or(prev))),
             }
         }

@@ -1,19 +1,25 @@
-//! A new leader asks before it sends what a follower may have already.
+//! How a new leader finds the end of a follower's log without transferring entries.
 //!
-//! openraft finds out where a follower's log agrees with its own by a binary search, and each step carries entries, as many as an
-//! append takes. A follower has nearly all of them from the leader before: after a failover under load, megabytes would cross the link
-//! for each group before it commits again.
+//! openraft searches for it with appends that carry entries. A follower has nearly all of them from the previous leader, so after a
+//! failover under load each group would read and send megabytes before it commits again. An empty append answers the same question:
+//! by Raft's log matching property, a follower that has an entry has all earlier ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesResponse;
+use weft_cluster::ids::LogPosition;
 
+use super::convert::log_id;
 use super::network::Failure;
-use super::types::{Append, Entry, TypeConfig};
+use super::types::{Append, Entry, LogId, TypeConfig};
 
-/// So many bytes are sent sooner than asked about.
+/// Up to this many bytes, sending entries is cheaper than another round trip.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
+/// The entries to ask about, as distances from the newest candidate. A follower is rarely more than one round behind.
+const DISTANCES: [u64; 3] = [0, 1, 3];
+/// The size of the range that openraft probes (its private `MAX_ENTRIES_PER_PROBE`). It asserts that no acknowledgement goes beyond.
+const PROBE_ENTRIES_MAX: u64 = 8;
 
 /// What one leader has found out about one follower.
 pub(super) struct Probes {
@@ -26,32 +32,57 @@ impl Probes {
         Probes { lacks: AtomicU64::new(u64::MAX) }
     }
 
-    /// Has `send` deliver an append, without its entries of earlier terms if an empty append shows that the follower has the last of
-    /// these: by Raft's log matching it then has them all.
+    /// Has `send` deliver an append, without the entries of earlier terms that the follower turns out to have. If it has entries
+    /// beyond the append, the response is a `PartialSuccess` with the last one found. `term_at` looks up the leader's log.
     pub(super) async fn append<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
         &self,
         mut append: Append,
+        term_at: impl Fn(u64) -> Option<u64>,
         send: impl Fn(Append) -> F,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
-        let term = append.vote.leader_id.term;
-        let earlier = append.entries.iter().take_while(|entry| entry.log_id.leader_id.term < term).count();
-        let earlier_bytes: usize = append.entries[..earlier].iter().map(bytes).sum();
-        let last = append.entries[..earlier].last().map(|entry| entry.log_id);
-        if let Some(last) =
-            last.filter(|last| earlier_bytes > UNASKED_BYTES_MAX && last.index < self.lacks.load(Ordering::Relaxed))
-        {
+        for candidate in self.candidates(&append, term_at) {
             let Append { vote, leader_commit, .. } = append;
+            let empty = Append { vote, prev_log_id: Some(candidate), entries: Vec::new(), leader_commit };
             // Boxed: each append would have room for it otherwise.
-            match Box::pin(send(Append { vote, prev_log_id: Some(last), entries: Vec::new(), leader_commit })).await? {
-                AppendEntriesResponse::Conflict => drop(self.lacks.fetch_min(last.index, Ordering::Relaxed)),
-                AppendEntriesResponse::Success if earlier < append.entries.len() => {
-                    append.entries.drain(..earlier);
-                    append.prev_log_id = Some(last);
+            match Box::pin(send(empty)).await? {
+                AppendEntriesResponse::Conflict => self.note_missing(candidate),
+                AppendEntriesResponse::Success => {
+                    append.entries.retain(|entry| entry.log_id.index > candidate.index);
+                    if append.entries.is_empty() {
+                        return Ok(AppendEntriesResponse::PartialSuccess(Some(candidate)));
+                    }
+                    append.prev_log_id = Some(candidate);
+                    break;
                 }
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
         }
-        send(append).await
+        let previous = append.prev_log_id;
+        let response = send(append).await?;
+        if let (AppendEntriesResponse::Conflict, Some(previous)) = (&response, previous) {
+            self.note_missing(previous);
+        }
+        Ok(response)
+    }
+
+    fn note_missing(&self, entry: LogId) {
+        self.lacks.fetch_min(entry.index, Ordering::Relaxed);
+    }
+
+    /// Returns the entries of earlier terms that are worth asking about, newest first.
+    fn candidates(&self, append: &Append, term_at: impl Fn(u64) -> Option<u64>) -> Vec<LogId> {
+        let term = append.vote.leader_id.term;
+        let earlier = &append.entries[..append.entries.partition_point(|entry| entry.log_id.leader_id.term < term)];
+        let (Some(first), Some(last)) = (earlier.first(), earlier.last()) else { return Vec::new() };
+        let lacks = self.lacks.load(Ordering::Relaxed);
+        let earlier_at = |index| term_at(index).filter(|of| *of < term).map(|term| log_id(LogPosition { term, index }));
+
+        let beyond = last.log_id.index + 1..lacks.min(first.log_id.index + PROBE_ENTRIES_MAX);
+        let newest = beyond.clone().rev().find_map(earlier_at);
+        let indexes = DISTANCES.into_iter().filter_map(|distance| newest?.index.checked_sub(distance));
+        let is_large = earlier.iter().map(bytes).sum::<usize>() > UNASKED_BYTES_MAX;
+        let own_last = Some(last.log_id).filter(|last| is_large && last.index < lacks);
+        indexes.filter(|index| beyond.contains(index)).filter_map(earlier_at).chain(own_last).collect()
     }
 }
 
@@ -68,16 +99,16 @@ mod tests {
 
     use futures::FutureExt;
     use openraft::impls::leader_id_std::LeaderId;
-    use weft_cluster::ids::LogPosition;
 
     use super::*;
-    use crate::convert::log_id;
     use crate::types::{Command, Vote};
 
-    /// The leader of term 2 appends the entries behind `prev` up to `last`, of so many bytes each; those up to index 20 are of term 1. The
-    /// follower has all up to `has`. Returns what goes over the link, as the index before and the number of entries, and the success.
-    fn sent(probes: &Probes, (prev, last): (u64, u64), bytes: usize, has: u64) -> (Vec<(u64, usize)>, bool) {
-        let at = |index| log_id(LogPosition { term: 1 + u64::from(index > 20), index });
+    /// The leader of term 2 sends the entries after `prev` up to `last`, each of `bytes` bytes. Its entries up to index 20 are of term 1.
+    /// The follower has all up to `has`. Returns the messages, as the previous index and the number of entries, and the index that is
+    /// acknowledged.
+    fn sent(probes: &Probes, (prev, last): (u64, u64), bytes: usize, has: u64) -> (Vec<(u64, usize)>, Option<u64>) {
+        let term = |index| 1 + u64::from(index > 20);
+        let at = |index| log_id(LogPosition { term: term(index), index });
         let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Normal(Command::wrap(&vec![0; bytes])) };
         let append = Append {
             vote: Vote { leader_id: LeaderId { term: 2, voted_for: 1 }, committed: true },
@@ -93,24 +124,43 @@ mod tests {
             let answer = if prev <= has { AppendEntriesResponse::Success } else { AppendEntriesResponse::Conflict };
             std::future::ready(Ok(answer))
         };
-        let answer = probes.append(append, follower).now_or_never().expect("nothing waits").expect("nothing fails");
-        (seen.into_inner(), matches!(answer, AppendEntriesResponse::Success))
+        let response = probes.append(append, |index| Some(term(index)), follower).now_or_never();
+        let acknowledged = match response.expect("nothing waits").expect("nothing fails") {
+            AppendEntriesResponse::Success => Some(last),
+            AppendEntriesResponse::PartialSuccess(matched) => matched.map(|id| id.index),
+            _ => None,
+        };
+        (seen.into_inner(), acknowledged)
     }
 
     #[test]
     fn large_entries_that_a_follower_has_are_not_sent_again() {
         let probes = Probes::new();
-        assert_eq!(sent(&probes, (8, 16), 16 << 10, 20), (vec![(16, 0)], true));
-        assert_eq!(sent(&probes, (12, 22), 16 << 10, 20), (vec![(20, 0), (20, 2)], true));
-        assert_eq!(sent(&probes, (8, 16), 100, 20), (vec![(8, 8)], true), "small ones are not asked about");
-        assert_eq!(sent(&probes, (20, 30), 16 << 10, 20), (vec![(20, 10)], true), "nor the leader's own");
+        assert_eq!(sent(&probes, (12, 20), 16 << 10, 20), (vec![(20, 0)], Some(20)));
+        assert_eq!(sent(&probes, (12, 22), 16 << 10, 20), (vec![(20, 0), (20, 2)], Some(22)));
+        assert_eq!(sent(&probes, (12, 22), 100, 20), (vec![(12, 10)], Some(22)), "small ones are not asked about");
+        assert_eq!(sent(&probes, (20, 30), 16 << 10, 20), (vec![(20, 10)], Some(30)), "nor the leader's own");
+    }
+
+    #[test]
+    fn finds_entries_beyond_the_append() {
+        let first_probe = |has| sent(&Probes::new(), (13, 14), 1 << 20, has);
+        assert_eq!(first_probe(20), (vec![(20, 0)], Some(20)));
+        assert_eq!(first_probe(19), (vec![(20, 0), (19, 0)], Some(19)));
+        assert_eq!(first_probe(18), (vec![(20, 0), (19, 0), (17, 0)], Some(17)));
+        assert_eq!(first_probe(15), (vec![(20, 0), (19, 0), (17, 0), (14, 0)], Some(14)));
+    }
+
+    #[test]
+    fn stays_within_the_probed_range() {
+        assert_eq!(sent(&Probes::new(), (2, 3), 1 << 20, 20), (vec![(10, 0)], Some(10)));
     }
 
     #[test]
     fn a_follower_that_catches_up_is_not_asked_about_what_comes_later() {
         let probes = Probes::new();
-        assert_eq!(sent(&probes, (8, 12), 32 << 10, 2), (vec![(12, 0), (8, 4)], false));
-        assert_eq!(sent(&probes, (0, 6), 32 << 10, 2), (vec![(6, 0), (0, 6)], true));
-        assert_eq!(sent(&probes, (6, 12), 32 << 10, 6), (vec![(6, 6)], true));
+        assert_eq!(sent(&probes, (8, 20), 32 << 10, 2), (vec![(20, 0), (8, 12)], None));
+        assert_eq!(sent(&probes, (0, 6), 32 << 10, 2), (vec![(7, 0), (6, 0), (0, 6)], Some(6)));
+        assert_eq!(sent(&probes, (6, 12), 32 << 10, 6), (vec![(6, 6)], Some(12)));
     }
 }
