@@ -19,8 +19,9 @@ use crate::{beside, drain, frame};
 
 /// The newest feature level. `check_rejected` uses a feature of each level.
 const LEVEL: u32 = 3;
-/// What a node hears that is too old for its cluster.
-const TOO_OLD: &str = "use a newer version";
+/// Part of both errors of a node that is too old for its cluster: the registry's rejection, and the one it exits with if it reads
+/// the cluster's feature level first.
+const TOO_OLD: &str = "a newer version";
 /// How long that may take.
 const TOO_OLD_MAX: Duration = Duration::from_secs(30);
 /// A topic whose groups are created by different versions, with an ack deadline that is not the default.
