@@ -169,6 +169,11 @@ impl SlotGate {
         Admission::Running { serial: slot.serial }
     }
 
+    /// Returns how many calls are waiting for the route's key.
+    pub fn queued(&self, route: SlotRoute) -> usize {
+        self.held.get(&(route.epoch, route.slot)).and_then(|slot| slot.queues.get(&route.key)).map_or(0, VecDeque::len)
+    }
+
     /// Removes a running or queued call, and starts the next call of its key.
     ///
     /// If a serial call may still be running, the slot is closed instead. The key's next call then has a higher epoch, so two

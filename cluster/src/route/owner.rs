@@ -69,7 +69,9 @@ pub fn missing_key(service: &str) -> Error {
         true => "set the weft-key metadata",
         false => "set the weft-key header, or configure the key's source with `weft service configure NAME --key`",
     };
-    let message =
-        format!("weft-key is missing: service {} is owned, so each call needs a key; {remedy}", names::shown(service));
+    let message = format!(
+        "weft-key is missing: service {} is owned, so each call needs a key, as does each event that it handles; {remedy}",
+        names::shown(service)
+    );
     error(ErrorCode::InvalidArgument, message)
 }

@@ -254,9 +254,14 @@ impl CallRouter {
 
     /// One more call waits until the guard drops; `None` if `calls.waiting_max` do already.
     fn wait_in_line(&self) -> Option<InLine<'_>> {
+        self.wait_in_line_leaving(0)
+    }
+
+    /// Like `wait_in_line`, but only if `spare` more calls could wait after this one.
+    fn wait_in_line_leaving(&self, spare: usize) -> Option<InLine<'_>> {
         let counted = GaugeGuard::new(&self.shared.metrics.waiting);
         let line = InLine { waiting: &self.waiting, _counted: counted };
-        (self.waiting.fetch_add(1, Ordering::Relaxed) < self.shared.config.waiting_max).then_some(line)
+        (self.waiting.fetch_add(1, Ordering::Relaxed) + spare < self.shared.config.waiting_max).then_some(line)
     }
 
     fn now_us(&self) -> u64 {

@@ -52,6 +52,8 @@ pub(crate) struct SlotTicket {
     phase: watch::Receiver<CallPhase>,
     pub(super) route: SlotRoute,
     pub(super) serial: bool,
+    /// How many calls were waiting for the key when this one arrived.
+    queued_ahead: usize,
     /// What is reported when the ticket is dropped.
     pub(super) end: CallEnd,
 }
@@ -108,6 +110,7 @@ impl HeldSlots {
     fn enter(self: &Arc<Self>, route: SlotRoute) -> Result<SlotTicket, Admission> {
         let id = CallId(self.next_call.fetch_add(1, Ordering::Relaxed));
         let mut state = self.state.lock();
+        let queued_ahead = state.gate.queued(route);
         let (phase, serial) = match state.gate.enter(Instant::now().into_std(), id, route) {
             Admission::Running { serial } => (CallPhase::Running, serial),
             Admission::Queued => (CallPhase::Queued, true),
@@ -115,7 +118,7 @@ impl HeldSlots {
         };
         let (sender, phase) = watch::channel(phase);
         state.calls.insert(id, sender);
-        Ok(SlotTicket { slots: self.clone(), id, phase, route, serial, end: CallEnd::Finished })
+        Ok(SlotTicket { slots: self.clone(), id, phase, route, serial, queued_ahead, end: CallEnd::Finished })
     }
 
     /// Enters a call as soon as this node knows the route's epoch and has a lease.
@@ -149,7 +152,8 @@ impl CallRouter {
         let mut ticket = entered.map_err(rejection)?;
 
         if *ticket.phase.borrow() == CallPhase::Queued {
-            let _waiting = self.wait_in_line().ok_or_else(|| self.too_many_waiting())?;
+            // A queue may not outgrow the capacity that is left, so that a few hot keys cannot take all of it.
+            let _waiting = self.wait_in_line_leaving(ticket.queued_ahead).ok_or_else(|| self.too_many_waiting())?;
             let _queued = GaugeGuard::new(&self.slots.metrics.queued);
             // The sender lives as long as the ticket.
             let _ = ticket.phase.wait_for(|phase| *phase != CallPhase::Queued).await;

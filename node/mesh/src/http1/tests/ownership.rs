@@ -152,6 +152,29 @@ async fn cancelled_call_keeps_its_key_until_the_instance_responds() {
 }
 
 #[tokio::test]
+async fn hot_key_leaves_waiting_capacity_for_other_keys() {
+    let net = MemoryNet::new();
+    let config = CallsConfig { waiting_max: 8, ..CallsConfig::default() };
+    let home = Node::start(&authority(), net.clone(), 2, config).await;
+    home.view.send_replace(Arc::new(view(home.id(), &[record(1, home.id(), 80)], &[])));
+    let mut requests = instance(&net);
+    assign(&home, 5);
+    let queued = || home.calls.held_slots().metrics().queued.get() as usize;
+    let _running = [7, 8].map(|key| call(&home, Some(key), "running"));
+    let _held = (requests.recv().await, requests.recv().await);
+
+    let hot: Vec<_> = (0..8).map(|_| call(&home, Some(7), "hot")).collect();
+    until(|| queued() + hot.iter().filter(|call| call.is_finished()).count() == hot.len()).await;
+    assert_eq!(queued(), 4);
+    for rejected in hot.into_iter().filter(JoinHandle::is_finished) {
+        assert_eq!(error_code(rejected).await, ErrorCode::Overloaded);
+    }
+    let other = call(&home, Some(8), "other key");
+    until(|| queued() == 5 || other.is_finished()).await;
+    assert_eq!(queued(), 5);
+}
+
+#[tokio::test]
 async fn broken_call_holds_back_its_key_until_the_next_epoch() {
     let (net, _entry, home) = pair::<Http1Pool>(2).await;
     let mut requests = instance(&net);
