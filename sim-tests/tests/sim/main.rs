@@ -27,6 +27,7 @@ mod old_disks;
 mod overload;
 mod owned_serial;
 mod prefetch;
+mod probing;
 mod quotas;
 mod requests;
 mod restores;
