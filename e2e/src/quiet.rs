@@ -43,6 +43,12 @@ pub(crate) async fn under_load(
     report: &mut Report,
     done: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
+    let _servers = registered_servers(python, folder, host, nodes)?;
+    load(python, nodes, None, report, done).await
+}
+
+/// Starts and registers the two instances that the load calls.
+pub(crate) fn registered_servers(python: &Python, folder: &Path, host: &str, nodes: &[String]) -> Result<[Server; 2]> {
     // Each instance has another home node, so that both move.
     let servers = servers(python, folder, host)?;
     for (server, node) in servers.iter().zip(nodes) {
@@ -50,7 +56,7 @@ pub(crate) async fn under_load(
         // Not checked by gRPC: one that is only busy would be taken out.
         weft(&["--server", node, "service", "register", SERVICE, "--address", address])?;
     }
-    load(python, nodes, report, done).await
+    Ok(servers)
 }
 
 /// The two instances that the load calls.
@@ -58,10 +64,12 @@ pub(crate) fn servers(python: &Python, folder: &Path, host: &str) -> Result<[Ser
     Ok([python.server_on(host, "first", folder, "")?, python.server_on(host, "second", folder, "")?])
 }
 
-/// The same as `under_load` where somebody else registers the two instances.
+/// The same as `under_load` where somebody else registers the two instances. Single events may fail with an error that contains
+/// `unknown_outcome`; they may or may not be stored.
 pub(crate) async fn load(
     python: &Python,
     nodes: &[String],
+    unknown_outcome: Option<&str>,
     report: &mut Report,
     done: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
@@ -86,6 +94,11 @@ pub(crate) async fn load(
     let mut published = Published::default();
     for single in singles {
         published.add(single.await??);
+    }
+    if let Some(text) = unknown_outcome {
+        published.unknown =
+            published.errors.extract_if(.., |error, _| error.contains(text)).map(|(_, count)| count).sum();
+        report.figure("single_events_unknown", published.unknown);
     }
     check_events("single_events", published, observed_singles, report).await
 }
@@ -124,7 +137,7 @@ async fn publish(client: Client, going: Arc<AtomicBool>) -> Result<Published> {
     let published = producer.close().await.context("close the producer")?;
     let failed = published.failed + published.unknown;
     let errors = (failed > 0).then(|| ("not published".to_owned(), failed)).into_iter().collect();
-    Ok(Published { confirmed: published.events, errors })
+    Ok(Published { confirmed: published.events, unknown: 0, errors })
 }
 
 /// Requests with one event each, at a fixed rate, by clients that begin at different nodes.
@@ -156,6 +169,8 @@ fn publish_singly(nodes: &[String], going: &Arc<AtomicBool>) -> Vec<JoinHandle<R
 #[derive(Default)]
 struct Published {
     confirmed: u64,
+    /// Events that failed with a permitted error, and may be stored.
+    unknown: u64,
     /// What clients were told, and how often.
     errors: BTreeMap<String, u64>,
 }
@@ -188,7 +203,7 @@ struct Observed {
 }
 
 async fn check_events(what: &str, published: Published, mut observed: Observed, report: &mut Report) -> Result<()> {
-    let Published { confirmed, errors } = published;
+    let Published { confirmed, unknown, errors } = published;
     report.check(errors.is_empty(), || format!("publishes failed ({what}): {errors:?}"));
     report.figure(what, confirmed);
     let all = tokio::time::timeout(OBSERVED_MAX, observed.seen.wait_for(|seen| *seen >= confirmed)).await.is_ok();
@@ -199,6 +214,6 @@ async fn check_events(what: &str, published: Published, mut observed: Observed, 
         observed.task.abort();
     }
     ensure!(all, "only {seen} of {confirmed} events were observed in {OBSERVED_MAX:?}");
-    report.check(seen == confirmed, || format!("{seen} events were observed, {confirmed} published"));
+    report.check(seen <= confirmed + unknown, || format!("{seen} events were observed, {confirmed} published"));
     Ok(())
 }

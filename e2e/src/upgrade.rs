@@ -13,9 +13,8 @@ use weft_sdk::{Ack, Client, ErrorCode, Group, GroupSettings};
 use crate::flights::TOPIC;
 use crate::flights::load::Load;
 use crate::python::Python;
-use crate::quiet::under_load;
 use crate::report::Report;
-use crate::{beside, drain, frame};
+use crate::{beside, drain, frame, quiet};
 
 /// The newest feature level. `check_rejected` uses a feature of each level.
 const LEVEL: u32 = 3;
@@ -24,6 +23,9 @@ const LEVEL: u32 = 3;
 const TOO_OLD: &str = "a newer version";
 /// How long that may take.
 const TOO_OLD_MAX: Duration = Duration::from_secs(30);
+/// Release 1 transfers leadership without completing its proposals, and fails them with this error. This version words it differently,
+/// so its own failures are not permitted.
+const RELEASE_1_UNKNOWN_OUTCOME: &str = "the owner lost its leadership before the commit was known";
 /// A topic whose groups are created by different versions, with an ack deadline that is not the default.
 const DEADLINE_TOPIC: &str = "deadlines";
 const ACK_DEADLINE_MS: u32 = 600_000;
@@ -82,7 +84,9 @@ async fn check(python: &Python, folder: &Path, args: &Args, cluster: &mut Cluste
         report.figure("back_stop_s", stops);
         Ok(())
     };
-    under_load(python, folder, "127.0.0.1", &nodes, report, back).await?;
+    let servers = quiet::registered_servers(python, folder, "127.0.0.1", &nodes)?;
+    quiet::load(python, &nodes, (level == 1).then_some(RELEASE_1_UNKNOWN_OUTCOME), report, back).await?;
+    drop(servers);
     check_ack_deadlines(&client).await.context("after the rollback")?;
 
     cluster.change_version(None);

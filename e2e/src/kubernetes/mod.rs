@@ -162,7 +162,7 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
     let (quiet, rough): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_quiet());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
-        quiet::load(python, &client_sees, report, async |report: &mut Report| {
+        quiet::load(python, &client_sees, None, report, async |report: &mut Report| {
             for step in quiet {
                 let taken = take(step, &release, args.frame.how);
                 timed(step, &load, report, taken).await?;
