@@ -104,6 +104,7 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.raft.replication = 3;
     config.raft.in_flight_max = plan.in_flight_max;
     config.raft.forget_after = plan.forget_after;
+    config.raft.accept_timeout = plan.accept_timeout.unwrap_or(config.raft.accept_timeout);
     config.shards.retention_interval = Duration::from_millis(500);
     config.storage.journal_slot_bytes = ByteSize::kib(256);
     config.storage.journal_slots = 3;

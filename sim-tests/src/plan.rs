@@ -69,6 +69,8 @@ pub struct Plan {
     pub guarded: bool,
     /// Proposals of a shard that are under way at a time.
     pub in_flight_max: usize,
+    /// Overrides `raft.accept_timeout`.
+    pub accept_timeout: Option<Duration>,
 }
 
 /// How consumers of the group behave while the storm lasts.
@@ -227,6 +229,7 @@ impl Plan {
             counter_callers: 0,
             guarded: false,
             in_flight_max: if seed % 3 == 1 { 4 } else { 1 },
+            accept_timeout: None,
         };
         plan.draw_faults(&mut rng);
         // Random numbers of their own, so that the other seeds stay what they were.
@@ -280,6 +283,7 @@ impl Plan {
             counter_callers: 0,
             guarded: false,
             in_flight_max: 1,
+            accept_timeout: None,
         }
     }
 
@@ -335,6 +339,8 @@ impl Plan {
         let away = Duration::from_millis(rng.random_range(100..1_000));
         self.faults.push((at, Fault::OldDisk { node, later, away, forged: false }));
         self.faults.push((at + later / 4, Fault::Kill { node, away: away / 2 }));
+        // An old copy is only rejected if a peer that saw the later start responds in time, and other faults can hide that peer.
+        self.accept_timeout = Some(4 * STORM);
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
