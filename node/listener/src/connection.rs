@@ -22,10 +22,14 @@ use super::budget::{Share, bytes};
 use super::handshake::{Client, Peer};
 use super::metrics::Ending;
 use super::sniff::PREFACE;
+use super::stream_windows::StreamWindows;
 use super::{ApiConfig, Inner, request};
 
 /// How long a connection that is to end at once may take to say so to its client.
 const FAREWELL: Duration = Duration::from_secs(1);
+
+/// The time that a client usually needs to acknowledge new settings.
+const SETTINGS_ACK_DELAY: Duration = Duration::from_millis(100);
 
 type Accepted = Option<Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>>;
 
@@ -102,6 +106,7 @@ struct Served<'a> {
     window_due: bool,
     /// The budget had nothing for a wider window: it is asked again with the next look.
     short: bool,
+    windows: StreamWindows,
     peer: Peer,
 }
 
@@ -143,6 +148,7 @@ impl<'a> Served<'a> {
             leaving,
             window_due,
             short,
+            windows: StreamWindows::default(),
             peer,
         }
     }
@@ -153,7 +159,7 @@ impl<'a> Served<'a> {
             let step = std::future::poll_fn(|cx| self.poll(cx, stopped.as_mut())).await;
             match step {
                 Step::Accepted(Some(Ok((request, respond)))) => {
-                    if !request::dispatch(self.listener, request, respond, &self.peer, requests) {
+                    if !request::dispatch(self.listener, request, respond, &self.peer, requests, &self.windows) {
                         sleep_until(self.listener.refusals.next(Instant::now())).await;
                     }
                 }
@@ -229,6 +235,10 @@ impl<'a> Served<'a> {
             streams: self.leaving || self.connection.has_streams(),
         };
         self.follow_window();
+        // Only a wide connection has shrunk its streams' windows.
+        if self.share.is_wide() {
+            self.windows.update();
+        }
         self.short = false;
         let verdict = self.health.look(Instant::now().into_std(), seen);
         // A wide window is given back with its connection: what the client was granted cannot be taken from it.
@@ -288,6 +298,10 @@ impl<'a> Served<'a> {
         if self.window_due {
             let window = self.share.stream_window(&self.listener.config);
             self.window_due = self.connection.set_initial_window_size(window).is_err();
+            // The smaller window applies once the client acknowledges it, and can make window updates due.
+            if self.share.is_wide() && !self.window_due {
+                self.look.reset_after(SETTINGS_ACK_DELAY);
+            }
         }
     }
 

@@ -25,6 +25,7 @@ use weft_proto::v1::ErrorCode;
 use super::body::{self, Received};
 use super::handshake::Peer;
 use super::request::{self, Open};
+use super::stream_windows::TrackedWindow;
 use super::{ApiConfig, Inner, budget, event_source, query_token};
 
 /// HTTP/2 counts 32 bytes per header in addition to its name and value. HTTP/1.1 sends 4.
@@ -98,8 +99,9 @@ pub(super) fn dispatch(
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: Peer,
+    window: Option<TrackedWindow>,
 ) {
-    let admitted = admit(listener, &request);
+    let admitted = admit(listener, &request).map(|open| open.with_window(window));
     let (listener, timeout) = (listener.clone(), listener.config.stream_write_timeout);
     let tasks = listener.tasks.clone();
     let serving = async move {

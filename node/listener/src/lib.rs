@@ -25,6 +25,7 @@ mod reject;
 mod request;
 mod sniff;
 mod split;
+mod stream_windows;
 mod throttle;
 mod websocket;
 

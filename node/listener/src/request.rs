@@ -15,23 +15,26 @@ use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{GaugeGuard, TRACESTATE};
 
 use super::handshake::Peer;
+use super::stream_windows::{StreamWindows, TrackedWindow};
 use super::{Inner, budget, builtin, grpc_checks, http_requests, websocket};
 
 /// Runs a call or a publish stream `beside` its connection: they do little else than hand it what they get. Any other request is a task of
 /// its own. False: there was no memory for it.
 pub(super) fn dispatch(
     listener: &Arc<Inner>,
-    request: Request<RecvStream>,
+    mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: &Peer,
     beside: &Bundle,
+    windows: &StreamWindows,
 ) -> bool {
+    let window = windows.track(request.body_mut());
     if websocket::is_asked(&request) {
-        websocket::dispatch(listener, request, respond, peer.clone());
+        websocket::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
     if !grpc_checks::is_for_grpc(&request, |request| (listener.takes)(request.uri(), request.headers())) {
-        http_requests::dispatch(listener, request, respond, peer.clone());
+        http_requests::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
     let headers_bytes = request_bytes(request.uri(), request.headers());
@@ -56,7 +59,7 @@ pub(super) fn dispatch(
         respond.send_reset(Reason::REFUSED_STREAM);
         return false;
     };
-    let open = Open::new(listener.clone(), grant);
+    let open = Open::new(listener.clone(), grant).with_window(window);
     let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) else {
         serve(listener, request, respond, peer, open, Some(beside));
         return true;
@@ -114,12 +117,19 @@ pub(super) struct Open {
     listener: Arc<Inner>,
     _counted: GaugeGuard,
     _grant: MemoryGrant,
+    _window: Option<TrackedWindow>,
 }
 
 impl Open {
     pub(super) fn new(listener: Arc<Inner>, grant: MemoryGrant) -> Open {
         listener.requests.fetch_add(1, Ordering::Relaxed);
-        Open { _counted: GaugeGuard::new(listener.metrics.open.clone()), _grant: grant, listener }
+        Open { _counted: GaugeGuard::new(listener.metrics.open.clone()), _grant: grant, _window: None, listener }
+    }
+
+    /// Tracks the request's HTTP/2 window for as long as the request is open.
+    pub(super) fn with_window(mut self, window: Option<TrackedWindow>) -> Open {
+        self._window = window;
+        self
     }
 
     async fn during(self, work: impl Future<Output = ()>) {

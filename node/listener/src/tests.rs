@@ -297,6 +297,37 @@ async fn uploads_that_nobody_reads_stop_nothing_else_of_their_client() {
 }
 
 #[tokio::test]
+async fn an_idle_stream_continues_after_unread_uploads_shrink_the_stream_window() {
+    /// Too little for a window update, and more than the stream window will be.
+    const SENT: usize = 150_000;
+    let house = House::open(ApiConfig::default());
+    let mut client = house.client().await;
+    let (answer, mut idle) = client.send_request(request(ECHO), false).expect("ready");
+    let mut echoed = answer.await.expect("an answer").into_body();
+    let mut echo = async |bytes: usize| {
+        idle.send_data(Bytes::from(vec![5; bytes]), false).expect("open");
+        let mut left = bytes;
+        while left > 0 {
+            let part = echoed.data().await.expect("more data").expect("data");
+            echoed.flow_control().release_capacity(part.len()).expect("open");
+            left -= part.len();
+        }
+    };
+    echo(SENT).await;
+    let mut uploads = Vec::new();
+    for _ in 0..600 {
+        client = client.ready().await.expect("ready");
+        let (answer, mut stream) = client.send_request(request(DEAF), false).expect("ready");
+        stream.send_data(Bytes::from_static(&[1; 256 << 10]), false).expect("open");
+        uploads.push((answer, stream));
+    }
+    // A connection window of 256 MiB has stream windows of 128 KiB.
+    house.becomes(|house| house.metrics().memory_bytes.get() > 256 << 20).await;
+    check(&mut client).await.expect("the client has applied the new settings");
+    tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), echo(SENT)).await.expect("the stream gets a window update");
+}
+
+#[tokio::test]
 async fn deadlines_and_resets_end_requests() {
     let house = House::open(ApiConfig::default());
     let mut client = house.client().await;

@@ -30,6 +30,7 @@ use weft_proto::v1::ErrorCode;
 
 use super::body::{self, Received};
 use super::handshake::Peer;
+use super::stream_windows::TrackedWindow;
 use super::{Inner, Open, Refusal, http_requests};
 
 /// What a client may call the protocol.
@@ -54,12 +55,13 @@ pub(super) fn dispatch(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     peer: Peer,
+    window: Option<TrackedWindow>,
 ) {
     let admitted = http_requests::admit(listener, &request).and_then(|open| {
         let room = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
         // Behind it may be a connection to an instance: there are as many of those as clients have connections of their own.
         let place = Open::take(listener).ok_or_else(|| no_place(listener))?;
-        Ok((open, room, place))
+        Ok((open.with_window(window), room, place))
     });
     let (listener, tasks) = (listener.clone(), listener.tasks.clone());
     let serving = async move {
