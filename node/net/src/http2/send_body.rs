@@ -123,8 +123,9 @@ impl SendBody {
 
     /// Room for some of so many bytes that the other streams of the connection can spare.
     async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
+        let known_bytes = self.sent + bytes as u64;
         // h2 has no room for a stream before its head is written. Small requests do not wait for that: they leave in one write with it.
-        if window.take_small(self.sent, bytes) {
+        if window.take_small(known_bytes, bytes) {
             self.sent += bytes as u64;
             return Ok(bytes);
         }
@@ -137,7 +138,7 @@ impl SendBody {
                 room = self.room(bytes.min(PART_BYTES_MAX)) => room?,
                 () = &mut needed => break,
             };
-            let taken = window.take(self.sent, room.min(bytes));
+            let taken = window.take(known_bytes, room.min(bytes));
             if taken > 0 {
                 self.sent += taken as u64;
                 return Ok(taken);

@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 
 use super::IoStats;
 
-/// A stream may send so many bytes whatever others have sent: a usual call as a whole.
+/// A request of fewer bytes is small and can use the reserve. A full DATA frame of the default size is not small, because more
+/// usually follows.
 const FREE_BYTES: u64 = 16 << 10;
 /// The part of the window that is left to them. The other end makes room anew once it has read half of the window, so it must
 /// be less than half.
@@ -66,9 +67,11 @@ impl SendWindow {
         }
     }
 
-    /// Takes room for up to `bytes` of a stream that has `sent` so many; returns for how many. 0: there is none now.
-    pub(super) fn take(&self, sent: u64, bytes: usize) -> usize {
-        let free = FREE_BYTES.saturating_sub(sent) as usize;
+    /// Takes up to `bytes` of the window and returns how many it took. `known_bytes` is the size of the request so far,
+    /// including data that is waiting to be sent.
+    pub(super) fn take(&self, known_bytes: u64, bytes: usize) -> usize {
+        // A request that is known to be large gets none of the reserve, or a burst of uploads would exhaust it.
+        let free = if known_bytes < FREE_BYTES { bytes } else { 0 };
         let mut handed = self.handed.load(Ordering::Acquire);
         loop {
             let open = usize::try_from(self.open(handed)).unwrap_or(0);
@@ -84,9 +87,9 @@ impl SendWindow {
         }
     }
 
-    /// Takes room for all of `bytes` of a stream that has `sent` so many, if it is a small one and the other end reads.
-    pub(super) fn take_small(&self, sent: u64, bytes: usize) -> bool {
-        sent + bytes as u64 <= FREE_BYTES && !self.is_stalled() && self.take(sent, bytes) == bytes
+    /// Takes all of `bytes` if the request is small and the peer is reading.
+    pub(super) fn take_small(&self, known_bytes: u64, bytes: usize) -> bool {
+        known_bytes < FREE_BYTES && !self.is_stalled() && self.take(known_bytes, bytes) == bytes
     }
 
     /// Wakes when there may be room again.
@@ -119,7 +122,7 @@ mod tests {
         assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);
         assert!(window.is_stalled());
         assert_eq!(window.take(FREE_BYTES, 1), 0);
-        assert_eq!((window.take(0, 100), window.take(FREE_BYTES - 5, 100)), (100, 5));
+        assert_eq!((window.take(100, 100), window.take(FREE_BYTES - 1, 5)), (100, 5));
         // Nothing was written: all of it went with its streams.
         window.turn_ends(window.turn_begins());
         assert!(!window.is_stalled());

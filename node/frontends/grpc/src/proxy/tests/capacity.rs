@@ -53,6 +53,30 @@ async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
 }
 
 #[tokio::test]
+async fn a_burst_of_unread_uploads_leaves_the_reserve_to_small_calls_on_the_same_connection() {
+    const UPLOADS: usize = 20;
+    let (net, node) = configured(config(1)).await;
+    let (instance, uploader, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    // All calls get the one connection before any of them has sent data.
+    let mut uploads = Vec::new();
+    for _ in 0..UPLOADS {
+        let mut ready = uploader.clone().ready().await.expect("open");
+        uploads.push(ready.send_request(request("Deaf"), false).expect("sent"));
+    }
+    let (response, mut small) = other.ready().await.expect("open").send_request(request("Unary"), false).expect("sent");
+    until(|| instance.calls() == UPLOADS + 1).await;
+    for (_, upload) in &mut uploads {
+        upload.send_data(Bytes::from(vec![1; 16 << 10]), false).expect("open");
+    }
+    until(|| node.calls.metrics().connections_stalled.get() == 1).await;
+    // Let the remaining uploads take what they can.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    small.send_data(Bytes::from(vec![7; 10_000]), true).expect("open");
+    let answered = tokio::time::timeout(Duration::from_secs(60), receive(response)).await;
+    assert_eq!(answered.expect("it does not wait for the uploads").expect("answered").data.len(), 10_000);
+}
+
+#[tokio::test]
 async fn many_requests_that_an_instance_does_not_read_leave_room_for_others() {
     const UNREAD: usize = 8;
     const STALLED_MAX: usize = 3;
