@@ -49,18 +49,27 @@ pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<Strin
 
 /// Registers an instance for as long as the registration lives, and waits until calls through all of `nodes` come to it.
 pub(crate) async fn register(nodes: &[String], address: &str) -> Result<Registration> {
+    register_as(SERVICE, nodes, address).await
+}
+
+/// Like [`register`], for an instance of `service`.
+pub(super) async fn register_as(service: &str, nodes: &[String], address: &str) -> Result<Registration> {
     let client = Client::connect(nodes.to_vec()).await?;
-    let registration = client.services().instance(SERVICE, address).register().await.context("register")?;
+    let registration = client.services().instance(service, address).register().await.context("register")?;
     for node in nodes {
-        answered(&connect(node).await?).await.with_context(|| format!("through {node}"))?;
+        answered_by(service, &connect(node).await?).await.with_context(|| format!("through {node}"))?;
     }
     Ok(registration)
 }
 
 /// Calls until a call is answered.
 pub(super) async fn answered(client: &SendRequest<Bytes>) -> Result<()> {
+    answered_by(SERVICE, client).await
+}
+
+async fn answered_by(service: &str, client: &SendRequest<Bytes>) -> Result<()> {
     let answered = async {
-        while echo(client, 1).await.is_err() {
+        while echo_of(service, client, 1).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -120,21 +129,38 @@ pub(super) async fn begin(
     method: &str,
     bytes: usize,
 ) -> Result<(ResponseFuture, SendStream<Bytes>)> {
+    start(client, request(method), bytes).await
+}
+
+async fn start(
+    client: &SendRequest<Bytes>,
+    head: Request<()>,
+    bytes: usize,
+) -> Result<(ResponseFuture, SendStream<Bytes>)> {
     let mut ready = client.clone().ready().await?;
-    let (response, mut send) = ready.send_request(request(method), false)?;
+    let (response, mut send) = ready.send_request(head, false)?;
     send.send_data(Bytes::from(vec![1; bytes]), false)?;
     Ok((response, send))
 }
 
 /// The head of a call.
 pub(super) fn request(method: &str) -> Request<()> {
-    let request = Request::post(format!("http://node/{SERVICE}/{method}"));
+    request_to(SERVICE, method)
+}
+
+fn request_to(service: &str, method: &str) -> Request<()> {
+    let request = Request::post(format!("http://node/{service}/{method}"));
     request.header("content-type", "application/grpc").header("te", "trailers").body(()).expect("a good request")
 }
 
 /// A call whose request and answer have so many bytes.
 pub(super) async fn echo(client: &SendRequest<Bytes>, bytes: usize) -> Result<()> {
-    let (response, mut send) = begin(client, "Echo", bytes).await?;
+    echo_of(SERVICE, client, bytes).await
+}
+
+/// Like [`echo`], for a call to `service`.
+pub(super) async fn echo_of(service: &str, client: &SendRequest<Bytes>, bytes: usize) -> Result<()> {
+    let (response, mut send) = start(client, request_to(service, "Echo"), bytes).await?;
     send.send_data(Bytes::new(), true)?;
     let (read, status) = read(response).await?;
     ensure!((read, &*status) == (bytes, "0"), "an echo of {bytes} bytes came back with {read} and status {status}");

@@ -8,8 +8,10 @@ use h2::client::SendRequest;
 use serde_json::{Value, json};
 use weft_e2e::cluster::{Cluster, SMALL_FOLDERS};
 
-use super::http2::{begin, connect, echo, instance, read, register, request};
+use super::http2::{begin, connect, echo, echo_of, instance, read, register, register_as, request};
 
+/// A service whose instance reads all its requests.
+const HEALTHY_SERVICE: &str = "faults.Healthy";
 /// Calls on one connection that nobody reads, and how many clients there are of the kind.
 const UNREAD: usize = 500;
 const UNREAD_CLIENTS: usize = 2;
@@ -62,6 +64,7 @@ async fn run(plan: Plan) -> Result<Value> {
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
     // As tonic has it.
     builder.initial_window_size(1 << 20).initial_connection_window_size(1 << 20);
+    let _healthy = register_as(HEALTHY_SERVICE, &nodes, &instance(builder.clone()).await?).await?;
     let address = instance(builder).await?;
     let _registration = register(&nodes, &address).await?;
 
@@ -88,7 +91,9 @@ async fn run(plan: Plan) -> Result<Value> {
         let other = &others[count % others.len()];
         echo(other, 10_000).await.with_context(|| format!("beside {count} requests that nobody reads"))?;
     }
-    echo(&client, 100_000).await.context("on the connection of requests that nobody reads")?;
+    echo(&client, 10_000).await.context("on the connection of requests that nobody reads")?;
+    // A large request to the first instance could share a connection to it with the last uploads, and wait with them.
+    echo_of(HEALTHY_SERVICE, &client, 100_000).await.context("a large request on the same connection")?;
     let deaf = measure(&others, &plan).await.context("beside requests that nobody reads")?;
     drop(held);
 
