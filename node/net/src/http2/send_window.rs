@@ -87,9 +87,9 @@ impl SendWindow {
         }
     }
 
-    /// Takes all of `bytes` if the request is small and the peer is reading.
+    /// Takes all of `bytes` if the request so far fits in one DATA frame of the default size and the peer is reading.
     pub(super) fn take_small(&self, known_bytes: u64, bytes: usize) -> bool {
-        known_bytes < FREE_BYTES && !self.is_stalled() && self.take(known_bytes, bytes) == bytes
+        known_bytes <= FREE_BYTES && !self.is_stalled() && self.take(0, bytes) == bytes
     }
 
     /// Wakes when there may be room again.

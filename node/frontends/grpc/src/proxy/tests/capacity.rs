@@ -56,11 +56,12 @@ async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
 async fn a_burst_of_unread_uploads_leaves_the_reserve_to_small_calls_on_the_same_connection() {
     const UPLOADS: usize = 20;
     let (net, node) = configured(config(1)).await;
-    let (instance, uploader, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    let (instance, other) = (Instance::start(&net, 80), node.client().await);
     // All calls get the one connection before any of them has sent data.
     let mut uploads = Vec::new();
     for _ in 0..UPLOADS {
-        let mut ready = uploader.clone().ready().await.expect("open");
+        // Each has its own client connection, whose window does not split its frame.
+        let mut ready = node.client().await.ready().await.expect("open");
         uploads.push(ready.send_request(request("Deaf"), false).expect("sent"));
     }
     let (response, mut small) = other.ready().await.expect("open").send_request(request("Unary"), false).expect("sent");
