@@ -23,7 +23,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
-use weft_host::hang_up;
+use weft_host::{Subtask, hang_up};
 use weft_net::http1::InterimResponses;
 use weft_net::http2::MeteredIo;
 
@@ -75,16 +75,22 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let mut looks = interval(watch.period());
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaving = false;
+    let mut stopped = pin!(stop.cancelled());
+    // hyper passes bodies and proxied requests through channels that have both ends in this task. Outside a subtask, every message
+    // would reschedule the task and wake another worker.
+    let mut exchanges = Subtask::default();
+    // Polling the stop signal takes a lock that all connections share.
+    let mut stop_signal = Subtask::default();
     let verdict = loop {
         tokio::select! {
             biased;
-            ended = &mut serving => {
+            ended = poll_fn(|cx| exchanges.poll(cx, |cx| serving.as_mut().poll(cx))) => {
                 if let Err(error) = ended {
                     tracing::debug!(%remote, %error, "an HTTP/1.1 connection ended");
                 }
                 break Verdict::Well;
             }
-            () = stop.cancelled(), if !leaving => {
+            () = poll_fn(|cx| stop_signal.poll(cx, |cx| stopped.as_mut().poll(cx))), if !leaving => {
                 leaving = true;
                 serving.as_mut().graceful_shutdown();
             }
@@ -100,6 +106,8 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
                 }
             }
         }
+        // A graceful shutdown takes effect at the connection's next poll, but does not wake it.
+        exchanges = Subtask::default();
     };
     drop(serving);
     match verdict {

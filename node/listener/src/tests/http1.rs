@@ -59,3 +59,18 @@ async fn closing_the_socket_cancels_a_waiting_request() {
         house.becomes_clean().await;
     }
 }
+
+#[tokio::test]
+async fn shutdown_closes_an_idle_keep_alive_connection() {
+    let house = House::open(ApiConfig::default());
+    let mut stream = house.connect().await;
+    stream.write_all(b"POST /echo HTTP/1.1\r\nhost: n\r\ncontent-length: 4\r\n\r\nping").await.expect("a write");
+    let mut response = Vec::new();
+    while !response.ends_with(b"ping") {
+        response.push(stream.read_u8().await.expect("a response"));
+    }
+
+    house.stop.cancel();
+    let closed = tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), stream.read_to_end(&mut response)).await;
+    assert_eq!(closed.expect("a close before the timeout").expect("an orderly close"), 0);
+}
