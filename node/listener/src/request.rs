@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderName, Request, Response};
@@ -132,8 +133,9 @@ impl Open {
         self
     }
 
-    async fn during(self, work: impl Future<Output = ()>) {
-        work.await;
+    /// Keeps the request open until `work` ends. An `async fn` would store `work` twice.
+    fn during(self, work: impl Future<Output = ()>) -> impl Future<Output = ()> {
+        work.map(move |()| drop(self))
     }
 }
 

@@ -60,7 +60,7 @@ async fn ask(
     let whole = request.take_whole();
     let ended = whole.is_some();
     let (mut parts, body) = request_body::body(whole);
-    let begin = async {
+    let begin = pin!(async {
         let mut lease = pool.lease().await?;
         let probe = pool.probe();
         let answer = lease.ask(head.map(|()| body)).await;
@@ -79,9 +79,9 @@ async fn ask(
             body.first = timeout(wait, body.next()).await.ok().transpose()?;
         }
         Ok((answer, body, end))
-    };
+    });
     let mut upload = pin!(pass_and_stay(request, &mut parts, ended));
-    let response = interim::forward_until(upload.as_mut(), pin!(begin), &interim, client).await?;
+    let response = interim::forward_until(upload.as_mut(), begin, &interim, client).await?;
     relay(upload, pin!(ready(Ok(response))), client).await
 }
 

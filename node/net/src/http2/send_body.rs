@@ -74,9 +74,10 @@ impl SendBody {
     /// `Gone` or `Stalled`. The number of bytes sent is then unknown.
     pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), BodySendError> {
         while !data.is_empty() {
-            let room = match self.window.clone() {
-                Some(window) => self.shared_room(&window, data.len()).await?,
-                None => self.room(data.len()).await?,
+            let room = match self.ready_capacity(data.len()) {
+                // Boxed, because every call holds and moves several of these futures, and few have to wait.
+                0 => Box::pin(self.wait_for_capacity(data.len())).await?,
+                capacity => capacity,
             };
             let part = data.split_to(room.min(data.len()));
             self.send(part, end && data.is_empty())?;
@@ -121,14 +122,30 @@ impl SendBody {
         Ok(())
     }
 
+    /// Returns the capacity for a write of `bytes` that needs no wait, or 0.
+    fn ready_capacity(&mut self, bytes: usize) -> usize {
+        let Some(window) = &self.window else {
+            self.stream.reserve_capacity(bytes);
+            return self.stream.capacity();
+        };
+        // h2 gives a stream no capacity before its headers are written. A small request does not wait, so both leave in one write.
+        if !window.take_small(self.sent + bytes as u64, bytes) {
+            return 0;
+        }
+        self.sent += bytes as u64;
+        bytes
+    }
+
+    async fn wait_for_capacity(&mut self, bytes: usize) -> Result<usize, BodySendError> {
+        match self.window.clone() {
+            Some(window) => self.shared_room(&window, bytes).await,
+            None => self.room(bytes).await,
+        }
+    }
+
     /// Room for some of so many bytes that the other streams of the connection can spare.
     async fn shared_room(&mut self, window: &SendWindow, bytes: usize) -> Result<usize, BodySendError> {
         let known_bytes = self.sent + bytes as u64;
-        // h2 has no room for a stream before its head is written. Small requests do not wait for that: they leave in one write with it.
-        if window.take_small(known_bytes, bytes) {
-            self.sent += bytes as u64;
-            return Ok(bytes);
-        }
         let mut needed = pin!(window.needed());
         loop {
             // Made before the look, so that no room comes unheard in between.

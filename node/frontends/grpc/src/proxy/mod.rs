@@ -67,8 +67,7 @@ impl GrpcProxy {
             Ok((mut call, head)) => {
                 let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
-                let carried = self.calls.carry(&call, head, source, client);
-                until(call.deadline, pin!(carried)).await
+                until(call.deadline, pin!(self.calls.carry(&call, head, source, client))).await
             }
             Err(error) => Err(error.into()),
         };

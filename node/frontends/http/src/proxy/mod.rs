@@ -6,6 +6,7 @@ mod tests;
 mod upgrade;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -34,8 +35,7 @@ use super::body::broken as broken_body;
 /// "true": the request may run more than once, whatever its method is.
 const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
 
-/// The proxy. Cheap to clone.
-#[derive(Clone)]
+/// The proxy for HTTP services.
 pub(super) struct Proxy {
     pub(super) calls: CallProxy<Http1Pool>,
     /// Where WebSockets run.
@@ -46,7 +46,7 @@ impl Proxy {
     /// Brings requests that a service takes there, and all others to `routes`.
     pub(super) fn in_front_of(self, routes: Router) -> Router {
         // As one service: the router would add to a service's answers what its own routes say of themselves.
-        Router::new().fallback_service(Front { proxy: self, routes })
+        Router::new().fallback_service(Front { proxy: Arc::new(self), routes })
     }
 
     /// The service that takes a request; none: it is for the node itself.
@@ -54,12 +54,12 @@ impl Proxy {
         match self.calls.find(uri, headers) {
             // A tunnel nobody has here.
             _ if method == Method::CONNECT => Ok(None),
-            None if !names::is_own_path(uri.path()) => self.calls.find_newest(uri, headers).await,
+            None if !names::is_own_path(uri.path()) => Box::pin(self.calls.find_newest(uri, headers)).await,
             found => Ok(found),
         }
     }
 
-    async fn serve(self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
+    async fn serve(&self, found: HttpRoute, request: Request) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
         let asked = ProxyOptions::read(&head.headers, &head.method)?;
@@ -74,7 +74,7 @@ impl Proxy {
         let broken = Arc::<Mutex<Option<Problem>>>::default();
         let noted = broken.clone();
         let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
-        let calls = self.calls;
+        let calls = self.calls.clone();
         let method = head.0.method().as_str();
         let target = weft_cluster::route::CallTarget { service: &found.service, method, path: head.0.uri().path() };
         // A WebSocket is meant to stay.
@@ -96,7 +96,8 @@ impl Proxy {
                 key: found.key,
                 hops: asked.hops,
             };
-            let carried = calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client);
+            // Pinned, so that the branches below do not each hold a copy of it.
+            let carried = pin!(calls.carry(&call, &head, HttpBodySource::new(body, |_| CallError::Gone), &mut client));
             let ended = match deadline {
                 Some(deadline) => timeout_at(deadline, carried).await.unwrap_or_else(|_| Err(CallError::late())),
                 None => carried.await,
@@ -118,7 +119,8 @@ impl Proxy {
 /// The proxy before the node's own routes.
 #[derive(Clone)]
 struct Front {
-    proxy: Proxy,
+    /// Shared, because the router clones its service for each request, and cloning `Tasks` takes locks.
+    proxy: Arc<Proxy>,
     routes: Router,
 }
 
