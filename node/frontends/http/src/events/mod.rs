@@ -4,6 +4,7 @@
 mod accept;
 mod consume;
 mod documents;
+mod event_ids;
 mod keys;
 mod observe;
 pub(super) mod publish;

@@ -21,6 +21,7 @@ use weft_proto::v1::{Event, StartAt, SubscribeOpen};
 use super::Events;
 use super::accept::Accepted;
 use super::documents::DocumentEncoder;
+use super::event_ids::EventIds;
 use super::start::{self, LAST_EVENT_ID, PARAMETERS};
 use crate::body::{counted, reserve};
 use crate::request::RequestContext;
@@ -39,8 +40,6 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// Server-sent events that are written together, and their bytes; one event may exceed them.
 pub(super) const SENT_EVENTS_MAX: usize = 100;
 pub(super) const SENT_BYTES_MAX: usize = 64 << 10;
-/// With more partitions, the last event alone of those written together has an id: it would take more room than the event.
-const IDS_MAX: usize = 16;
 /// Estimate of what a server-sent event adds to the stored one.
 const ENVELOPE_BYTES: usize = 384;
 
@@ -193,8 +192,9 @@ impl Sent {
     fn write(&mut self, seen: Vec<ObservedEvent>, offsets: BTreeMap<u32, u64>) -> Result<Vec<u8>, Problem> {
         let encode = self.encoder.for_current_schema();
         let mut out = Vec::with_capacity(seen.iter().map(|seen| seen.record.len() + ENVELOPE_BYTES).sum());
-        for (id, seen) in with_ids(seen, offsets) {
-            if let Some(id) = id {
+        let mut ids = EventIds::new(offsets, seen.len());
+        for seen in seen {
+            if let Some(id) = ids.advance(seen.partition, seen.next) {
                 write_field(&mut out, "id: ", id.as_bytes());
             }
             let document = encode(seen)?;
@@ -215,19 +215,6 @@ fn write_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(value);
     out.push(b'\n');
-}
-
-/// Events that are written together, each with the place of a client that has it. `offsets`: where the client was before them.
-pub(super) fn with_ids(
-    seen: Vec<ObservedEvent>,
-    mut offsets: BTreeMap<u32, u64>,
-) -> impl Iterator<Item = (Option<String>, ObservedEvent)> {
-    let last = seen.len();
-    (1..).zip(seen).map(move |(count, seen)| {
-        offsets.insert(seen.partition, seen.next);
-        let id = (offsets.len() <= IDS_MAX || count == last).then(|| start::write(&offsets));
-        (id, seen)
-    })
 }
 
 /// An event with its place.

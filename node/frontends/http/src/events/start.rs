@@ -80,7 +80,7 @@ fn time_ms(text: &str) -> Option<i64> {
 
 /// The token of a place in all partitions that are observed.
 pub(super) fn write(offsets: &BTreeMap<u32, u64>) -> String {
-    // A stream writes one for every event, which `format!` would make its largest cost.
+    // A stream writes one for every group of events, so `format!` is too slow.
     let mut token = String::with_capacity(12 * offsets.len());
     let mut digits = itoa::Buffer::new();
     for (partition, offset) in offsets {

@@ -13,7 +13,8 @@ use super::connection::{self, End, In, Out, Upgrade};
 use crate::events::Events;
 use crate::events::accept::Accepted;
 use crate::events::documents::DocumentEncoder;
-use crate::events::observe::{SENT_BYTES_MAX, SENT_EVENTS_MAX, with_ids};
+use crate::events::event_ids::EventIds;
+use crate::events::observe::{SENT_BYTES_MAX, SENT_EVENTS_MAX};
 use crate::events::start::{self, PARAMETERS};
 use crate::request::RequestContext;
 
@@ -68,10 +69,11 @@ impl Sent {
             }
             let mut waiting: usize = self.observer.bytes() + seen.iter().map(|seen| seen.record.len()).sum::<usize>();
             let encode = self.encoder.for_current_schema();
-            for (id, seen) in with_ids(seen, before) {
+            let mut ids = EventIds::new(before, seen.len());
+            for seen in seen {
                 waiting -= seen.record.len();
                 let mut frame = br#"{"type":"event","#.to_vec();
-                if let Some(id) = id {
+                if let Some(id) = ids.advance(seen.partition, seen.next) {
                     frame.extend_from_slice(format!(r#""id":"{id}","#).as_bytes());
                 }
                 frame.extend_from_slice(br#""event":"#);
