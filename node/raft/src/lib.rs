@@ -30,6 +30,7 @@ pub mod testing;
 mod ticks;
 mod transfer;
 mod types;
+mod watch;
 
 pub use any::AnyMachine;
 pub use config::RaftGroupConfig;

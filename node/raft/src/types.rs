@@ -17,6 +17,7 @@ use weft_cluster::ids::NodeId;
 
 use super::any::Made;
 use super::ticks;
+use super::watch::WatchChannel;
 use weft_host::{Host, Stage};
 
 openraft::declare_raft_types!(
@@ -154,7 +155,7 @@ pub(super) fn seed(host: &dyn Host) {
     SEED.fetch_xor(drawn, Ordering::Relaxed);
 }
 
-/// tokio for openraft; only the randomness comes from elsewhere.
+/// tokio for openraft, with seeded random numbers, shared ticks and a cheaper watch channel.
 #[derive(Debug)]
 pub(super) struct NodeRuntime(TokioRuntime);
 
@@ -167,7 +168,7 @@ impl AsyncRuntime for NodeRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = openraft_rt_tokio::TokioMpsc;
-    type Watch = openraft_rt_tokio::TokioWatch;
+    type Watch = WatchChannel;
     type Oneshot = openraft_rt_tokio::TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = openraft_rt_tokio::TokioMutex<T>;
 
