@@ -3,7 +3,6 @@ package weft_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"reflect"
@@ -247,31 +246,9 @@ func survivesBrokenConnections(t *testing.T, cluster *wefttest.Cluster) {
 	want(t, []int{handled, stored}, []int{writers * eventsPerWriter, writers * eventsPerWriter})
 }
 
-// lineWriter passes on the first line of a log.
-type lineWriter chan string
-
-func (w lineWriter) Write(line []byte) (int, error) {
-	select {
-	case w <- string(line):
-	default:
-	}
-	return len(line), nil
-}
-
-// explainsMissingTLS accepts the remedy in the error or in the first warning, because the client may retry.
 func explainsMissingTLS(t *testing.T, address string) {
-	reports := make(lineWriter, 2)
-	go func() {
-		server := "http://" + strings.TrimPrefix(address, "https://")
-		_, err := weft.Connect(t.Context(), weft.WithServers(server), weft.WithLogger(slog.New(slog.NewTextHandler(reports, nil))))
-		fmt.Fprint(reports, err)
-	}()
-	for report := range reports {
-		if strings.Contains(report, "set WEFT_TLS_CA") {
-			return
-		}
-		if !strings.Contains(report, "level=WARN") {
-			t.Fatalf("got %s, want the remedy", report)
-		}
+	_, err := weft.Connect(t.Context(), weft.WithServers("http://"+address), weft.WithRequestTimeout(time.Minute))
+	if failure := (*weft.Error)(nil); !errors.As(err, &failure) || failure.Retry != weft.RetryNever || !strings.Contains(failure.Message, "set WEFT_TLS_CA") {
+		t.Fatalf("got %v, want a final error with the remedy", err)
 	}
 }

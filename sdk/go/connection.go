@@ -1,6 +1,7 @@
 package weft
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 	"strings"
@@ -37,8 +38,9 @@ func (m *connector) dial(address string, timeout time.Duration) (*connection, []
 	if failure != nil {
 		return nil, nil, failure
 	}
+	var rejection atomic.Pointer[Error]
 	options := append([]grpc.DialOption{
-		grpc.WithTransportCredentials(transport),
+		grpc.WithTransportCredentials(rejectionDetector{transport, &rejection}),
 		grpc.WithPerRPCCredentials(m.token),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
 		grpc.WithStaticStreamWindowSize(4 << 20),
@@ -64,8 +66,9 @@ func (m *connector) dial(address string, timeout time.Duration) (*connection, []
 	}
 	if failure != nil {
 		conn.close()
-		failure.Message = address + ": " + failure.Message
-		return nil, nil, failure
+		explained := *cmp.Or(rejection.Load(), failure)
+		explained.Message = address + ": " + explained.Message
+		return nil, nil, &explained
 	}
 	return conn, first.Members, nil
 }
@@ -94,10 +97,7 @@ func explainDialError(failure *Error) *Error {
 	case strings.Contains(failure.Message, "tls: "):
 		failure.Retry = RetryNever
 		failure.Message += "; check WEFT_TLS_CA, the client certificate, and that the node uses TLS"
-	case strings.Contains(failure.Message, "INADEQUATE_SECURITY"):
-		failure.Retry = RetryNever
-		failure.Message = "the node requires TLS; set WEFT_TLS_CA or write https://"
-	// grpc-go can omit the reason of a GOAWAY frame, so a rejected plaintext connection may look like a shutdown.
+	// A proxy in front of the node can close a plaintext connection, or split the node's rejection across reads.
 	case strings.Contains(failure.Message, "server preface"), strings.Contains(failure.Message, "is draining"):
 		failure.Message += "; if the node uses TLS, set WEFT_TLS_CA or write https://"
 	}
