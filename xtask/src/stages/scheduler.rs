@@ -124,7 +124,7 @@ mod tests {
     fn continues_after_a_failure_and_skips_its_dependents() -> Result<()> {
         let directory = scratch_directory("continues");
         let stages = [
-            shell("broken", "exit 3"),
+            shell("broken", "echo the cause; exit 3"),
             shell("dependent", "true").needs("broken"),
             shell("later", "true").after("broken"),
             Stage::new("missing", Light, "weft-no-such-program", &[]),
@@ -134,6 +134,7 @@ mod tests {
         assert!(matches!(summary.outcome("dependent"), Some(Outcome::Skipped(_))));
         assert_eq!(summary.outcome("later"), Some(&Outcome::Passed));
         assert!(summary.has_failures());
+        assert!(summary.to_string().contains("broken: FAILED: exit status 3\n    | the cause\n"), "{summary}");
         assert!(summary.to_string().ends_with("\n1 passed, 2 failed, 1 skipped\n"), "{summary}");
         Ok(std::fs::remove_dir_all(directory)?)
     }

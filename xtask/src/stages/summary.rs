@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 /// How many lines of a failed stage's output are printed. The log file has all of them.
 const FAILURE_LINES_MAX: usize = 200;
+/// How many of them are repeated below the final table, because CI systems may keep only the end of a long log.
+const REPEATED_LINES_MAX: usize = 80;
 
 /// How a stage ended, with the reason if it did not pass.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +41,17 @@ impl StageResult {
         let name = name.to_owned();
         StageResult { name, outcome, elapsed: Duration::ZERO, cpu_time: Duration::ZERO, output: String::new() }
     }
+
+    /// The last lines of the output if the stage failed, and otherwise nothing.
+    fn failure_excerpt(&self, lines_max: usize) -> String {
+        if !matches!(self.outcome, Outcome::Failed(_)) {
+            return String::new();
+        }
+        let omitted = self.output.lines().count().saturating_sub(lines_max);
+        let notice = (omitted > 0).then(|| format!("({omitted} earlier lines are in the log file)"));
+        let lines = notice.as_deref().into_iter().chain(self.output.lines().skip(omitted));
+        lines.flat_map(|line| ["    | ", line, "\n"]).collect()
+    }
 }
 
 /// The results so far, in the order in which the stages ended. Displays as the final table.
@@ -61,13 +74,7 @@ impl Summary {
     /// Adds a result and prints it, with the end of the output if the stage failed.
     pub(super) fn record(&mut self, result: StageResult) {
         self.announce(&format!("{}: {} ({:.1} s)", result.name, result.outcome, result.elapsed.as_secs_f64()));
-        if matches!(result.outcome, Outcome::Failed(_)) {
-            let omitted = result.output.lines().count().saturating_sub(FAILURE_LINES_MAX);
-            if omitted > 0 {
-                println!("    | ({omitted} earlier lines are in the log file)");
-            }
-            result.output.lines().skip(omitted).for_each(|line| println!("    | {line}"));
-        }
+        print!("{}", result.failure_excerpt(FAILURE_LINES_MAX));
         self.results.push(result);
     }
 
@@ -100,6 +107,13 @@ impl fmt::Display for Summary {
         let elapsed = self.started.elapsed().as_secs_f64();
         let cpu_time = self.results.iter().map(|result| result.cpu_time).sum::<Duration>().as_secs_f64();
         writeln!(formatter, "{:width$}  {elapsed:9.1}  {cpu_time:8.1}\n", "total")?;
+
+        for result in &self.results {
+            let excerpt = result.failure_excerpt(REPEATED_LINES_MAX);
+            if !excerpt.is_empty() {
+                writeln!(formatter, "{}: {}\n{excerpt}", result.name, result.outcome)?;
+            }
+        }
 
         let passed = self.count(|outcome| *outcome == Outcome::Passed);
         let failed = self.count(|outcome| matches!(outcome, Outcome::Failed(_)));
