@@ -16,7 +16,7 @@ const STORIES: [(&str, &str); 9] = [
     ("upload", "handler"),
     ("observers", "create"),
     ("formats", "publish"),
-    ("cart", "keyed"),
+    ("cart", "owned"),
     ("ticker", "Forecast/handle"),
     ("capacity", "assistant"),
 ];

@@ -29,7 +29,7 @@ class Handler(BaseHTTPRequestHandler):
         """Notes a change. One that comes again, since its answer was lost, has the same id and counts once."""
         change = self.rfile.read(int(self.headers["content-length"])).decode()
         with database() as opened:
-            cart, epoch = self.headers["ce-partitionkey"], int(self.headers["weft-epoch"])
+            cart, epoch = self.headers["ce-partitionkey"], int(self.headers.get("weft-epoch", 0))
             opened.execute("BEGIN IMMEDIATE")
             # If this process was paused and the cart has a new owner, the epoch keeps the late write out.
             stale = opened.execute("SELECT 1 FROM changes WHERE cart = ? AND epoch > ?", (cart, epoch)).fetchone()

@@ -83,6 +83,26 @@ pub(crate) struct Args {
     only: Vec<String>,
 }
 
+impl Args {
+    /// Whether a check runs. An injected fault selects the check that must detect it.
+    fn runs(&self, name: &str) -> bool {
+        match self.frame.how {
+            _ if !self.only.is_empty() => self.only.iter().any(|only| only == name),
+            None => true,
+            Some(Break::Handle) => name == "retries",
+            Some(Break::Double | Break::Tick | Break::Ttl) => name == "timers",
+            Some(Break::Outcome) => name == "handled",
+            Some(Break::Ids) => name == "ids",
+            Some(Break::Push) => name == "handlers",
+            Some(Break::Reply) => name == "requests",
+            Some(Break::Schema) => name == "schemas",
+            Some(Break::Filter) => name == "filters",
+            Some(Break::Observe) => name == "observers",
+            Some(Break::Compress) => name == "compression",
+        }
+    }
+}
+
 fn named() -> clap::builder::PossibleValuesParser {
     CHECKS.iter().map(|(name, _)| *name).collect::<Vec<_>>().into()
 }
@@ -101,8 +121,7 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn check(cluster: &mut Cluster, args: &Args, report: &mut Report) -> Result<()> {
-    let wanted = |name: &str| args.only.is_empty() || args.only.iter().any(|only| only == name);
-    for (name, check) in CHECKS.iter().filter(|(name, _)| wanted(name)) {
+    for (name, check) in CHECKS.iter().filter(|(name, _)| args.runs(name)) {
         let began = Instant::now();
         match check(cluster, args.frame.how).await {
             Ok(figures) => report.figure(name, figures),

@@ -58,7 +58,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
 
     let wanted = EVENTS - cancelled.len() + usize::from(how == Some(Break::Double));
     if how == Some(Break::Double) {
-        client.producer(TOPIC).open().await?.send(event("k", "0")).await?.await?;
+        // Event 0 has been cancelled, so its copy would not be a duplicate.
+        client.producer(TOPIC).open().await?.send(event("k", "1")).await?.await?;
     }
     until("all that was delayed is stored", async || {
         let stored = observe(&client, TOPIC).await;

@@ -50,7 +50,7 @@ pub(super) const CHECKS: [Check; 27] = [
         Heavy,
         &[
             ("handle", "all that was given up is in the dead-letter topic"),
-            ("double", "event 0 is there 2 times"),
+            ("double", "event 1 is there 2 times"),
             ("tick", "the schedule's ticks: tick "),
             ("ttl", "1 came in place of 2"),
             ("outcome", "handled: event "),
