@@ -178,7 +178,7 @@ async function plain(browser) {
 async function foreign(browser) {
   const form = `<form method="post" action="${link("/topics/orders/publish")}"><input name="data" value="x"><button>Send</button></form>`;
   const server = http.createServer((_, response) => response.setHeader("content-type", "text/html").end(form));
-  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
   const { context, page } = await open(browser);
   if (spoil === "foreign") await page.goto(link("/topics/orders"));
   else await page.goto(`http://127.0.0.1:${server.address().port}/`);
