@@ -21,12 +21,14 @@ pub fn is_coordinated(view: &ClusterView) -> bool {
     view.registry.level() >= COORDINATED_LEVEL
 }
 
-/// Returns the node that divides the limits: the live registry voter with the lowest ID. There is none without a majority of
-/// the voters, so the two sides of a partition cannot both hand out the whole limit.
+/// Returns the node that divides the limits: the live registry voter with the lowest ID. There is none unless this node
+/// reaches a majority of the voters, so the two sides of a partition cannot both hand out the whole limit.
 pub fn coordinator(view: &ClusterView) -> Option<NodeId> {
-    let live = || view.registry_voters().filter(|voter| view.present(*voter));
-    let has_majority = live().count() * 2 > view.registry_voters().count();
-    live().min().filter(|_| has_majority && is_coordinated(view))
+    // Links detect a partition seconds before gossip does. The choice follows gossip, so that all nodes agree on it.
+    let reachable = view.registry_voters().filter(|voter| view.usable(*voter));
+    let has_majority = reachable.count() * 2 > view.registry_voters().count();
+    let live = view.registry_voters().filter(|voter| view.present(*voter));
+    live.min().filter(|_| has_majority && is_coordinated(view))
 }
 
 /// Returns the number of nodes among which a limit is divided without a coordinator.

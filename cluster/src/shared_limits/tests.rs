@@ -255,6 +255,17 @@ fn the_coordinator_is_the_first_live_voter_of_a_majority() {
 }
 
 #[test]
+fn a_minority_has_no_coordinator_even_before_gossip_confirms_the_partition() {
+    let at_node = |me, unreachable: &[u64]| {
+        let cut_off = unreachable.iter().copied().map(NodeId).collect();
+        coordinator(&ClusterView { me: NodeId(me), cut_off, ..view(3, unreachable) })
+    };
+    assert_eq!(at_node(1, &[2, 3]), None);
+    assert_eq!(at_node(1, &[2]), Some(NodeId(1)));
+    assert_eq!(at_node(2, &[1]), Some(NodeId(1)), "one broken link does not create a second coordinator");
+}
+
+#[test]
 fn the_coordinator_tolerates_invalid_and_excessive_reports() {
     let mut coordinator = LimitCoordinator::default();
     let now = origin();
