@@ -4,13 +4,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
 use super::envelope::invalid;
 use super::frame::{self, ALIGN_BYTES, JournalPosition};
-use weft_host::{Disk, DiskFile, Open};
+use weft_host::{BLOCK_BYTES, Disk, DiskFile, Open};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
@@ -220,7 +220,7 @@ fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
     if !zeros {
         return file.sync_data();
     }
-    let block = vec![0; ZEROS_BYTES];
+    let block = aligned_zeros();
     let mut at = 0;
     while at < bytes {
         let count = (bytes - at).min(ZEROS_BYTES as u64);
@@ -230,6 +230,14 @@ fn fill(file: &dyn DiskFile, bytes: u64, zeros: bool) -> io::Result<()> {
         at += count;
     }
     Ok(())
+}
+
+/// Returns [`ZEROS_BYTES`] zeros that direct I/O can write without a copy. They are shared, because the allocator would keep a
+/// temporary buffer resident for each thread that has filled a slot.
+fn aligned_zeros() -> &'static [u8] {
+    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; ZEROS_BYTES + BLOCK_BYTES]);
+    let start = ZEROS.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    &ZEROS[start..start + ZEROS_BYTES]
 }
 
 impl Ring {
@@ -273,6 +281,7 @@ mod tests {
         }
 
         fn write_at(&self, data: &[u8], _: u64) -> io::Result<()> {
+            assert!(data.as_ptr().addr().is_multiple_of(BLOCK_BYTES), "direct I/O would copy an unaligned buffer");
             let (now, most, all) = &mut *self.0.lock();
             (*now, *all) = (*now + data.len(), *all + data.len());
             *most = (*most).max(*now);
