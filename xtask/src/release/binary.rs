@@ -49,6 +49,10 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     if cfg!(target_arch = "x86_64") {
         arguments.push("-Clink-arg=-Wl,--icf=all");
     }
+    // Packing saves about 2 MB of relocations, which every process would also read at startup.
+    if supports_packed_relocations(&output("getconf", &["GNU_LIBC_VERSION"])?) {
+        arguments.push("-Clink-arg=-Wl,-z,pack-relative-relocs");
+    }
     let began = Instant::now();
     cargo(&arguments)?;
     super::timings::print(began.elapsed());
@@ -62,6 +66,13 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     ensure!(is_static(&bytes)?, "{} needs libraries of the machine that it runs on", binary.display());
     ensure!(bytes.len() as u64 <= BYTES_MAX, "the binary has {} bytes, and may have {BYTES_MAX}", bytes.len());
     Ok(binary)
+}
+
+/// Whether a C library such as "glibc 2.36" applies `DT_RELR` relocations. With an older one, a static binary would link and then
+/// crash at startup.
+fn supports_packed_relocations(libc: &str) -> bool {
+    let version = libc.trim().trim_start_matches("glibc ").split('.').map_while(|part| part.parse::<u32>().ok());
+    version.ge([2, 36])
 }
 
 /// Compiles what keeps glibc from loading libraries after all.
@@ -139,6 +150,16 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn relocations_are_packed_from_glibc_2_36() {
+        for libc in ["glibc 2.36\n", "glibc 2.41.9000", "glibc 3.0"] {
+            assert!(supports_packed_relocations(libc), "{libc}");
+        }
+        for libc in ["glibc 2.35\n", "glibc 2.4", ""] {
+            assert!(!supports_packed_relocations(libc), "{libc}");
+        }
+    }
 
     #[test]
     fn a_binary_that_needs_a_loader_is_found() {
