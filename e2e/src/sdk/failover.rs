@@ -174,7 +174,12 @@ async fn count(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<()>
     let mut put = json!({ "topic": format!("{}-kv", client.name), "key": encoded("counter"), "data": encoded("0") });
     let mut offset = 0;
     while is_running.get() {
-        let receipt = client.call("kv_put", put.clone()).await?;
+        let receipt = match client.call("kv_put", put.clone()).await {
+            Err(error) if error.to_string().contains("CONDITION_FAILED") => {
+                return Err(error.context(format!("update {offset} conflicts with a duplicate of itself")));
+            }
+            receipt => receipt?,
+        };
         ensure!(position(&receipt).1 == offset, "update {offset} left a duplicate: {receipt}");
         put["if_offset"] = json!(offset);
         offset += 1;

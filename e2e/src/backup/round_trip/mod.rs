@@ -240,7 +240,7 @@ fn compare(expected: &Facts, found: &Facts) -> Result<()> {
     let changed = names.into_iter().filter(|name| expected.get(*name) != found.get(*name));
     let lines: Vec<String> =
         changed.map(|name| format!("{name}: was {:?}, is {:?}", expected.get(name), found.get(name))).collect();
-    ensure!(lines.is_empty(), "{} facts differ:\n{}", lines.len(), lines.join("\n"));
+    ensure!(lines.is_empty(), "{} facts differ: {}", lines.len(), lines.join("\n"));
     Ok(())
 }
 
