@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
 use prometheus_client::metrics::gauge::Gauge;
 use tonic::service::Routes;
 use weft_api::reflection::DescriptorCache;
@@ -40,20 +39,17 @@ use crate::console::ConsoleBackend;
 const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the client, Thrift, Kafka and admin listeners. Shutdown waits for the first three.
-///
-/// # Errors
-/// What this binary knows of its own API cannot be read.
 pub(super) fn open(
     context: NodeContext<'_>,
     ports: Ports,
     peers: &Peers,
     planes: &Planes,
     api: Api,
-) -> Result<(weft_listener::ClientListener, weft_frontend_thrift::ThriftListener, KafkaListener)> {
+) -> (weft_listener::ClientListener, weft_frontend_thrift::ThriftListener, KafkaListener) {
     let NodeContext { config, host, tasks, reload, stopping, metrics, .. } = context;
     let Ports { addresses, tls } = ports;
-    let routes = own_services(context, peers, planes, &api)?;
-    let state = http_state(context, peers, planes, &api, routes.clone())?;
+    let routes = own_services(context, peers, planes, &api);
+    let state = http_state(context, peers, planes, &api, routes.clone());
     let console = config.admin.console.then(|| open_console(context, peers, planes, &api, &state));
 
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);
@@ -69,11 +65,11 @@ pub(super) fn open(
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
     let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
     admin.serve(addresses.admin, tasks, stopping.listeners.clone());
-    Ok((frontend, thrift, kafka))
+    (frontend, thrift, kafka)
 }
 
 /// Weft's own gRPC services.
-fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Result<Routes> {
+fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &Api) -> Routes {
     let NodeContext { config, tasks, stopping, .. } = context;
     let message_bytes_max = usize::try_from(config.api.message_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
@@ -82,8 +78,8 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
     let (view, stop) = (&peers.view, &stopping.listeners);
     let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
     let reflection = ReflectionService::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
-    let (reflection, reflection_alpha) = reflection.context("read the API's descriptors")?.services();
-    Ok(Routes::new(events)
+    let (reflection, reflection_alpha) = reflection.services();
+    Routes::new(events)
         .add_service(TopicsService::new(api.topics.clone()).service())
         .add_service(KafkaGroupsService::new(api.kafka_groups.clone()).service())
         .add_service(BackupsService::new(api.backups.clone()).service(message_bytes_max))
@@ -97,7 +93,7 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
         .add_service(TrafficService::new(api.traffic.clone(), stop.clone()).service())
         .add_service(health.service())
         .add_service(reflection)
-        .add_service(reflection_alpha))
+        .add_service(reflection_alpha)
 }
 
 /// How users' services are asked what they are.
@@ -118,12 +114,11 @@ fn http_state(
     planes: &Planes,
     api: &Api,
     routes: Routes,
-) -> Result<weft_frontend_http::HttpState> {
+) -> weft_frontend_http::HttpState {
     let NodeContext { config, tasks, stopping, metrics, .. } = context;
     let described = DescriptorCache::new(peers.view.clone());
     metrics.register(|registry| described.register(registry));
-    let table = weft_frontend_http::JsonApi::new().map_err(anyhow::Error::msg).context("read the JSON API's table")?;
-    Ok(weft_frontend_http::HttpState {
+    weft_frontend_http::HttpState {
         sessions: planes.sessions.clone(),
         grpc: weft_frontend_grpc::in_process::answering(
             routes,
@@ -132,12 +127,11 @@ fn http_state(
         ),
         described,
         calls: planes.calls.http.clone(),
-        api: Arc::new(table),
         tasks: tasks.for_clients(),
         memory: MemoryBudget::new(config.api.memory_max.as_u64(), Gauge::default()),
         body_bytes_max: config.api.message_bytes_max.as_u64(),
         stop: stopping.listeners.clone(),
-    })
+    }
 }
 
 fn open_console(

@@ -54,7 +54,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let callers = Callers::know(context, &peers).await?;
     let planes = Planes::start(context, &storage, &peers, &callers.audit, listening).await?;
     let api = Api::new(context, &peers, &planes, callers, admin_token);
-    let (frontend, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api)?;
+    let (frontend, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
     let (Peers { links, gossip, replicas, .. }, Planes { instances, .. }) = (peers, planes);
     Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, frontend, thrift, kafka, stopping })

@@ -28,8 +28,6 @@ use weft_net::budget::MemoryBudget;
 use events::Events;
 use files::Transfers;
 
-pub use api::JsonApi;
-
 /// The backends and limits that HTTP handlers use. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpState {
@@ -40,8 +38,6 @@ pub struct HttpState {
     pub described: DescriptorCache,
     /// The proxy for users' HTTP services.
     pub calls: CallProxy<Http1Pool>,
-    /// The JSON API's route table.
-    pub api: Arc<JsonApi>,
     /// Runs subscriptions.
     pub tasks: Tasks,
     /// The budget for buffered request bodies: `api.memory_max`.

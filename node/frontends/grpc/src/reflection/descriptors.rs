@@ -1,6 +1,7 @@
 //! Looks up descriptors by file and by symbol, for Weft's own API and for services registered with descriptors.
 
 use std::collections::HashMap;
+use std::sync::LazyLock;
 
 use prost::Message;
 use prost_reflect::{DescriptorError, DescriptorPool, FileDescriptor};
@@ -8,6 +9,10 @@ use prost_types::FileDescriptorSet;
 
 /// What handlers serve, and no node.
 const HANDLER: &str = "weft.v1.EventHandler";
+
+/// The descriptors of the node's own services. Decoding them takes several MiB, so it waits for the first request.
+pub(super) static BUILT_IN: LazyLock<Descriptors> =
+    LazyLock::new(|| Descriptors::own().expect("the built-in descriptors are valid"));
 
 /// Encoded files.
 pub(super) struct Descriptors {
@@ -19,7 +24,7 @@ pub(super) struct Descriptors {
 
 impl Descriptors {
     /// Of all that the client port serves itself.
-    pub(super) fn own() -> Result<Descriptors, DescriptorError> {
+    fn own() -> Result<Descriptors, DescriptorError> {
         let mut pool = DescriptorPool::new();
         for set in [
             weft_proto::v1::DESCRIPTORS,

@@ -30,7 +30,7 @@ use weft_host::BoxFuture;
 use weft_net::http2;
 use weft_proto::v1::{ErrorCode, Permission};
 
-use self::descriptors::Descriptors;
+use self::descriptors::{BUILT_IN, Descriptors};
 use super::health;
 
 /// Services whose instances are asked for one name, at most: the nearest by name.
@@ -62,7 +62,6 @@ pub type ReflectionResolver = Arc<
 /// Implements gRPC reflection. Cheap to clone.
 #[derive(Clone)]
 pub struct ReflectionService {
-    own: Arc<Descriptors>,
     view: watch::Receiver<Arc<ClusterView>>,
     ask: ReflectionResolver,
     stop: CancellationToken,
@@ -70,15 +69,12 @@ pub struct ReflectionService {
 
 impl ReflectionService {
     /// Creates the service. `view` lists users' services and `ask` reaches their instances. Streams end at `stop`.
-    ///
-    /// # Errors
-    /// Fails if the descriptors of Weft's own API cannot be decoded.
     pub fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         ask: ReflectionResolver,
         stop: CancellationToken,
-    ) -> Result<ReflectionService, prost_reflect::DescriptorError> {
-        Ok(ReflectionService { own: Arc::new(Descriptors::own()?), view, ask, stop })
+    ) -> ReflectionService {
+        ReflectionService { view, ask, stop }
     }
 
     /// The gRPC services: v1 and v1alpha.
@@ -90,7 +86,7 @@ impl ReflectionService {
     fn names(&self, namespace: &str) -> Vec<ServiceResponse> {
         let view = self.view.borrow();
         let users = view.registry.services(namespace).flat_map(|service| service.grpc_services());
-        let names: BTreeSet<&str> = self.own.services().chain(users.map(String::as_str)).collect();
+        let names: BTreeSet<&str> = BUILT_IN.services().chain(users.map(String::as_str)).collect();
         names.into_iter().map(|name| ServiceResponse { name: name.to_owned() }).collect()
     }
 
@@ -173,7 +169,7 @@ impl Conversation {
     }
 
     async fn find(&mut self, request: &ServerReflectionRequest) -> Result<MessageResponse, Status> {
-        let own = self.reflection.own.clone();
+        let own = &*BUILT_IN;
         let question = request.message_request.as_ref();
         match question.ok_or_else(|| Status::invalid_argument("the reflection request is empty"))? {
             MessageRequest::ListServices(_) => {

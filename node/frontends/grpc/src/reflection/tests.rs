@@ -63,7 +63,7 @@ fn conversation_about(
         Box::pin(std::future::ready(answer))
     });
     let (_, view) = watch::channel(Arc::new(view));
-    let reflection = ReflectionService::new(view, ask, CancellationToken::new()).expect("good descriptors");
+    let reflection = ReflectionService::new(view, ask, CancellationToken::new());
     (Conversation::new(&reflection, &Request::new(())).expect("no bad metadata"), asked)
 }
 
@@ -81,7 +81,7 @@ async fn own_and_users_services_are_listed_together() {
         panic!("not a list");
     };
     let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
-    let own: BTreeSet<_> = conversation.reflection.own.services().collect();
+    let own: BTreeSet<_> = BUILT_IN.services().collect();
     assert!(
         own.iter().all(|name| weft_listener::builtin::is_service(name)),
         "the frontend's list lacks one of {own:?}"

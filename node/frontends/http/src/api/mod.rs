@@ -9,9 +9,10 @@ mod invoke;
 mod response;
 mod value_limit;
 
+use std::sync::LazyLock;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, StatusCode};
 use prost_reflect::DescriptorPool;
@@ -19,7 +20,7 @@ use serde_json::Value;
 use weft_api::Problem;
 use weft_cluster::registry::names::shown;
 use weft_telemetry::VERSION;
-use weft_transcode::{Missing, document, weft};
+use weft_transcode::{Api, Missing, document, weft};
 
 pub(super) use call::call;
 
@@ -29,30 +30,22 @@ use super::{HttpState as Node, page};
 /// The parts of the OpenAPI document that the route table lacks: its header, the error schema, and this frontend's own routes.
 const REST: &str = include_str!("openapi.json");
 
-/// The JSON API's route table and OpenAPI document.
-pub struct JsonApi {
-    table: weft_transcode::Api,
-    document: Bytes,
-}
+/// The route table. Its descriptors take several MiB, so it is built at the first request.
+static TABLE: LazyLock<Api> = LazyLock::new(|| {
+    let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).expect("the built-in descriptors are valid");
+    Api::new(&pool, weft::PACKAGE, weft::ROUTES).expect("the routes match the built-in descriptors")
+});
 
-impl JsonApi {
-    /// Builds the API for `weft.v1`.
-    ///
-    /// # Errors
-    /// Fails if the route table names something that the descriptors lack.
-    pub fn new() -> Result<JsonApi, String> {
-        let pool = DescriptorPool::decode(weft_proto::v1::DESCRIPTORS).map_err(|error| error.to_string())?;
-        let table = weft_transcode::Api::new(&pool, weft::PACKAGE, weft::ROUTES)?;
-        let mut rest: Value = serde_json::from_str(REST).map_err(|error| format!("openapi.json: {error}"))?;
-        rest["info"]["version"] = VERSION.into();
-        let document = document(&table, rest).to_string().into();
-        Ok(JsonApi { table, document })
-    }
-}
+/// The OpenAPI document.
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let mut rest: Value = serde_json::from_str(REST).expect("openapi.json is valid");
+    rest["info"]["version"] = VERSION.into();
+    document(&TABLE, rest).to_string()
+});
 
 /// `GET /v1/openapi.json`.
-pub(super) async fn openapi(State(node): State<Node>) -> Response {
-    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], node.api.document.clone()).into_response()
+pub(super) async fn openapi() -> Response {
+    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], DOCUMENT.as_str()).into_response()
 }
 
 /// What no other route takes: gRPC-Web, a path of the table, or nothing.
@@ -62,7 +55,7 @@ pub(super) async fn other(State(node): State<Node>, request: Request) -> Respons
     }
     let head = request.method() == Method::HEAD;
     let method = if head { "GET" } else { request.method().as_str() };
-    let found = node.api.table.find(method, request.uri().path());
+    let found = TABLE.find(method, request.uri().path());
     let found = match found {
         Ok(found) => found,
         Err(Missing::Path) => {

@@ -9,15 +9,14 @@ use super::*;
 
 #[test]
 fn the_document_has_all_routes_and_no_others() {
-    let api = JsonApi::new().expect("a good table");
-    let document: Value = serde_json::from_slice(&api.document).expect("JSON");
+    let document: Value = serde_json::from_str(&DOCUMENT).expect("JSON");
     assert_eq!(document["info"]["version"], VERSION);
     let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
     // Routes of the frontend's own stand where the routers are made.
     let router = concat!(include_str!("../lib.rs"), include_str!("../events/mod.rs"), include_str!("../files/mod.rs"));
     let own = router.split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next());
     let own = own.filter(|path| path.starts_with("/v1/"));
-    let served: BTreeSet<&str> = api.table.operations().map(|operation| operation.route.path).chain(own).collect();
+    let served: BTreeSet<&str> = TABLE.operations().map(|operation| operation.route.path).chain(own).collect();
     assert_eq!(described, served);
 }
 
@@ -44,8 +43,7 @@ fn a_stream_is_a_list_only_for_those_who_take_nothing_else() {
 
 #[test]
 fn names_in_the_document_are_unique() {
-    let api = JsonApi::new().expect("a valid table");
-    let document: Value = serde_json::from_slice(&api.document).expect("JSON");
+    let document: Value = serde_json::from_str(&DOCUMENT).expect("JSON");
     let mut names = BTreeSet::new();
     let mut add = |kind: &str, name: String| assert!(names.insert(format!("{kind} {name}")), "duplicate {kind} {name}");
     for (path, operations) in document["paths"].as_object().expect("paths") {
@@ -58,7 +56,7 @@ fn names_in_the_document_are_unique() {
 
     // Two schemas with one name would be merged.
     let handwritten: Value = serde_json::from_str(REST).expect("JSON");
-    for part in [handwritten, weft_transcode::document(&api.table, Value::Null)] {
+    for part in [handwritten, weft_transcode::document(&TABLE, Value::Null)] {
         part["components"]["schemas"].as_object().expect("schemas").keys().for_each(|name| add("schema", name.clone()));
     }
 }
