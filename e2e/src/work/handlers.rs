@@ -110,7 +110,14 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     let noted = seen.clone();
     let serving = Served::start("127.0.0.1:0".parse()?, move |pushed| handle(pushed, how, &noted)).await?;
     let address = serving.address;
-    client.services().instance(SERVICE, &address.to_string()).register_once().await.context("register")?;
+    // Nothing would renew a lease.
+    client
+        .services()
+        .instance(SERVICE, &address.to_string())
+        .ttl(Duration::ZERO)
+        .register_once()
+        .await
+        .context("register")?;
     publish(EVENTS / 4, EVENTS / 2).await?;
     kill_an_owner(cluster, &client, TOPIC).await?;
     // The instance dies, and comes back where it was.
