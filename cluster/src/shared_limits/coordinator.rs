@@ -24,10 +24,12 @@ pub fn is_coordinated(view: &ClusterView) -> bool {
 /// Returns the node that divides the limits: the live registry voter with the lowest ID. There is none unless this node
 /// reaches a majority of the voters, so the two sides of a partition cannot both hand out the whole limit.
 pub fn coordinator(view: &ClusterView) -> Option<NodeId> {
-    // Links detect a partition seconds before gossip does. The choice follows gossip, so that all nodes agree on it.
+    // Links detect a partition seconds before gossip does.
     let reachable = view.registry_voters().filter(|voter| view.usable(*voter));
     let has_majority = reachable.count() * 2 > view.registry_voters().count();
-    let live = view.registry_voters().filter(|voter| view.present(*voter));
+    // All nodes must choose the same voter. They all notice at once that a process has died, but only gossip can tell a silent
+    // node from one broken link.
+    let live = view.registry_voters().filter(|voter| view.present(*voter) && !view.down(*voter));
     live.min().filter(|_| has_majority && is_coordinated(view))
 }
 

@@ -255,14 +255,19 @@ fn the_coordinator_is_the_first_live_voter_of_a_majority() {
 }
 
 #[test]
-fn a_minority_has_no_coordinator_even_before_gossip_confirms_the_partition() {
-    let at_node = |me, unreachable: &[u64]| {
-        let cut_off = unreachable.iter().copied().map(NodeId).collect();
-        coordinator(&ClusterView { me: NodeId(me), cut_off, ..view(3, unreachable) })
+fn the_coordinator_changes_before_gossip_confirms_a_failure() {
+    let at_node = |me, unreachable: &[u64], state| {
+        let mut view = ClusterView { me: NodeId(me), ..view(3, &[]) };
+        for node in unreachable.iter().copied().map(NodeId) {
+            view.cut_off.insert(node);
+            view.members.get_mut(&node).expect("the node is a member").state = state;
+        }
+        coordinator(&view)
     };
-    assert_eq!(at_node(1, &[2, 3]), None);
-    assert_eq!(at_node(1, &[2]), Some(NodeId(1)));
-    assert_eq!(at_node(2, &[1]), Some(NodeId(1)), "one broken link does not create a second coordinator");
+    assert_eq!(at_node(1, &[2, 3], MemberState::Suspect), None, "a minority has no coordinator");
+    assert_eq!(at_node(1, &[2], MemberState::Suspect), Some(NodeId(1)));
+    assert_eq!(at_node(2, &[1], MemberState::Suspect), Some(NodeId(1)), "one broken link changes nothing");
+    assert_eq!(at_node(2, &[1], MemberState::Down), Some(NodeId(2)), "a killed coordinator is replaced");
 }
 
 #[test]

@@ -160,10 +160,10 @@ async fn share_a_rate_limit(shared: Shared) -> turmoil::Result {
     Ok(())
 }
 
-/// Each core node fails once, so one of the faults hits the coordinator.
+/// Each core node fails once, so one of the faults hits the coordinator. The seed decides which, so all seeds always run.
 #[test]
 fn a_rate_limit_holds_wherever_calls_enter_and_while_nodes_fail() {
-    for seed in seeds([411, 412, 413]) {
+    for seed in [411, 412, 413] {
         let faults = vec![
             (ms(0), Fault::Join { node: EDGE }),
             (ms(12_000), Fault::Kill { node: 0, away: ms(4_000) }),
