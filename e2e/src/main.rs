@@ -7,6 +7,7 @@ mod access;
 mod backup;
 mod behaviour;
 mod beside;
+mod bytes_codec;
 mod command_line;
 mod console;
 mod containers;

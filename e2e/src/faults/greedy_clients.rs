@@ -6,17 +6,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use prost::Message;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
+use tonic::Streaming;
 use tonic::transport::Channel;
 use weft_e2e::cluster::{Cluster, largest_mib};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{
-    AckFrame, Event, OffsetRange, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest, SubscribeOpen,
-    SubscribeRequest, publish_stream_request, subscribe_request, subscribe_response,
+    AckFrame, Event, OffsetRange, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest,
+    PublishStreamResponse, SubscribeOpen, SubscribeRequest, SubscribeResponse, publish_stream_request,
+    subscribe_request, subscribe_response,
 };
 use weft_sdk::{Ack, Client};
+
+use crate::bytes_codec::BytesCodec;
 
 const TOPIC: &str = "greedy";
 /// How long one node may take to own the topic.
@@ -61,7 +66,7 @@ async fn flooded(nodes: usize) -> Result<Value> {
     ];
     let mut failures = Vec::new();
     for (name, growth_max, flood) in floods {
-        if let Err(error) = flood(EventsClient::connect(node.clone()).await?).await {
+        if let Err(error) = flood(Channel::from_shared(node.clone())?.connect().await?).await {
             failures.push(format!("{name}: {error:#}"));
         }
         let peak = largest_mib(&pids, "VmHWM")?;
@@ -76,7 +81,7 @@ async fn flooded(nodes: usize) -> Result<Value> {
     Ok(json!({"mib_before": before, "mib_peaks": peaks}))
 }
 
-type Flood = fn(EventsClient<Channel>) -> std::pin::Pin<Box<dyn Future<Output = Result<()>>>>;
+type Flood = fn(Channel) -> std::pin::Pin<Box<dyn Future<Output = Result<()>>>>;
 
 /// Hands the topic's shards to a node. One that it does not take at once is offered again.
 async fn own(client: &Client, name: &str) -> Result<()> {
@@ -108,24 +113,39 @@ fn ack(request_id: u64, ranges: Vec<OffsetRange>) -> SubscribeRequest {
 }
 
 /// Acks of a partition that there is none of: each is answered, and no answer is read.
-async fn unread_acks(mut client: EventsClient<Channel>) -> Result<()> {
+async fn unread_acks(channel: Channel) -> Result<()> {
     let bad = |id| ack(id, vec![OffsetRange { partition: 999, ..OffsetRange::default() }]);
     let requests = stream::iter(std::iter::once(open("greedy", 1)).chain((1..=ACKS as u64).map(bad)));
-    let answers = client.subscribe(requests.chain(stream::pending())).await?.into_inner();
+    let answers = EventsClient::new(channel).subscribe(requests.chain(stream::pending())).await?.into_inner();
     tokio::time::sleep(LASTS).await;
     drop(answers);
     Ok(())
 }
 
+/// Sends `frames` on a stream that stays open. Encoding them takes seconds, so it runs on a blocking thread: on a runtime worker, it
+/// would keep the connection from acknowledging the node's keepalive pings.
+async fn stream_large_frames<M: Message>(
+    channel: Channel,
+    path: &str,
+    frames: impl FnOnce() -> Vec<M> + Send + 'static,
+) -> Result<Streaming<Bytes>> {
+    let encode = || frames().iter().map(|frame| Bytes::from(frame.encode_to_vec())).collect::<Vec<_>>();
+    let requests = stream::iter(spawn_blocking(encode).await?).chain(stream::pending());
+    let mut grpc = tonic::client::Grpc::new(channel);
+    grpc.ready().await?;
+    Ok(grpc.streaming(tonic::Request::new(requests), path.parse()?, BytesCodec).await?.into_inner())
+}
+
 /// Acks of very many ranges that take two bytes each. They are accepted, and decoded in pieces.
-async fn empty_ranges(mut client: EventsClient<Channel>) -> Result<()> {
-    let frame = ack(1, vec![OffsetRange::default(); EMPTY_ENTRIES]);
-    let requests = stream::iter([open("greedy", 1), frame.clone(), frame]).chain(stream::pending());
-    let mut answers = client.subscribe(requests).await?.into_inner();
+async fn empty_ranges(channel: Channel) -> Result<()> {
+    let frame = || ack(1, vec![OffsetRange::default(); EMPTY_ENTRIES]);
+    let frames = move || vec![open("greedy", 1), frame(), frame()];
+    let mut answers = stream_large_frames(channel, "/weft.v1.Events/Subscribe", frames).await?;
     let mut answered = 0;
     while answered < 2 {
         let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
-        if let Some(subscribe_response::Frame::Ack(_)) = response.context("the stream stays open")?.frame {
+        let response = SubscribeResponse::decode(response.context("the stream stays open")?)?;
+        if let Some(subscribe_response::Frame::Ack(_)) = response.frame {
             answered += 1;
         }
     }
@@ -133,22 +153,25 @@ async fn empty_ranges(mut client: EventsClient<Channel>) -> Result<()> {
 }
 
 /// A frame of very many events that take two bytes each. It is accepted, and decoded in pieces.
-async fn empty_events(mut client: EventsClient<Channel>) -> Result<()> {
-    let open = PublishOpen { topic: TOPIC.into(), ..PublishOpen::default() };
-    let events = PublishEvents { first_request_id: 1, events: vec![Event::default(); EMPTY_ENTRIES] };
-    let frames = [publish_stream_request::Frame::Open(open), publish_stream_request::Frame::Events(events)];
-    let requests = stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
-    let mut answers = client.publish_stream(requests.chain(stream::pending())).await?.into_inner();
+async fn empty_events(channel: Channel) -> Result<()> {
+    let frames = || {
+        let open = PublishOpen { topic: TOPIC.into(), ..PublishOpen::default() };
+        let events = PublishEvents { first_request_id: 1, events: vec![Event::default(); EMPTY_ENTRIES] };
+        let frames = [publish_stream_request::Frame::Open(open), publish_stream_request::Frame::Events(events)];
+        Vec::from(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }))
+    };
+    let mut answers = stream_large_frames(channel, "/weft.v1.Events/PublishStream", frames).await?;
     let mut answered = 0;
     while answered < EMPTY_EVENTS_AWAITED {
         let response = timeout(ANSWER_MAX, answers.message()).await.context("it is answered")??;
-        answered += response.context("the stream stays open")?.answers.len();
+        answered += PublishStreamResponse::decode(response.context("the stream stays open")?)?.answers.len();
     }
     Ok(())
 }
 
 /// Consumers of a group each, with credit for everything, that read nothing.
-async fn slow_consumers(mut client: EventsClient<Channel>) -> Result<()> {
+async fn slow_consumers(channel: Channel) -> Result<()> {
+    let mut client = EventsClient::new(channel);
     for _ in 0..LARGE_EVENTS {
         let event = Event { data: Bytes::from(vec![7; MIB - 100]), ..Event::default() };
         let request = PublishRequest { topic: TOPIC.into(), events: vec![event], ..PublishRequest::default() };

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 
 use anyhow::{Context, Result};
-use bytes::{Buf, BufMut, Bytes};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -12,13 +11,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use weft_proto::v1::SlotEpoch;
 use weft_sdk::{Client, SlotWatch};
 
 use super::command::Command;
 use super::events::{decode, encode};
 use super::{Signal, print};
+use crate::bytes_codec::BytesCodec;
 
 pub(super) async fn serve(client: Client, command: Command, stop: Signal) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -74,41 +73,4 @@ pub(super) async fn call(client: Client, command: Command) -> Result<Value> {
     grpc.ready().await.ok().context("the channel is not ready")?;
     let response = grpc.unary(request, path, BytesCodec).await.map_err(weft_sdk::Error::from)?;
     Ok(json!({ "data": encode(response.get_ref()) }))
-}
-
-/// Sends and receives messages as raw bytes.
-struct BytesCodec;
-
-impl Codec for BytesCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = BytesCodec;
-    type Decoder = BytesCodec;
-
-    fn encoder(&mut self) -> BytesCodec {
-        BytesCodec
-    }
-
-    fn decoder(&mut self) -> BytesCodec {
-        BytesCodec
-    }
-}
-
-impl Encoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }
