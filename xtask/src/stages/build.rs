@@ -56,15 +56,26 @@ pub(super) fn doc_tests() -> Result<()> {
     ]))
 }
 
-/// Runs the test executables of the package in `directory` with `args`, as `cargo test` would.
-pub(super) fn run_tests(directory: &Path, kind: TestKind, args: &[String]) -> Result<()> {
-    let directory = root().join(directory);
-    let executables = test_executables(&saved_messages()?, &directory.join("Cargo.toml"), kind);
+/// Returns the test executables of the package in `directory`.
+pub(super) fn built_tests(directory: &Path, kind: TestKind) -> Result<BTreeSet<PathBuf>> {
+    let executables = test_executables(&saved_messages()?, &root().join(directory).join("Cargo.toml"), kind);
     ensure!(!executables.is_empty(), "the build produced no test executable for {}", directory.display());
+    Ok(executables)
+}
+
+/// Returns a command that runs a test executable of the package in `directory`, as `cargo test` would.
+pub(super) fn test_command(executable: &Path, directory: &Path) -> Command {
+    let directory = root().join(directory);
+    let mut command = Command::new(executable);
+    command.current_dir(&directory).env("CARGO_MANIFEST_DIR", &directory);
+    command
+}
+
+/// Runs the test executables of the package in `directory`.
+pub(super) fn run_tests(directory: &Path, kind: TestKind) -> Result<()> {
     let mut failed = 0;
-    for executable in executables {
-        let mut command = Command::new(executable);
-        if let Err(error) = run(command.args(args).current_dir(&directory).env("CARGO_MANIFEST_DIR", &directory)) {
+    for executable in built_tests(directory, kind)? {
+        if let Err(error) = run(&mut test_command(&executable, directory)) {
             eprintln!("{error:#}");
             failed += 1;
         }

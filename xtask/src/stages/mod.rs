@@ -10,6 +10,7 @@ mod features;
 mod kafka_clients;
 mod linters;
 mod plan;
+mod scenarios;
 mod scheduler;
 mod scripts;
 mod sdks;

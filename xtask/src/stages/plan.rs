@@ -156,7 +156,7 @@ fn seeds(first: u64, count: u64, timeout_minutes: u64) -> [Stage; 2] {
 }
 
 fn scenarios(args: &[&str]) -> Stage {
-    xtask("sim scenarios", Background, &[&["step", "integration-tests", "sim-tests"], args].concat()).needs(BUILD_TESTS)
+    xtask("sim scenarios", Background, &[&["step", "scenarios"], args].concat()).needs(BUILD_TESTS)
 }
 
 fn instruction_counts() -> Stage {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::build::{self, TestKind};
-use super::{features, kafka_clients, linters, scripts, sdks};
+use super::{features, kafka_clients, linters, scenarios, scripts, sdks};
 use crate::{release, tasks};
 
 /// The work of one stage.
@@ -35,9 +35,8 @@ pub(crate) enum Step {
     UnitTests {
         directory: PathBuf,
     },
-    /// Runs the integration tests of the package in a directory, with these arguments for the test harness.
-    IntegrationTests {
-        directory: PathBuf,
+    /// Runs the simulator's scenarios that these arguments for the test harness select.
+    Scenarios {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
@@ -64,9 +63,9 @@ impl Step {
             Step::Sdk { language, step } => sdks::run_step(&language, &step),
             Step::KafkaClients { step } => kafka_clients::run_step(&step),
             Step::DocTests => build::doc_tests(),
-            Step::Tests { directory } => build::run_tests(&directory, TestKind::All, &[]),
-            Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit, &[]),
-            Step::IntegrationTests { directory, rest } => build::run_tests(&directory, TestKind::Integration, &rest),
+            Step::Tests { directory } => build::run_tests(&directory, TestKind::All),
+            Step::UnitTests { directory } => build::run_tests(&directory, TestKind::Unit),
+            Step::Scenarios { rest } => scenarios::run(&rest),
             Step::E2e { rest } => tasks::e2e_with_inputs(&rest),
             Step::Book => linters::book(),
             Step::Package => linters::package(),
