@@ -280,19 +280,16 @@ impl RaftReplica {
         }
     }
 
-    /// The leader of the term that this voter is in leads no more: its lease does not bind this voter.
-    pub fn waive(&self) {
-        let vote = self.inner.raft.server_metrics().borrow_watched().vote;
-        if vote.committed {
-            self.inner.waived.store(vote.leader_id.term, Ordering::Release);
-        }
+    /// Releases this voter from the lease of the leader of `epoch`, which no longer leads. Returns false if it already was released.
+    pub fn waive(&self, epoch: Epoch) -> bool {
+        self.inner.waived.fetch_max(epoch.0, Ordering::AcqRel) < epoch.0
     }
 
     /// A node says that it leads in no term up to `term`.
     pub fn not_led_by(&self, node: NodeId, term: u64) {
         let known = self.inner.leadership.borrow().clone();
         if known.leader == Some(node) && known.epoch.0 <= term {
-            self.waive();
+            self.waive(known.epoch);
         }
     }
 

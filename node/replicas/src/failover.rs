@@ -12,7 +12,7 @@ use weft_cluster::election::Survivor;
 use weft_cluster::failover::{Change, Deaths, Elections, Input};
 use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup};
 use weft_cluster::rng::SeededRng;
-use weft_link::Verdict;
+use weft_link::{Verdict, Verdicts};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{DeadNotice, LogEnd, LogEnds, LogEndsAnswer};
@@ -35,8 +35,10 @@ pub(super) async fn run(context: Arc<Context>) {
 /// Watches the link's verdicts: a dead leader's lease binds its voters no longer.
 async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
     let mut verdicts = context.links.verdicts();
+    let mut leaderships = context.groups.leaderships();
     let mut known = Deaths::default();
     loop {
+        leaderships.borrow_and_update();
         let now = verdicts.borrow_and_update().clone();
         let state = context.registry.state();
         for change in known.follow(&now) {
@@ -50,10 +52,35 @@ async fn follow(context: &Arc<Context>, deaths: &watch::Sender<()>) {
                 Change::Back(node) => led_by(context, node).iter().for_each(RaftReplica::unwaive),
             }
         }
-        if verdicts.changed().await.is_err() {
+        // A replica can process a leader's append after the leader was declared dead, and only then learn who leads.
+        if waive_leases(context, |leader| is_dead(&now, leader)) > 0 {
+            deaths.send_replace(());
+        }
+        let changed = tokio::select! {
+            biased;
+            changed = verdicts.changed() => changed,
+            changed = leaderships.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
     }
+}
+
+fn is_dead(verdicts: &Verdicts, node: NodeId) -> bool {
+    matches!(verdicts.get(&node), Some((_, Verdict::Dead)))
+}
+
+/// Waives the leases of the leaders that are lost. Returns the number of replicas that were still bound by one.
+fn waive_leases(context: &Context, is_lost: impl Fn(NodeId) -> bool) -> usize {
+    let mut waived = 0;
+    for group in context.groups.all() {
+        let known = group.leadership().borrow().clone();
+        if known.leader.is_some_and(&is_lost) && group.waive(known.epoch) {
+            waived += 1;
+        }
+    }
+    waived
 }
 
 /// The groups here whose leader, as far as this replica knows, is `node`.
@@ -62,11 +89,10 @@ fn led_by(context: &Context, node: NodeId) -> Vec<RaftReplica> {
 }
 
 fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
-    let groups = led_by(context, node);
-    tracing::info!(%node, groups = groups.len(), "a node is dead; starting elections in the Raft groups that it led");
-    groups.iter().for_each(RaftReplica::waive);
+    let groups = waive_leases(context, |leader| leader == node);
+    tracing::info!(%node, groups, "a node is dead; starting elections in the Raft groups that it led");
     let name = context.name_of(node);
-    context.decisions.of_node(node, format!("starts elections in the Raft groups that {name} led ({})", groups.len()));
+    context.decisions.of_node(node, format!("starts elections in the Raft groups that {name} led ({groups})"));
     for peer in context.links.peers() {
         if peer.id != node && !peer.edge {
             let (context, request) =
@@ -163,10 +189,9 @@ async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<
         }
     }
     let verdicts = context.links.verdicts().borrow().clone();
-    let dead = |node: &NodeId| verdicts.get(node).is_some_and(|(_, verdict)| *verdict == Verdict::Dead);
     let asks = wanted
         .into_iter()
-        .filter(|(node, _)| !dead(node))
+        .filter(|(node, _)| !is_dead(&verdicts, *node))
         .map(|(node, ask)| async move { (node, context.ask(node, Request::LogEnds(ask), ENDS_TIMEOUT).await) });
     let mut ends: BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> = BTreeMap::new();
     for (node, answer) in futures::future::join_all(asks).await {

@@ -531,12 +531,12 @@ fn catches_up_by_a_snapshot(mut cluster: Cluster) {
 fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
     let mut cluster = Cluster::new(3);
     cluster.config.shard_election = TIMEOUT;
-    let mut cluster = found(cluster);
-    (1..3).for_each(|which| cluster.kill(which));
+    let cluster = found(cluster);
+    // Only the test sends Raft messages. The other nodes stay up, because a dead leader's lease binds no voter.
+    for which in 1..3 {
+        block(cluster.node(which).replicas.group(RaftGroup::of(ShardId(0))).unwrap().stop());
+    }
     let node = cluster.node(0);
-    let mut verdicts = node.replicas.context.links.verdicts();
-    let are_dead = verdicts.wait_for(|all| all.values().all(|(_, verdict)| *verdict == weft_link::Verdict::Dead));
-    block(async { tokio::time::timeout(TIMEOUT, are_dead).await.map(drop) }).expect("nobody else speaks to it");
     let group = node.replicas.group(RaftGroup::of(ShardId(0))).unwrap();
     let (other, other_node) = group.voters().into_iter().find(|(_, on)| *on != node.id).unwrap();
     let ask = |request| {
@@ -552,8 +552,6 @@ fn only_a_leader_that_a_replica_can_name_keeps_it_from_voting() {
         let mut leadership = group.leadership();
         let heard = leadership.wait_for(|now| (now.epoch.0, now.leader) == (term, named));
         block(async { tokio::time::timeout(TIMEOUT, heard).await.map(drop) }).expect("it follows");
-        // Its node was killed above, but this is a later term.
-        group.unwaive();
         let vote = Some(wire::Vote { term: term + 1, voted_for: Some(other), committed: false });
         let last_log_id = Some(wire::LogId { term, index: 1_000 });
         match ask(wire::raft_request::Request::Vote(wire::VoteRequest {

@@ -154,6 +154,21 @@ fn a_survivor_that_knows_no_leader_stands_too() {
     }
 }
 
+/// A restarted node holds Raft messages back until all peers have accepted it. Meanwhile, their sender dies.
+#[test]
+fn a_late_append_from_a_dead_leader_does_not_delay_the_election() {
+    for seed in seeds([3, 4, 5]) {
+        let faults = vec![
+            (ms(2_000), Fault::Kill { node: 0, away: ms(300) }),
+            (ms(2_200), Fault::Cut { nodes: [0, 2], lasts: ms(700) }),
+            (ms(2_900), Fault::Kill { node: 1, away: ms(6_000) }),
+        ];
+        let verdict = sound(Plan { partitions: 12, ..plan(seed, ms(7_000), faults) });
+        let gap = longest_gap(&verdict, noted(&verdict, "Kill").expect("a node is killed"));
+        assert!(gap < ms(2_000), "seed {seed}: {gap:?}; Raft's own election takes 6 s at least");
+    }
+}
+
 /// Nothing is closed when a host loses its power: its links are silent, gossip confirms, three pings stay unanswered.
 #[test]
 fn the_shards_of_a_host_that_goes_silent_elect_once_gossip_confirms_it() {
