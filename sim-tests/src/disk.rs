@@ -150,8 +150,16 @@ impl State {
         if self.faults.fails { Err(io::Error::from_raw_os_error(libc::EIO)) } else { Ok(()) }
     }
 
+    /// Removed files keep their inodes, because a power loss can bring them back.
+    fn named_inodes(&self) -> BTreeSet<u64> {
+        self.names
+            .values()
+            .filter_map(|entry| if let Entry::File(inode) = entry { Some(*inode) } else { None })
+            .collect()
+    }
+
     fn used(&self) -> u64 {
-        self.inodes.values().map(|inode| inode.data.len() as u64).sum()
+        self.named_inodes().iter().filter_map(|inode| self.inodes.get(inode)).map(|inode| inode.data.len() as u64).sum()
     }
 
     fn room_for(&self, more: u64) -> io::Result<()> {
@@ -256,13 +264,9 @@ impl SimDisk {
             }
         }
         state.unsynced.clear();
-        let State { inodes, names, .. } = &mut *state;
-        inodes.values_mut().for_each(|inode| inode.lose_power(rng, if lies { 0.0 } else { 0.5 }));
-        let named: BTreeSet<u64> = names
-            .values()
-            .filter_map(|entry| if let Entry::File(inode) = entry { Some(*inode) } else { None })
-            .collect();
-        inodes.retain(|inode, _| named.contains(inode));
+        state.inodes.values_mut().for_each(|inode| inode.lose_power(rng, if lies { 0.0 } else { 0.5 }));
+        let named = state.named_inodes();
+        state.inodes.retain(|inode, _| named.contains(inode));
     }
 
     /// Changes what is wrong with the disk.

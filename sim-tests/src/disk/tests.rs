@@ -87,6 +87,18 @@ fn a_kill_keeps_everything_and_frees_the_lock() {
 }
 
 #[test]
+fn removing_a_file_frees_its_space() {
+    may_block(|| {
+        let (disk, mount) = fresh();
+        disk.leave_room(4096);
+        mount.open(&path("/data/x"), Open::Create).unwrap().write_at(&[7; 4096], 0).unwrap();
+        assert_eq!(mount.free_bytes(&path("/data")).unwrap(), 0);
+        mount.remove(&path("/data/x")).unwrap();
+        assert_eq!(mount.free_bytes(&path("/data")).unwrap(), 4096);
+    });
+}
+
+#[test]
 fn faults_are_what_they_say() {
     may_block(|| {
         let (disk, mount) = fresh();
