@@ -6,13 +6,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::EntryPayload;
 use openraft::raft::AppendEntriesResponse;
 use weft_cluster::ids::LogPosition;
 
 use super::convert::log_id;
 use super::network::Failure;
-use super::types::{Append, Entry, LogId, TypeConfig};
+use super::types::{Append, LogId, TypeConfig, command_bytes};
 
 /// Up to this many bytes, sending entries is cheaper than another round trip.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
@@ -80,16 +79,9 @@ impl Probes {
         let beyond = last.log_id.index + 1..lacks.min(first.log_id.index + PROBE_ENTRIES_MAX);
         let newest = beyond.clone().rev().find_map(earlier_at);
         let indexes = DISTANCES.into_iter().filter_map(|distance| newest?.index.checked_sub(distance));
-        let is_large = earlier.iter().map(bytes).sum::<usize>() > UNASKED_BYTES_MAX;
+        let is_large = command_bytes(earlier) > UNASKED_BYTES_MAX;
         let own_last = Some(last.log_id).filter(|last| is_large && last.index < lacks);
         indexes.filter(|index| beyond.contains(index)).filter_map(earlier_at).chain(own_last).collect()
-    }
-}
-
-fn bytes(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(command) => command.bytes(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
 
@@ -98,10 +90,11 @@ mod tests {
     use std::cell::RefCell;
 
     use futures::FutureExt;
+    use openraft::EntryPayload;
     use openraft::impls::leader_id_std::LeaderId;
 
     use super::*;
-    use crate::types::{Command, Vote};
+    use crate::types::{Command, Entry, Vote};
 
     /// The leader of term 2 sends the entries after `prev` up to `last`, each of `bytes` bytes. Its entries up to index 20 are of term 1.
     /// The follower has all up to `has`. Returns the messages, as the previous index and the number of entries, and the index that is

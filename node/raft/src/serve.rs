@@ -12,7 +12,7 @@ use weft_proto::internal::v1 as wire;
 use weft_proto::internal::v1::raft_request::Request;
 use weft_proto::internal::v1::raft_response::Response;
 
-use super::types::{LogId, TypeConfig};
+use super::types::{Append, LogId, TypeConfig, command_bytes};
 use super::{Manifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::Parts;
 use weft_storage::LogState;
@@ -47,10 +47,7 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
     match request.request.ok_or("an empty raft request")? {
         Request::Append(append) => {
             let append = convert::append_from_wire(append).map_err(|e| text(&e))?;
-            if group.paused() && !append.entries.is_empty() && groups.0.storage.cramped() {
-                // What cannot be applied cannot be purged either, and would take the journal from all other groups.
-                return Err(format!("{id} cannot accept entries on this node: the disk is full"));
-            }
+            check_disk_space(groups, &group, &append)?;
             let term = append.vote.leader_id.term;
             if let Some(acked) = request.acked {
                 has_what_it_acked(groups, &group, term, acked)?;
@@ -109,6 +106,23 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         }
         Request::Quiesce(_) => unreachable!("it is of no single group, and was answered above"),
     }
+}
+
+/// Rejects entries that could fill the disk with journal files. The leader retries after a backoff.
+fn check_disk_space(groups: &RaftGroups, group: &RaftReplica, append: &Append) -> Result<(), String> {
+    let Some(last) = append.entries.last() else { return Ok(()) };
+    let id = group.id();
+    let storage = &groups.0.storage;
+    // Entries that cannot be applied cannot be purged either, and would starve the other groups.
+    if group.paused() && storage.cramped() {
+        return Err(format!("{id} cannot accept entries on this node: the disk is full"));
+    }
+    // A majority already has these entries. The registry is exempt: it is small, and routing depends on it.
+    let is_catch_up = id != RaftGroup::REGISTRY && Some(last.log_id) <= append.leader_commit;
+    if is_catch_up && !storage.admit_catch_up(command_bytes(&append.entries) as u64) {
+        return Err(format!("{id} cannot catch up on this node until the next checkpoint: disk space is low"));
+    }
+    Ok(())
 }
 
 /// A replica whose log ends before what it has acknowledged to its present leader has lost entries that count as stored. It

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use prost::Message;
 use rand::rngs::SmallRng;
@@ -141,6 +141,15 @@ impl Response {
     pub(super) fn take<A: 'static>(self) -> Option<A> {
         self.0.into_inner().and_then(|made| made.downcast::<A>().ok()).map(|applied| *applied)
     }
+}
+
+/// Returns the total size of the commands in `entries`.
+pub(super) fn command_bytes(entries: &[Entry]) -> usize {
+    let bytes = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(command) => command.bytes(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    entries.iter().map(bytes).sum()
 }
 
 thread_local! { static RNG: RefCell<Option<SmallRng>> = const { RefCell::new(None) }; }

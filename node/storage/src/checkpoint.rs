@@ -29,6 +29,8 @@ pub(super) struct Checkpoints {
     pub(super) meta_next: u64,
     /// Journal bytes since the last checkpoint.
     pub(super) journal_bytes: u64,
+    /// Bytes admitted for lagging replicas since the last checkpoint completed.
+    pub(super) catch_up_bytes: u64,
     /// State files and folders that no later manifest names, with the number of the last that may.
     pub(super) meta_garbage: Vec<(PathBuf, u64)>,
     pub(super) folder_garbage: Vec<(PathBuf, u64)>,
@@ -97,7 +99,9 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
     };
     inner.journal.barrier().await?;
     let result = finish(inner, capture_lsn, captures).await;
-    if result.is_err() {
+    if result.is_ok() {
+        inner.checkpoints.lock().catch_up_bytes = 0;
+    } else {
         inner.checkpoints.lock().journal_bytes += covered;
     }
     inner.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());

@@ -288,10 +288,22 @@ impl Inner {
         }
     }
 
+    pub(super) fn admit_catch_up(&self, bytes: u64) -> bool {
+        let mut counts = self.checkpoints.lock();
+        let total = counts.catch_up_bytes + bytes;
+        // The first append is admitted at any size, so that every checkpoint allows progress.
+        if counts.catch_up_bytes > 0 && total > self.space.catch_up_bytes_max() {
+            self.checkpoint_due.notify_one();
+            return false;
+        }
+        counts.catch_up_bytes = total;
+        true
+    }
+
     /// True if a checkpoint would change anything.
     pub(super) fn is_dirty(&self) -> bool {
         let counts = self.checkpoints.lock();
-        if counts.journal_bytes > 0 || !counts.folder_garbage.is_empty() {
+        if counts.journal_bytes > 0 || counts.catch_up_bytes > 0 || !counts.folder_garbage.is_empty() {
             return true;
         }
         drop(counts);

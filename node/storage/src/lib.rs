@@ -266,6 +266,14 @@ impl Storage {
         self.inner.space.scarce() && self.inner.journal.slots.count().1 == 0
     }
 
+    /// Returns whether a lagging replica may append `bytes` now. If not, a checkpoint starts, after which it can retry.
+    ///
+    /// A backlog can arrive faster than checkpoints recycle journal files. A journal that fills the disk cannot shrink, because
+    /// checkpoints write to it too.
+    pub fn admit_catch_up(&self, bytes: u64) -> bool {
+        self.inner.admit_catch_up(bytes)
+    }
+
     /// What the storage counts, to be registered.
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics

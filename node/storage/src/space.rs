@@ -27,6 +27,9 @@ const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
 const SPARE_AGAIN_AFTER: Duration = Duration::from_secs(3);
 /// The watermark is left when this part of it more is free, so that checkpoints that come and go do not toggle it.
 const LEAVE_PART: u64 = 16;
+/// Lagging replicas may append the free space divided by this per checkpoint. Their entries are also written to segments, and stay
+/// in the journal for up to three checkpoints.
+const CATCH_UP_DIVISOR: u64 = 8;
 
 /// Whether an error says that there is no room on the disk, or no descriptor to open a file with: nothing is broken, and
 /// the same may be tried again later.
@@ -117,6 +120,11 @@ impl Space {
     /// Whether `bytes` more leave the watermark alone.
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
         self.left() >= self.min.saturating_add(bytes)
+    }
+
+    /// Returns how much lagging replicas may append between two checkpoints.
+    pub(super) fn catch_up_bytes_max(&self) -> u64 {
+        self.left() / CATCH_UP_DIVISOR
     }
 
     fn looked(&self, free: u64, taken_before: u64, metrics: &Metrics) {

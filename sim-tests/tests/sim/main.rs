@@ -3,6 +3,7 @@
 mod access;
 mod call_stats;
 mod calls;
+mod catch_up;
 mod combinations;
 mod commands;
 mod compaction;

@@ -126,6 +126,21 @@ fn a_checkpoint_without_room_is_not_tried_with_each_frame() {
 }
 
 #[test]
+fn catch_up_is_limited_until_the_checkpoint_that_it_triggers() {
+    let disk = MemoryDisk::default();
+    live(&disk, &small(), async |storage, _, _| {
+        settled(&storage, &disk).await;
+        disk.set_capacity(Some(used(&disk) + 800_000));
+        space::look(&storage.inner).await;
+        assert!(storage.admit_catch_up(50_000) && storage.admit_catch_up(40_000));
+        assert!(!storage.admit_catch_up(20_000), "an eighth of the free space is used");
+        // Nothing was written, as after a log conflict, and this append alone exceeds the limit.
+        until(|| storage.admit_catch_up(200_000)).await;
+        assert!(!storage.admit_catch_up(1));
+    });
+}
+
+#[test]
 fn the_watermark_is_left_a_little_above_it() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
