@@ -56,6 +56,8 @@ fn install(source: &GitSource, outside: &Path, target: &Path) -> Result<()> {
     let mut command = cargo(&["install", "--locked", "--git", &source.url, "weft-cli"], outside, target);
     command.args(["--rev", &source.commit, "--timings", "--root"]).arg(outside);
     let kind = if target.join("release").exists() { "warm" } else { "cold" };
+    // Cargo assumes that files in its git cache never change, so it would install the crates that it built for another commit.
+    run(&mut cargo(&["clean", "--locked", "--release", "--workspace"], root(), target))?;
     let cpu_before = children_cpu_time()?;
     let start = Instant::now();
     run(&mut command)?;
