@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use weft_sdk::{Builder, Client, Token};
 
+use crate::metrics;
 pub use crate::ports::free_ports;
 
 /// How long a cluster may take to become healthy.
@@ -300,11 +299,7 @@ impl Cluster {
 
     /// What a node's admin port says of it.
     pub async fn metrics(&self, index: usize) -> Result<String> {
-        let mut stream = TcpStream::connect(&self.nodes[index].admin).await.context("connect to the admin port")?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n").await?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.context("read the metrics")?;
-        Ok(text)
+        metrics::page(&self.nodes[index].admin).await
     }
 
     /// One metric of a node: the sum over its labels.
@@ -312,10 +307,7 @@ impl Cluster {
     /// # Errors
     /// The node does not answer, or has no such metric.
     pub async fn metric(&self, index: usize, name: &str) -> Result<f64> {
-        let page = self.metrics(index).await?;
-        let lines = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-        let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        values.reduce(|sum, value| sum + value).with_context(|| format!("node {index} has no {name}"))
+        metrics::sum(&self.metrics(index).await?, name).with_context(|| format!("node {index} has no {name}"))
     }
 
     /// Waits until a live node says that every shard has an owner and every replica is caught up.

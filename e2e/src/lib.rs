@@ -2,4 +2,5 @@
 
 pub mod cluster;
 pub mod machine;
+pub mod metrics;
 pub mod ports;

@@ -10,6 +10,7 @@ use weft_sdk::{Ack, Client, ErrorCode, Event, GroupSettings, ParkedEvent, StartA
 use super::Break;
 use super::adapters::REFERENCE;
 use super::frontend::{Consumer, Cursor, Delivery, Frontend, Membership, Observer, Publish, Rejection, Start, Stored};
+use super::quiet_node::QuietNode;
 
 /// The longest that a case may take.
 pub(super) const CASE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -26,6 +27,7 @@ pub(super) struct Fixture {
     pub(super) frontend: &'static dyn Frontend,
     pub(super) address: String,
     pub(super) grpc_address: String,
+    pub(super) quiet_node: QuietNode,
     pub(super) admin: Client,
     pub(super) topic: String,
     pub(super) fault: Option<Break>,

@@ -24,6 +24,11 @@ pub(super) trait Frontend: Sync {
         cluster.addresses()
     }
 
+    /// The metric that counts the open connections at those addresses.
+    fn connections_gauge(&self) -> &'static str {
+        "weft_api_connections_open"
+    }
+
     /// Whether clients request each delivery. Otherwise the node pushes them.
     fn polls(&self) -> bool {
         false

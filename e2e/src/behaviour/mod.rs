@@ -7,6 +7,7 @@ mod adapters;
 mod cases;
 mod fixture;
 mod frontend;
+mod quiet_node;
 mod relay;
 
 use std::time::Instant;
@@ -18,6 +19,7 @@ use weft_sdk::Client;
 
 use self::fixture::{CASE_TIMEOUT, Fixture};
 use self::frontend::{Frontend, NotApplicable};
+use self::quiet_node::QuietNode;
 use crate::frame;
 use crate::report::Report;
 
@@ -93,12 +95,17 @@ async fn check(cluster: &Cluster, args: &Args, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// All clients use the first node. The leaders of their partitions are on any node.
+/// Clients use the first node, unless a case needs the quiet one. The leaders of their partitions are on any node.
 fn fixture(cluster: &Cluster, admin: &Client, frontend: &'static dyn Frontend, name: &str, args: &Args) -> Fixture {
     Fixture {
         frontend,
         address: frontend.addresses(cluster).swap_remove(0),
         grpc_address: cluster.addresses().swap_remove(0),
+        quiet_node: QuietNode {
+            address: frontend.addresses(cluster).swap_remove(1),
+            admin_address: cluster.admin_addresses().swap_remove(1),
+            connections_gauge: frontend.connections_gauge(),
+        },
         admin: admin.clone(),
         topic: name.replace('/', "."),
         fault: args.frame.how,

@@ -30,6 +30,10 @@ impl Frontend for Kafka {
         cluster.kafka_addresses()
     }
 
+    fn connections_gauge(&self) -> &'static str {
+        "weft_kafka_connections_open"
+    }
+
     fn uses_kafka_records(&self) -> bool {
         true
     }

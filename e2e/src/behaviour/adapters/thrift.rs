@@ -29,6 +29,10 @@ impl Frontend for Thrift {
         cluster.thrift_addresses()
     }
 
+    fn connections_gauge(&self) -> &'static str {
+        "weft_thrift_connections_open"
+    }
+
     fn polls(&self) -> bool {
         true
     }

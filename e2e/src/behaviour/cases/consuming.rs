@@ -7,7 +7,8 @@ use weft_sdk::{ErrorCode, Event};
 
 use crate::behaviour::adapters::REFERENCE;
 use crate::behaviour::fixture::{
-    ACK_DEADLINE_MS, CASE_TIMEOUT, Fixture, GROUP, POLL_TIME, detailed, expect, expect_rejection, named, next_delivery,
+    ACK_DEADLINE_MS, CASE_TIMEOUT, Fixture, GROUP, POLL_TIME, WaitLimit, detailed, expect, expect_rejection, named,
+    next_delivery,
 };
 use crate::behaviour::frontend::{Consumer, Delivery, Membership, NotApplicable};
 use crate::behaviour::relay::Relay;
@@ -91,12 +92,22 @@ pub(super) async fn ended_poll_holds_nothing(fixture: &Fixture) -> Result<()> {
 
 pub(super) async fn aborted_poll_holds_nothing(fixture: &Fixture) -> Result<()> {
     prepare_for_polls(fixture).await?;
-    let relay = Relay::to(&fixture.address).await?;
+    let relay = Relay::to(&fixture.quiet_node.address).await?;
     let mut aborted = fixture.frontend.join(&relay.address, fixture.membership(1)).await?;
     aborted.receive(POLL_TIME).await?;
-    let long_poll = tokio::time::timeout(POLL_TIME, aborted.receive(CASE_TIMEOUT)).await;
-    ensure!(long_poll.is_err(), "a long poll of an empty topic returned early");
+    let mut long_poll = aborted.receive(CASE_TIMEOUT);
+    let limit = WaitLimit::new("the node to accept the long poll");
+    loop {
+        let early = tokio::time::timeout(POLL_TIME, &mut long_poll).await;
+        ensure!(early.is_err(), "a long poll of an empty topic returned early");
+        if fixture.quiet_node.has_clients().await? {
+            break;
+        }
+        limit.check()?;
+    }
     relay.cut().await?;
+    // Until then, the node would respond to the poll, and the event would wait for its ack deadline.
+    fixture.quiet_node.expect_disconnect().await?;
 
     store_keys(fixture).await?;
     expect_first_attempts(fixture, KEYS.len()).await
