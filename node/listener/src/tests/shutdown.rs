@@ -56,6 +56,38 @@ async fn calls_that_come_too_late_end_no_others() {
     house.becomes(|house| house.held() == (0, 0, 0, 0)).await;
 }
 
+/// Late calls can share a read with the PING acknowledgement, and so arrive before the final GOAWAY is written.
+#[tokio::test]
+async fn late_calls_sent_with_the_ping_acknowledgement_do_not_fail_accepted_calls() {
+    const INITIAL_WINDOW_ZERO: [u8; 6] = [0, 4, 0, 0, 0, 0];
+    for chunk_bytes in (1..=100).rev().chain([usize::MAX]) {
+        let house = House::open(ApiConfig::default());
+        let (mut read, mut write) = tokio::io::split(house.connect().await);
+        write.write_all(&[hello(&INITIAL_WINDOW_ZERO), head(1, ECHO, 0)].concat()).await.unwrap();
+        assert_eq!(next(&mut read, HEADERS).await.0, 1);
+        house.stop.cancel();
+        let (_, ping) = next(&mut read, PING).await;
+
+        let window = |stream| frame(WINDOW_UPDATE, 0, stream, &9u32.to_be_bytes());
+        let accepted = [frame(PING, ACK, 0, b"anyother"), head(3, ECHO, 0)].concat();
+        let late = [head(5, ECHO, 0), window(5), frame(DATA, 0, 5, b"late"), frame(RST_STREAM, 0, 5, &[0, 0, 0, 8])];
+        let frames = [accepted, frame(PING, ACK, 0, &ping), late.concat(), window(1), window(3)].concat();
+        for chunk in frames.chunks(chunk_bytes) {
+            write.write_all(chunk).await.unwrap_or_else(|error| panic!("in chunks of {chunk_bytes}: {error}"));
+            tokio::task::yield_now().await;
+        }
+        let (_, last) = next(&mut read, GOAWAY).await;
+        assert_eq!((number(&last), number(&last[4..])), (3, NO_ERROR));
+
+        // The responses depend on the window updates of the accepted streams.
+        for stream in [1, 3] {
+            write.write_all(&frame(DATA, 0, stream, b"in time")).await.expect("the connection is open");
+            let response = tokio::time::timeout(Duration::from_secs(30), next(&mut read, DATA)).await;
+            assert_eq!(response, Ok((stream, b"in time".to_vec())), "in chunks of {chunk_bytes}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_listener_has_finished_when_its_clients_have_hung_up() {
     let house = House::open(ApiConfig::default());

@@ -7,11 +7,14 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
+const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 /// One that nobody knows, and everybody ignores (§5.5).
 const UNKNOWN: u8 = 0xff;
+/// The flag of a PING acknowledgement. Source: RFC 9113 §6.7.
+const ACK: u8 = 1;
 /// What a client sends before its first frame. Source: RFC 9113 §3.4.
 const PREFACE_BYTES: usize = 24;
 /// The window that each connection begins with. Source: RFC 9113 §6.9.2.
@@ -20,7 +23,7 @@ const WINDOW_BYTES_START: i64 = 65_535;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// The highest stream that there can be. Source: RFC 9113 §5.1.1.
-pub(super) const STREAM_MAX: u32 = u32::MAX >> 1;
+const STREAM_MAX: u32 = u32::MAX >> 1;
 
 /// What has passed in one direction so far.
 #[derive(Debug)]
@@ -36,8 +39,13 @@ pub(super) struct Frames {
     /// Streams that the sender allows the other end to have open, and bytes of their headers.
     pub(super) streams_max: u32,
     pub(super) header_bytes_max: u32,
-    /// The last stream that the sender looks at, as its GOAWAY has it.
-    pub(super) stream_last: u32,
+    /// The highest stream ID in a HEADERS frame.
+    pub(super) highest_stream: u32,
+    /// The payload of the first PING after a GOAWAY, which is how h2 starts a graceful shutdown.
+    pub(super) shutdown_ping: Option<u64>,
+    /// The payload of the latest PING acknowledgement.
+    pub(super) ping_ack: Option<u64>,
+    has_goaway: bool,
     block_bytes: usize,
     head: [u8; HEAD_BYTES],
     /// Bytes of `head` that are there.
@@ -60,7 +68,10 @@ impl Default for Frames {
             window_bytes: 0,
             streams_max: u32::MAX,
             header_bytes_max: u32::MAX,
-            stream_last: STREAM_MAX,
+            highest_stream: 0,
+            shutdown_ping: None,
+            ping_ack: None,
+            has_goaway: false,
             block_bytes: 0,
             head: [0; HEAD_BYTES],
             head_bytes: 0,
@@ -111,14 +122,18 @@ impl Frames {
         self.field_size = match kind {
             SETTINGS => 6,
             WINDOW_UPDATE if of_connection => 4,
-            GOAWAY => 8,
+            PING => 8,
             _ => 0,
         };
         (self.field, self.field_bytes) = (0, 0);
         match kind {
             DATA => self.data_bytes += self.payload as u64,
             RST_STREAM => self.resets += 1,
-            HEADERS => self.block_bytes = self.payload,
+            HEADERS => {
+                self.block_bytes = self.payload;
+                self.highest_stream = self.highest_stream.max(stream_id(&self.head));
+            }
+            GOAWAY => self.has_goaway = true,
             CONTINUATION => self.block_bytes += self.payload,
             _ => {}
         }
@@ -140,29 +155,29 @@ impl Frames {
         }
     }
 
-    /// A WINDOW_UPDATE's increment; one of the SETTINGS: 16 bits of its name, 32 of its value; or a GOAWAY's last stream and
-    /// its code.
+    /// Records a PING's payload, a WINDOW_UPDATE's increment, or one setting (a 16-bit identifier and a 32-bit value).
     fn take(&mut self, field: u64) {
         let value = field as u32;
-        match (self.field_size, (field >> 32) as u16) {
-            (8, _) => {
-                self.stream_last = (field >> 32) as u32 & STREAM_MAX;
-                // Text follows.
-                self.field_size = 0;
-            }
-            (4, _) => self.window_bytes += u64::from(value & u32::MAX >> 1),
-            (_, MAX_CONCURRENT_STREAMS) => self.streams_max = value,
-            (_, MAX_HEADER_LIST_SIZE) => self.header_bytes_max = value,
+        let [_, _, _, kind, flags, ..] = self.head;
+        match (kind, (field >> 32) as u16) {
+            (PING, _) if flags & ACK != 0 => self.ping_ack = Some(field),
+            (PING, _) if self.has_goaway && self.shutdown_ping.is_none() => self.shutdown_ping = Some(field),
+            (WINDOW_UPDATE, _) => self.window_bytes += u64::from(value & u32::MAX >> 1),
+            (SETTINGS, MAX_CONCURRENT_STREAMS) => self.streams_max = value,
+            (SETTINGS, MAX_HEADER_LIST_SIZE) => self.header_bytes_max = value,
             _ => {}
         }
     }
 }
 
-/// Has the receiver pass over the frame with this `head`, if it is a WINDOW_UPDATE of a stream above `stream_last`.
-pub(super) fn mask_late_window(head: &mut [u8; HEAD_BYTES], stream_last: u32) {
-    let [.., stream1, stream2, stream3, stream4] = *head;
-    let stream = u32::from_be_bytes([stream1, stream2, stream3, stream4]) & STREAM_MAX;
-    if head[3] == WINDOW_UPDATE && stream > stream_last {
+fn stream_id(head: &[u8; HEAD_BYTES]) -> u32 {
+    let [_, _, _, _, _, id @ ..] = *head;
+    u32::from_be_bytes(id) & STREAM_MAX
+}
+
+/// Makes the receiver ignore the frame with this `head` if it is a WINDOW_UPDATE for a stream above `last_stream`.
+pub(super) fn mask_late_window(head: &mut [u8; HEAD_BYTES], last_stream: u32) {
+    if head[3] == WINDOW_UPDATE && stream_id(head) > last_stream {
         head[3] = UNKNOWN;
     }
 }
@@ -194,7 +209,9 @@ mod tests {
         let windows = [window(0, 70_000), window(1, 9), window(0, 0x8000_0001), frame(0, &[1; 10])];
         let settings = frame_on(0, 4, &[0, 4, 0, 0, 0, 1, 0, 3, 0, 0, 0, 20, 0, 6, 0, 0, 32, 0]);
         let leaves = frame_on(0, 7, &[&[0, 0, 1, 3, 0, 0, 0, 0][..], b"a text of sixteen"].concat());
-        let preface = [vec![b'P'; PREFACE_BYTES], settings, leaves].concat();
+        let ping = |flags: u8, payload: u64| [&[0, 0, 8, PING, flags, 0, 0, 0, 0][..], &payload.to_be_bytes()].concat();
+        let shutdown = [frame_on(5, HEADERS, &[1]), ping(0, 1), leaves, ping(ACK, 2), ping(0, 3)].concat();
+        let preface = [vec![b'P'; PREFACE_BYTES], settings, shutdown].concat();
         let frames = [preface, headers.concat(), others.concat(), windows.concat()].concat();
         for size in [1, 2, 7, 9, 10, 64, frames.len()] {
             let mut reader = Frames::of_client();
@@ -202,7 +219,8 @@ mod tests {
             assert_eq!((reader.streams_max, reader.header_bytes_max), (20, 8_192), "in chunks of {size}");
             assert_eq!((reader.data_bytes, reader.window_bytes), (310, 70_001), "in chunks of {size}");
             assert_eq!((reader.resets, reader.block_bytes_most), (2, 31), "in chunks of {size}");
-            assert_eq!((reader.stream_last, reader.left()), (259, 0), "in chunks of {size}");
+            assert_eq!((reader.highest_stream, reader.left()), (5, 0), "in chunks of {size}");
+            assert_eq!((reader.ping_ack, reader.shutdown_ping), (Some(2), Some(3)), "in chunks of {size}");
         }
     }
 

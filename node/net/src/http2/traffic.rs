@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_host::Io;
 
-use super::frames::{self, Frames, HEAD_BYTES, STREAM_MAX};
+use super::frames::{self, Frames, HEAD_BYTES};
 use super::write_buffer::WriteBuffer;
 
 /// Traffic statistics of one connection, which [`MeteredIo`] updates.
@@ -135,6 +135,8 @@ pub struct MeteredIo {
     frames: Option<(Frames, Frames)>,
     /// The other end is a client: the streams are its.
     serves: bool,
+    /// The last stream that the client opened before it acknowledged the shutdown PING.
+    last_stream: Option<u32>,
     /// The next frame's head, as far as it has come, where each is looked at.
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
@@ -154,7 +156,19 @@ impl MeteredIo {
         let out = WriteBuffer::new(io, stats.clone());
         let (head, head_bytes) = ([0; HEAD_BYTES], 0);
         let (first, frames, serves) = (Bytes::new(), None, false);
-        MeteredIo { out, first, frames, serves, head, head_bytes, block_bytes_max, block_rule, stats, _dropped: None }
+        MeteredIo {
+            out,
+            first,
+            frames,
+            serves,
+            last_stream: None,
+            head,
+            head_bytes,
+            block_bytes_max,
+            block_rule,
+            stats,
+            _dropped: None,
+        }
     }
 
     /// Replays `first`, which was already read from the connection, before any new bytes.
@@ -191,18 +205,19 @@ impl MeteredIo {
 }
 
 impl MeteredIo {
-    /// The frames, and the last stream that is looked at, once a client was told that there is one.
-    fn leaving(&mut self) -> Option<(&mut Frames, u32)> {
+    /// Returns the incoming frames if this is a server that is shutting down gracefully.
+    fn leaving(&mut self) -> Option<&mut Frames> {
         let (come, went) = self.frames.as_mut()?;
-        (self.serves && went.stream_last < STREAM_MAX).then_some((come, went.stream_last))
+        (self.serves && went.shutdown_ping.is_some()).then_some(come)
     }
 
-    /// Once this end has said which stream is the last, looks at the head of each frame before it is passed on.
+    /// During a graceful shutdown, inspects each frame header before h2 reads it.
     ///
-    /// What comes on later streams, which a client may have opened before it knew, is to be ignored (RFC 9113 §6.8). The h2
-    /// crate does so, but for WINDOW_UPDATE: for that it breaks the connection, with all calls that were to end in order.
+    /// Frames on streams above the last accepted one must be ignored (RFC 9113 §6.8). For WINDOW_UPDATE, h2 instead fails the
+    /// connection with all its calls. h2 stops accepting streams when it reads the acknowledgement of its shutdown PING, and reads
+    /// further frames before it writes the final GOAWAY, so masking has to start at that acknowledgement.
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.first.is_empty() || self.leaving().is_none_or(|(come, _)| come.left() > 0) {
+        if !self.first.is_empty() || self.leaving().is_none_or(|come| come.left() > 0) {
             return Poll::Ready(Ok(()));
         }
         while self.head_bytes < HEAD_BYTES {
@@ -216,8 +231,13 @@ impl MeteredIo {
         }
         let mut head = self.head;
         self.head_bytes = 0;
-        if let Some((come, stream_last)) = self.leaving() {
-            frames::mask_late_window(&mut head, stream_last);
+        if let Some((come, went)) = &mut self.frames {
+            if come.ping_ack == went.shutdown_ping {
+                self.last_stream.get_or_insert(come.highest_stream);
+            }
+            if let Some(last_stream) = self.last_stream {
+                frames::mask_late_window(&mut head, last_stream);
+            }
             come.read(&head);
         }
         self.stats.read_bytes.fetch_add(HEAD_BYTES as u64, Ordering::Relaxed);
@@ -239,9 +259,9 @@ impl AsyncRead for MeteredIo {
         let polled = match wire.leaving() {
             None => Pin::new(&mut wire.out).poll_read(cx, buffer),
             // The client has hung up before another frame.
-            Some((come, _)) if come.left() == 0 => return Poll::Ready(Ok(())),
+            Some(come) if come.left() == 0 => return Poll::Ready(Ok(())),
             // Up to the end of the frame.
-            Some((come, _)) => {
+            Some(come) => {
                 let mut part = ReadBuf::new(buffer.initialize_unfilled_to(come.left().min(buffer.remaining())));
                 let polled = Pin::new(&mut wire.out).poll_read(cx, &mut part);
                 let bytes = part.filled().len();
@@ -308,6 +328,8 @@ mod tests {
     use super::*;
 
     const GOAWAY: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
+    const PING_ACK: [u8; 17] = [0, 0, 8, 6, 1, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     /// Of stream 1.
     const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 1, 0, 0, 0, 9];
 
@@ -321,11 +343,12 @@ mod tests {
             if !serves {
                 wire.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("there is room");
             }
-            wire.write_all(&GOAWAY).await.expect("there is room");
-            near.write_all(&WINDOW_UPDATE).await.expect("there is room");
+            wire.write_all(&[GOAWAY, PING].concat()).await.expect("there is room");
+            near.write_all(&[&PING_ACK[..], &WINDOW_UPDATE].concat()).await.expect("there is room");
             drop(near);
             let mut read = Vec::new();
             wire.read_to_end(&mut read).await.expect("it ends in order");
+            let read = read.strip_prefix(&PING_ACK).expect("the acknowledgement is unchanged");
             assert_eq!((read.len(), read[3]), (WINDOW_UPDATE.len(), kind), "serves: {serves}");
         }
     }
