@@ -48,9 +48,10 @@ pub(crate) async fn race(all: Vec<impl Asks>, time: Duration) -> Result<Histogra
         tasks.spawn(async move {
             let (mut measured, end) = (micros()?, Instant::now() + time);
             for turn in 0.. {
-                client.due().await;
+                // Waiting past the end would add idle time to the measurement.
+                let is_due = tokio::time::timeout_at(end.into(), client.due()).await.is_ok();
                 let sent = Instant::now();
-                if sent >= end {
+                if !is_due || sent >= end {
                     break;
                 }
                 client.ask(turn).await?;
@@ -69,4 +70,28 @@ pub(crate) async fn gather(mut tasks: JoinSet<Result<Histogram<u64>>>) -> Result
         all.add(measured??).context("histograms of one shape")?;
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NeverDue;
+
+    impl Asks for NeverDue {
+        async fn due(&mut self) {
+            std::future::pending().await
+        }
+
+        async fn ask(&mut self, _turn: usize) -> Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_run_does_not_wait_for_a_request_that_is_due_after_its_end() {
+        let run = race(vec![NeverDue], Duration::from_secs(1));
+        let latencies = tokio::time::timeout(Duration::from_secs(3_600), run).await.expect("the run ends");
+        assert!(latencies.expect("no request fails").is_empty());
+    }
 }
