@@ -29,12 +29,12 @@ struct Size {
     /// Of clients, spread over the nodes. `None`: one to each node.
     connections: Option<usize>,
     shards: u32,
-    /// Whether the load is `PACED_EVENTS_PER_S` instead of as much as the cluster accepts.
-    is_paced: bool,
+    /// The load, in events per second. `None`: as much as the cluster accepts.
+    rate: Option<u32>,
 }
 
 /// The size that all others differ from in one thing, and its name.
-const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64, is_paced: false };
+const SMALL: Size = Size { nodes: 3, topics: 1, connections: None, shards: 64, rate: None };
 const BASE: &str = "3 nodes, 1 topic, 64 shards";
 
 /// A cluster of its own for each.
@@ -52,17 +52,19 @@ const SIZES: [(&str, Size); 10] = [
 ];
 
 /// Sizes at equal load. They appear in the table, but not in the plot of throughput.
-const PACED_SIZES: [(&str, Size); 2] = [
-    ("20,000/s, 3 nodes", Size { is_paced: true, ..SMALL }),
-    ("20,000/s, 7 nodes", Size { nodes: 7, is_paced: true, ..SMALL }),
+///
+/// At the higher load, seven nodes saturate two cores and run fewer, larger rounds, which hides part of their cost.
+const PACED_SIZES: [(&str, Size); 4] = [
+    ("5,000/s, 3 nodes", Size { rate: Some(5_000), ..SMALL }),
+    ("5,000/s, 7 nodes", Size { nodes: 7, rate: Some(5_000), ..SMALL }),
+    ("20,000/s, 3 nodes", Size { rate: Some(20_000), ..SMALL }),
+    ("20,000/s, 7 nodes", Size { nodes: 7, rate: Some(20_000), ..SMALL }),
 ];
 
 /// Clients that publish, over all nodes, each with one request at a time.
 const PUBLISHERS: usize = 32;
 const REQUEST_EVENTS: usize = 100;
 const EVENT_BYTES: usize = 128;
-/// A load that seven nodes sustain on two cores, so that the cost of an event can be compared at equal load.
-const PACED_EVENTS_PER_S: u32 = 20_000;
 
 /// Topics that are created, or connections that are opened, at a time.
 const CREATED_AT_ONCE: usize = 64;
@@ -156,7 +158,7 @@ async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Res
     let publishers = async || {
         let publisher = |first| {
             let own = clients.iter().cycle().skip(first).step_by(PUBLISHERS).take(clients.len().div_ceil(PUBLISHERS));
-            let pace = size.is_paced.then(|| pace(first));
+            let pace = size.rate.map(|rate| pace(first, rate));
             Publisher { clients: own.cloned().collect(), events: events.clone(), first, topics, pace }
         };
         anyhow::Ok((0..PUBLISHERS).map(publisher).collect())
@@ -176,8 +178,8 @@ struct Publisher {
 }
 
 /// Returns the ticks of one publisher. Those of all publishers are evenly spaced.
-fn pace(publisher: usize) -> Interval {
-    let spacing = Duration::from_secs(1) * REQUEST_EVENTS as u32 / PACED_EVENTS_PER_S;
+fn pace(publisher: usize, rate: u32) -> Interval {
+    let spacing = Duration::from_secs(1) * REQUEST_EVENTS as u32 / rate;
     tokio::time::interval_at(tokio::time::Instant::now() + spacing * publisher as u32, spacing * PUBLISHERS as u32)
 }
 
