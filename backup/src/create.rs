@@ -88,7 +88,8 @@ async fn copy_all(copies: Vec<(usize, usize, Copy)>, manifest: &mut Manifest) ->
         async move { (topic, partition, copying.await.expect("copies do not panic, and nobody else aborts them")) }
     };
     let mut running = futures::stream::iter(copies).map(run).buffer_unordered(AT_ONCE);
-    let (mut written, mut deleted) = (0, BTreeSet::new());
+    let mut written = 0;
+    let mut deleted = BTreeSet::new();
     while let Some((topic, partition, copied)) = running.next().await {
         match copied {
             Ok((copied, bytes)) => {

@@ -75,7 +75,8 @@ pub(crate) async fn topics(
 /// What belongs to no topic.
 pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
     let services = client.in_namespace(ALL).services().list().await?;
-    let (roles, grants) = (client.access().roles().await?, client.access().grants().await?);
+    let roles = client.access().roles().await?;
+    let grants = client.access().grants().await?;
     let mut described = Vec::new();
     for service in services.iter().filter(|service| service.descriptors_bytes > 0) {
         let (service, namespace) = (service.name.clone(), service.namespace.clone());

@@ -84,8 +84,12 @@ impl Writer {
     pub(crate) fn finish(&mut self) -> Option<(Object, Bytes)> {
         let last = self.last.take()?;
         let bytes = self.bytes.split().freeze();
-        let (term, index, sha256) = (last.term, last.raft_index, sha256(&bytes));
-        let (first, end, len) = (self.first, last.end_offset(), bytes.len() as u64);
+        let term = last.term;
+        let index = last.raft_index;
+        let sha256 = sha256(&bytes);
+        let first = self.first;
+        let end = last.end_offset();
+        let len = bytes.len() as u64;
         Some((Object { first, end, term, index, bytes: len, sha256 }, bytes))
     }
 }
@@ -166,7 +170,9 @@ mod tests {
 
     #[test]
     fn batches_come_back_as_they_were() {
-        let (one, two, late) = (batch(7, 3), batch(10, 2), batch(13, 1));
+        let one = batch(7, 3);
+        let two = batch(10, 2);
+        let late = batch(13, 1);
         let mut writer = Writer::default();
         assert!(writer.finish().is_none());
         for batch in [&one, &two] {

@@ -71,7 +71,8 @@ impl Copy {
         let subscriber = subscriber.start(StartAt::Offset(from));
         let subscriber = if self.compacted { subscriber } else { subscriber.until_end() };
         let mut observer = subscriber.observe().await?;
-        let (mut writer, mut gaps) = (Writer::default(), false);
+        let mut writer = Writer::default();
+        let mut gaps = false;
         while at < self.end || last.is_some() {
             let Some(stored) = observer.next_batch().await? else { break };
             let header = stored.batch.header();

@@ -132,7 +132,9 @@ mod tests {
 
     #[test]
     fn keys_that_are_missing_are_named_before_anybody_is_asked() {
-        let (id, secret, role) = (Key::AccessKeyId, Key::SecretAccessKey, Key::RoleArn);
+        let id = Key::AccessKeyId;
+        let secret = Key::SecretAccessKey;
+        let role = Key::RoleArn;
         for (set, machine, wanted) in [
             (&[id][..], false, Some("AWS_SECRET_ACCESS_KEY")),
             (&[], false, Some("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")),

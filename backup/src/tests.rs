@@ -23,7 +23,8 @@ fn batch(base_offset: u64) -> Batch {
 
 /// Writes a backup of two objects; returns their paths.
 async fn back_up(place: &Place, folder: &Path, id: &str) -> Vec<PathBuf> {
-    let (mut partition, mut paths) = (Partition { end: 10, ..Partition::default() }, Vec::new());
+    let mut partition = Partition { end: 10, ..Partition::default() };
+    let mut paths = Vec::new();
     for base_offset in [0, 5] {
         let mut writer = Writer::default();
         writer.push(&batch(base_offset));

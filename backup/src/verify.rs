@@ -57,7 +57,8 @@ pub async fn verify(place: &Place, backup: Option<&str>, progress: Progress) -> 
         let (head, manifest) = match place.manifest(&id).await {
             Ok(read) => read,
             Err(Error::Damaged(why)) => {
-                let (path, events) = (format!("backups/{id}.json"), String::new());
+                let path = format!("backups/{id}.json");
+                let events = String::new();
                 verified.damaged.push(Damage { path, why, events, backups: vec![id] });
                 continue;
             }
@@ -106,7 +107,8 @@ impl Objects {
     /// Reads them all, and returns those with a fault, by their paths.
     pub(crate) async fn damaged(self, place: &Place, progress: &Progress) -> Result<Vec<Damage>, Error> {
         let check = |(path, needed): (Path, Needed)| {
-            let (place, progress) = (place.clone(), progress.clone());
+            let place = place.clone();
+            let progress = progress.clone();
             let checking =
                 AbortOnDropHandle::new(tokio::spawn(async move { look(&place, path, needed, &progress).await }));
             async move { checking.await.expect("checks do not panic, and nobody else aborts them") }

@@ -84,7 +84,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let (_echo, echo) = calls::start_echo(Protocol::Grpc)?;
     let collector = Collector::default();
     let ways = ways(folder.path(), &collector.start().await?, &echo).await?;
-    let (time, rounds) = (args.time.each(2, 1), args.rounds.unwrap_or(args.time.pick(7, 3)).max(1));
+    let time = args.time.each(2, 1);
+    let rounds = args.rounds.unwrap_or(args.time.pick(7, 3)).max(1);
     let mut parts = Parts::new(&args.only);
     for (name, load) in LOADS {
         parts.run(name, 2 * time * rounds * ways.len() as u32, || compare(name, load, &ways, rounds, time)).await;

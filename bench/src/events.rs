@@ -19,7 +19,8 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A new cluster that has pre-written its journal: for some seconds, that would be in the first figure.
 pub(crate) async fn settled_cluster(nodes: usize, variables: &[(&str, &str)]) -> Result<Cluster> {
-    let (cluster, began) = (Cluster::start_with(nodes, variables).await?, Instant::now());
+    let cluster = Cluster::start_with(nodes, variables).await?;
+    let began = Instant::now();
     for node in 0..nodes {
         while cluster.metric(node, "weft_storage_slots").await? < f64::from(JOURNAL_FILES) {
             ensure!(began.elapsed() < JOURNAL_TIMEOUT, "the journal is not pre-written after {JOURNAL_TIMEOUT:?}");

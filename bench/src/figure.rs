@@ -98,7 +98,8 @@ impl Stretch {
 
     /// The same with other servers than Weft's nodes.
     pub(crate) fn of(nodes: Vec<u32>) -> Result<Stretch> {
-        let (nodes_cpu, client_cpu) = (Cpu::of(&nodes)?, Cpu::of(&[std::process::id()])?);
+        let nodes_cpu = Cpu::of(&nodes)?;
+        let client_cpu = Cpu::of(&[std::process::id()])?;
         Ok(Stretch { nodes, nodes_cpu, client_cpu, started: Instant::now() })
     }
 

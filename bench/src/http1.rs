@@ -54,7 +54,8 @@ impl Connection {
         if response.status().is_success() {
             return Ok(response);
         }
-        let (status, why) = (response.status(), response.into_body().collect().await?.to_bytes());
+        let status = response.status();
+        let why = response.into_body().collect().await?.to_bytes();
         anyhow::bail!("{status}: {}", String::from_utf8_lossy(&why))
     }
 }
@@ -71,7 +72,8 @@ pub(crate) struct Posts {
 impl Posts {
     /// To an echo, or to a proxy before it.
     pub(crate) async fn to_echo(address: &str, bytes: usize) -> Result<Posts> {
-        let (connection, bodies) = (Connection::open(address).await?, vec![vec![b'x'; bytes].into()]);
+        let connection = Connection::open(address).await?;
+        let bodies = vec![vec![b'x'; bytes].into()];
         Ok(Posts { connection, host: ECHO_HOST, path: "/echo".into(), content_type: "text/plain", bodies })
     }
 }

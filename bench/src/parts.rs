@@ -91,7 +91,8 @@ impl Parts {
     pub(crate) fn end(self, print: impl FnOnce(&[Figure])) -> Result<()> {
         print(&self.figures);
         ensure!(self.failed.is_empty(), "without figures: {}", self.failed.join("; "));
-        let (only, others) = (self.only, self.others.into_inner().unwrap_or_default().join("; "));
+        let only = self.only;
+        let others = self.others.into_inner().unwrap_or_default().join("; ");
         ensure!(only.is_empty() || !self.figures.is_empty(), "--only `{only}` leaves no figure; there are: {others}");
         Ok(())
     }

@@ -79,7 +79,8 @@ pub(crate) struct Threads {
 impl Threads {
     /// The present ones of all `pids`.
     pub(crate) fn of(pids: &[u32]) -> Result<Threads> {
-        let (mut all, mut transfers) = (BTreeMap::new(), 0);
+        let mut all = BTreeMap::new();
+        let mut transfers = 0;
         for pid in pids {
             let folder = Path::new("/proc").join(pid.to_string());
             transfers += count(&folder.join("io"), &["syscr:", "syscw:"])?;
@@ -135,7 +136,8 @@ fn stat<const COUNT: usize>(folder: &Path, fields: [usize; COUNT]) -> Result<[u6
 
 /// The sum of the lines of a file that begin with these names.
 fn count(file: &Path, names: &[&str]) -> Result<u64> {
-    let (text, mut sum) = (read(file)?, 0);
+    let text = read(file)?;
+    let mut sum = 0;
     for name in names {
         let value = text.lines().find_map(|line| line.strip_prefix(*name)).with_context(|| format!("no {name}"))?;
         sum += value.trim().parse::<u64>().with_context(|| format!("the number of {name}"))?;

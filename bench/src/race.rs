@@ -46,7 +46,8 @@ pub(crate) async fn race(all: Vec<impl Asks>, time: Duration) -> Result<Histogra
     let mut tasks = JoinSet::new();
     for mut client in all {
         tasks.spawn(async move {
-            let (mut measured, end) = (micros()?, Instant::now() + time);
+            let mut measured = micros()?;
+            let end = Instant::now() + time;
             for turn in 0.. {
                 // Waiting past the end would add idle time to the measurement.
                 let is_due = tokio::time::timeout_at(end.into(), client.due()).await.is_ok();

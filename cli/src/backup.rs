@@ -15,7 +15,8 @@ use super::server::Target;
 pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Create { to, topics } => {
-            let (client, place) = (target.connect().await?, Place::open(&to, true)?);
+            let client = target.connect().await?;
+            let place = Place::open(&to, true)?;
             let work = async |told| weft_backup::create(&client, &place, &topics, told).await;
             created(&shown(output, work).await?, output)
         }
@@ -29,7 +30,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
-            let (place, client) = (Place::open(&from, false)?, target.connect().await?);
+            let place = Place::open(&from, false)?;
+            let client = target.connect().await?;
             let what = Restore {
                 backup,
                 topics,

@@ -21,7 +21,8 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
     match command {
         Command::Init { dir, cluster, for_clients } => {
             init(&host, &dir, &cluster, if for_clients { Keys::P256 } else { Keys::Ed25519 })?;
-            let (cert, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+            let cert = dir.join("ca.pem");
+            let key = dir.join("ca.key");
             let object = json!({"cert": cert, "key": key});
             let whom = if for_clients { "client" } else { "node" };
             let sentence =
@@ -32,7 +33,8 @@ pub(crate) fn run(command: Command, output: &mut Output) -> Result<(), Failure> 
             let disk = host.disk();
             let authority = Authority::load(&*disk, &dir.join("ca.pem"), &dir.join("ca.key"))?;
             let out = out.unwrap_or(dir);
-            let (cert, key) = (out.join(format!("{name}.pem")), out.join(format!("{name}.key")));
+            let cert = out.join(format!("{name}.pem"));
+            let key = out.join(format!("{name}.key"));
             let valid = Duration::from_secs(u64::from(days) * 86_400);
             let issued = authority.issue_for(&host, &name, &dns, &ips, valid)?;
             match replace {
@@ -66,7 +68,9 @@ pub(crate) fn init(host: &dyn Host, dir: &Path, cluster: &str, keys: Keys) -> Re
 /// Makes what is missing; returns for which nodes.
 fn ensure(host: &dyn Host, names: &[String], dir: &Path, out: &Path) -> Result<Vec<String>, Failure> {
     let disk = host.disk();
-    let (cert, key, told) = (dir.join("ca.pem"), dir.join("ca.key"), out.join("ca.pem"));
+    let cert = dir.join("ca.pem");
+    let key = dir.join("ca.key");
+    let told = out.join("ca.pem");
     let authority = match disk.exists(&cert) || disk.exists(&key) {
         true => Authority::load(&*disk, &cert, &key)?,
         false => init(host, dir, "weft", Keys::Ed25519)?,
@@ -75,14 +79,16 @@ fn ensure(host: &dyn Host, names: &[String], dir: &Path, out: &Path) -> Result<V
     if !disk.exists(&told) {
         std::fs::copy(&cert, &told)?;
     } else if std::fs::read(&cert)? != std::fs::read(&told)? {
-        let (cert, told) = (cert.display(), told.display());
+        let cert = cert.display();
+        let told = told.display();
         return Err(Failure::invalid(format!(
             "{told} is a different CA from {cert}; remove it or choose another --out"
         )));
     }
     let mut made = Vec::new();
     for name in names {
-        let (cert, key) = (out.join(format!("{name}.pem")), out.join(format!("{name}.key")));
+        let cert = out.join(format!("{name}.pem"));
+        let key = out.join(format!("{name}.key"));
         if !disk.exists(&cert) || !disk.exists(&key) {
             authority.issue(host, name, std::slice::from_ref(name), &[])?.store(&*disk, &cert, &key)?;
             made.push(name.clone());
@@ -100,8 +106,10 @@ mod tests {
     #[test]
     fn what_is_missing_is_made_once() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (host, names) = (Production::new(Arc::new(OsDisk)), ["n1".to_owned(), "n2".to_owned()]);
-        let (dir, out) = (folder.path().join("ca"), folder.path().join("out"));
+        let host = Production::new(Arc::new(OsDisk));
+        let names = ["n1".to_owned(), "n2".to_owned()];
+        let dir = folder.path().join("ca");
+        let out = folder.path().join("out");
         let ensure = |names: &[String], dir: &Path| super::ensure(&host, names, dir, &out);
         assert_eq!(ensure(&names[..1], &dir).expect("a CA"), ["n1"]);
         let first = std::fs::read(out.join("n1.pem")).expect("a certificate");

@@ -198,7 +198,8 @@ fn shards(shards: &[Shard], output: &mut Output) -> Result<(), Failure> {
     }
     let rows = shards.iter().map(|shard| {
         let owner = if shard.owner.is_empty() { "none" } else { &shard.owner };
-        let (replicas, moving) = (shard.replicas.join(","), shard.moving.join(","));
+        let replicas = shard.replicas.join(",");
+        let moving = shard.moving.join(",");
         vec![shard.shard.to_string(), owner.to_owned(), shard.epoch.to_string(), replicas, moving]
     });
     output.table(&["shard", "owner", "epoch", "replicas", "moving"], rows.collect())

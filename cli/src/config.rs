@@ -128,7 +128,8 @@ fn look(start: &Start, is_bare: fn(&Config, &dyn Disk) -> bool) -> Result<Examin
 
 /// The node's name and when its certificate ends; or all that keeps its files from being used.
 fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<String>> {
-    let (tls, disk) = (&config.tls, host.disk());
+    let tls = &config.tls;
+    let disk = host.disk();
     let unreadable = weft_tls::unreadable(&*disk, tls);
     if !unreadable.is_empty() {
         return Err(unreadable.iter().map(ToString::to_string).collect());

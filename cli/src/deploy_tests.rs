@@ -108,7 +108,9 @@ fn the_image_starts_a_node_and_tells_its_ports() {
     let words = [list("ENTRYPOINT"), list("CMD")].concat();
     assert!(matches!(command(&words.iter().map(String::as_str).collect::<Vec<_>>()), Command::Start(_)), "{words:?}");
     let node = Config::default().node;
-    let (clients, peers, admin) = (node.listen.port(), node.peer_listen.port(), node.admin_listen.port());
+    let clients = node.listen.port();
+    let peers = node.peer_listen.port();
+    let admin = node.admin_listen.port();
     assert_eq!(line("EXPOSE"), format!("{clients}/tcp {peers}/tcp {peers}/udp {admin}/tcp"));
     assert_eq!(line("VOLUME"), node.dir.to_str().expect("a plain path"));
 }
@@ -137,7 +139,9 @@ fn manuals() -> Vec<(PathBuf, String)> {
 
 /// The lines of a page's fenced blocks for shells, and the page without any block.
 fn taken_apart(page: &str) -> (Vec<String>, String) {
-    let (mut lines, mut prose, mut language) = (Vec::new(), String::new(), None);
+    let mut lines = Vec::new();
+    let mut prose = String::new();
+    let mut language = None;
     // A line that ends with a backslash goes on.
     for line in page.replace("\\\n", " ").lines() {
         match (line.strip_prefix("```"), language) {

@@ -67,7 +67,9 @@ pub(crate) async fn run(dev: Dev) -> Result<(), Failure> {
     let stop = CancellationToken::new();
     let mut nodes = JoinSet::new();
     for config in &configs {
-        let (config, host, stop) = (config.clone(), host.clone(), stop.clone());
+        let config = config.clone();
+        let host = host.clone();
+        let stop = stop.clone();
         nodes.spawn(async move { (config.node.name.clone(), weft_node::run(config, host, stop).await) });
     }
 
@@ -138,7 +140,8 @@ impl Drop for Folder {
 /// Makes certificates where they are missing, and every node's configuration.
 fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>) -> Result<Vec<Config>, Failure> {
     let disk = host.disk();
-    let (ca_cert, ca_key) = (dir.join("ca.pem"), dir.join("ca.key"));
+    let ca_cert = dir.join("ca.pem");
+    let ca_key = dir.join("ca.key");
     let authority = if disk.exists(&ca_cert) && disk.exists(&ca_key) {
         Authority::load(&*disk, &ca_cert, &ca_key)?
     } else {
@@ -167,7 +170,8 @@ fn prepare(dev: &Dev, dir: &Path, host: &dyn Host, ports_tls: Option<&PortFiles>
     for (index, port) in ports.iter().enumerate() {
         let mut config = Config::default();
         let name = format!("n{}", index + 1);
-        let (cert, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+        let cert = dir.join(format!("{name}.pem"));
+        let key = dir.join(format!("{name}.key"));
         if !disk.exists(&cert) || !disk.exists(&key) {
             authority.issue(host, &name, &[], &[loopback(0).ip()])?.store(&*disk, &cert, &key)?;
         }

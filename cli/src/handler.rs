@@ -15,7 +15,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Bind(bind) => {
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler = client.handlers().bind(&bind.topic, &bind.group, &bind.handler, binding).await?;
-            let (topic, group) = (&bind.topic, &bind.group);
+            let topic = &bind.topic;
+            let group = &bind.group;
             let sentence = format_args!("pushing events of topic {topic} for group {group} to {}", bind.handler);
             output.say(&handler_json(&handler), sentence)
         }

@@ -48,7 +48,9 @@ const BOUNDS: [&str; 5] = ["topics", "publishes", "calls", "connections", "store
 /// The bounds, for a person.
 fn bounds(quota: &Quota) -> [String; 5] {
     let shown = |value: u64, text: String| if value == 0 { "unlimited".to_owned() } else { text };
-    let (topics, bytes, calls) = (quota.topics_max, quota.publish_bytes_per_second, quota.calls_per_second);
+    let topics = quota.topics_max;
+    let bytes = quota.publish_bytes_per_second;
+    let calls = quota.calls_per_second;
     [
         shown(topics.into(), topics.to_string()),
         shown(bytes, format!("{}/s", ByteSize(bytes))),

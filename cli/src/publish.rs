@@ -75,7 +75,8 @@ pub(crate) async fn run(publish: Publish, target: &Target, output: &mut Output) 
         Compression::Zstd => producer.compression(weft_sdk::Compression::Zstd),
     };
     let producer = producer.batch_bytes(publish.batch_bytes).timeout(timeout).open().await?;
-    let (json, topic) = (output.json, publish.topic.clone());
+    let json = output.json;
+    let topic = publish.topic.clone();
     let publishing = async {
         if let Some(event) = single {
             return one(&producer, event, matches!(publish.ack, AckLevel::Handled), output).await;
@@ -308,7 +309,8 @@ async fn many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -
     if let Err(error) = closed {
         return Err(Failure::from(error).and(&tally(&published, taken.count)));
     }
-    let (events, seconds) = (published.events, started.elapsed().as_secs_f64());
+    let events = published.events;
+    let seconds = started.elapsed().as_secs_f64();
     if let Some(InputError { row, failure }) = taken.bad {
         let before = format!("published {} before the error", plural(events, "event"));
         return Err(match row {
@@ -402,7 +404,8 @@ async fn take(
 
 /// Tells a person on stderr what a publish waits for, once it has waited a while. Never ends.
 async fn tell_waits(producer: &Producer, timeout: Duration, json: bool) {
-    let (mut seen, mut told) = (None, None);
+    let mut seen = None;
+    let mut told = None;
     loop {
         tokio::time::sleep(TELL_WAITS_AFTER).await;
         let waits = producer.waits_for();

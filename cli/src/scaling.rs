@@ -89,8 +89,10 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         let text = format!("transferring the leadership of {}", plural(leaders, "shard"));
         return output.say(&json!({"leaders_moved": leaders}), text);
     }
-    let (mut seen, mut still): (BTreeMap<u32, Shard>, _) = (BTreeMap::new(), Instant::now());
-    let (bar, mut most) = (bar(output.json), 0);
+    let mut seen: BTreeMap<u32, Shard> = BTreeMap::new();
+    let mut still = Instant::now();
+    let bar = bar(output.json);
+    let mut most = 0;
     while still.elapsed() < STILL_AFTER {
         let members = cluster.members().await?;
         let up = |name: &str| members.iter().any(|member| member.name == name && is_up(member));
@@ -200,8 +202,11 @@ pub(super) fn held(member: &Member) -> u64 {
 /// `DEADLINE` after `timeout`; the node is drained all the same.
 async fn drained(cluster: &Cluster, node: &str, timeout: Option<Duration>, json: bool) -> Result<u64, Failure> {
     let bar = bar(json);
-    let (began, mut moved_last, mut told) = (Instant::now(), Instant::now(), String::new());
-    let (mut most, mut last) = (0, u64::MAX);
+    let began = Instant::now();
+    let mut moved_last = Instant::now();
+    let mut told = String::new();
+    let mut most = 0;
+    let mut last = u64::MAX;
     loop {
         // Removed by somebody else: all that it held is with others.
         let Some(member) = member(cluster, node).await? else { return Ok(most) };

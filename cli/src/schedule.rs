@@ -41,7 +41,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         }
         Command::Fire { name } => {
             let receipt = schedules.fire(&name).await?;
-            let (partition, offset) = (receipt.partition, receipt.offset());
+            let partition = receipt.partition;
+            let offset = receipt.offset();
             let told = json!({"partition": partition, "offset": offset, "epoch": receipt.epoch});
             output.say(&told, format_args!("published to partition {partition} at offset {offset}"))
         }

@@ -82,7 +82,8 @@ fn read_text(file: &Path) -> Result<String, Failure> {
 
 /// Reads a schema from its file.
 pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failure> {
-    let (file, name) = (&schema.file, schema.message.clone().unwrap_or_default());
+    let file = &schema.file;
+    let name = schema.message.clone().unwrap_or_default();
     let kind = match schema.kind {
         SchemaType::JsonSchema => {
             let text = read_text(file)?;

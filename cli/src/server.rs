@@ -125,7 +125,9 @@ impl Target {
 
     /// A connection to the first of the nodes that answers, for calls of users' services.
     pub(crate) async fn channel(&self) -> Result<Channel, Failure> {
-        let (tls, token, mut failures) = (self.tls()?, self.token()?, Vec::new());
+        let tls = self.tls()?;
+        let token = self.token()?;
+        let mut failures = Vec::new();
         for server in &self.servers {
             let opening = async {
                 let channel = weft_sdk::channel(server, &tls, token.clone(), CHANNEL_TIMEOUT).await?;

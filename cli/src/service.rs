@@ -44,7 +44,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
         Command::Fault(command) => SectionChange::fault(command).apply(&client, output).await,
         Command::Delete { name, force } => {
             let described = client.services().describe(&name).await?;
-            let (instances, name) = (described.instances.len(), described.service.unwrap_or_default().name);
+            let instances = described.instances.len();
+            let name = described.service.unwrap_or_default().name;
             let counted = plural(instances, "instance");
             if instances > 0 && !force {
                 let message =

@@ -20,10 +20,12 @@ use weft_host::production::Production;
 const LAST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(start: Start) -> Result<(), Failure> {
-    let (mut stops, hangups) = (Stops::of_node()?, signals::hangups()?);
+    let mut stops = Stops::of_node()?;
+    let hangups = signals::hangups()?;
     let Examined { mut config, shares, .. } = config::examine(&start)?;
     let levels = weft_node::start_log(&config.log).map_err(Failure::invalid)?;
-    let (supervisor, look) = (Supervisor::default(), Arc::new(Notify::new()));
+    let supervisor = Supervisor::default();
+    let look = Arc::new(Notify::new());
     let reload = Reload { start, config: config.clone(), levels, look: look.clone(), supervisor: supervisor.clone() };
     tokio::spawn(reload.mind(hangups));
     for warning in &config.deprecations {
@@ -44,7 +46,8 @@ pub(crate) async fn run(start: Start) -> Result<(), Failure> {
     let stop = CancellationToken::new();
     let stop_max = config.node.stop_timeout + LAST_TIMEOUT;
     tokio::spawn({
-        let (stop, supervisor) = (stop.clone(), supervisor.clone());
+        let stop = stop.clone();
+        let supervisor = supervisor.clone();
         async move {
             stops.next().await;
             tracing::info!("stopping gracefully; send the signal again to exit immediately");

@@ -103,7 +103,9 @@ async fn observe(
         }
         let Some(observed) = observed else { break };
         let event = observed.event()?;
-        let (partition, offset, epoch) = (observed.partition, observed.offset, observed.epoch);
+        let partition = observed.partition;
+        let offset = observed.offset;
+        let epoch = observed.epoch;
         print(&Line { partition, offset, epoch: Some(epoch), attempt: None, event: &event }, form, output)?;
         printed += 1;
     }
@@ -134,7 +136,9 @@ async fn consume(
             delivery = owners.wait(consumer.next()) => delivery??,
             () = tokio::time::sleep(QUIET), if output.is_dirty() => { ack(&mut handled, output)?; continue; }
         };
-        let (partition, offset, epoch) = (delivery.partition, delivery.offset, delivery.epoch);
+        let partition = delivery.partition;
+        let offset = delivery.offset;
+        let epoch = delivery.epoch;
         let attempt = Some(delivery.attempt);
         print(&Line { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
         handled.push(delivery.handle);
@@ -182,7 +186,8 @@ pub(super) fn print(line: &Line<'_>, form: &Form, output: &mut Output) -> Result
         Form::Whole => {}
     }
     if !output.json {
-        let (key, data) = (encode::show(&event.key), encode::show(&event.data));
+        let key = encode::show(&event.key);
+        let data = encode::show(&event.data);
         return output.line(format_args!("{partition}/{offset}\t{key}\t{data}"));
     }
     let mut object = Map::new();

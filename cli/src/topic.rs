@@ -43,7 +43,8 @@ pub(crate) async fn run(command: Command, target: &Target, output: &mut Output) 
             output.say(&topic_json(&topic), sentence)
         }
         Command::Configure { name, event_bytes_max, dedup_window, retention: flags } => {
-            let (mut topic, mut told) = (Topic::default(), Vec::new());
+            let mut topic = Topic::default();
+            let mut told = Vec::new();
             if let Some(bytes) = event_bytes_max {
                 topic = client.topics().event_bytes_max(&name, bytes).await?;
                 told.push(format!("accepts events of up to {}", size(&topic)));
@@ -188,7 +189,9 @@ fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure>
             true => (format!("{id:016x}"), date(observer.since_ms)),
             false => ("disconnected".to_owned(), format!("last seen {}", date(observer.seen_ms))),
         };
-        let (name, partitions, behind) = (observer.name.clone(), observer.partitions, observer.behind);
+        let name = observer.name.clone();
+        let partitions = observer.partitions;
+        let behind = observer.behind;
         vec![id, name, address, node, principal, partitions.to_string(), behind.to_string(), since]
     };
     let columns = ["observer", "name", "address", "node", "principal", "partitions", "behind", "since"];
@@ -212,12 +215,15 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
             json!({"name": group.name, "cursors": Value::from_iter(cursors)})
         });
         let observers = Value::from_iter(description.observers.iter().map(observer_json));
-        let (partitions, groups) = (Value::from_iter(partitions), Value::from_iter(groups));
+        let partitions = Value::from_iter(partitions);
+        let groups = Value::from_iter(groups);
         return output.line(json!({
             "topic": topic_json(&topic), "partitions": partitions, "groups": groups, "observers": observers,
         }));
     }
-    let (name, partitions, kept) = (&topic.name, plural(topic.partitions, "partition"), retention::text(&topic));
+    let name = &topic.name;
+    let partitions = plural(topic.partitions, "partition");
+    let kept = retention::text(&topic);
     let partitioner = if topic.partitioner() == Partitioner::Murmur2 { " (murmur2)" } else { "" };
     output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {kept}\n", topic.pool))?;
     let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
@@ -272,7 +278,8 @@ async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut 
         while let Some(observed) = owners.wait(observer.next()).await?? {
             let event = observed.event()?;
             let sha256 = encode::sha256(&event.data);
-            let (offset, epoch) = (observed.offset, observed.epoch);
+            let offset = observed.offset;
+            let epoch = observed.epoch;
             if output.json {
                 let mut line = Map::new();
                 line.insert("partition".into(), partition.into());

@@ -45,7 +45,8 @@ fn tell(found: &Decisions, output: &mut Output) -> Result<(), Failure> {
     }
     let width = found.decisions.iter().map(|decision| decision.node.len()).max().unwrap_or(0);
     for decision in &found.decisions {
-        let (time, node) = (template::time(decision.at_ms), &decision.node);
+        let time = template::time(decision.at_ms);
+        let node = &decision.node;
         output.line(format_args!("{time}  {node:<width$}  {}{}", decision.text, subject(decision)))?;
     }
     if found.decisions.is_empty() {

@@ -153,7 +153,8 @@ struct Bucket {
 
 impl Bucket {
     fn new(burst: u32, per_second: u32, now: Instant) -> Bucket {
-        let (burst, per_second) = (f64::from(burst), f64::from(per_second));
+        let burst = f64::from(burst);
+        let per_second = f64::from(per_second);
         Bucket { burst, per_second, left: burst, seen: 0, at: now }
     }
 

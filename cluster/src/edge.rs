@@ -126,7 +126,8 @@ impl Missed {
         let known = std::mem::take(&mut self.since);
         let mut lost: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for node in view.registry.nodes().filter(|node| node.edge && is_present(node)) {
-            let (id, followed) = (NodeId(node.id), NodeId(node.follows));
+            let id = NodeId(node.id);
+            let followed = NodeId(node.follows);
             let is_mine = followed == view.me && followed != id;
             let is_missed = match is_mine {
                 true => !followers.contains(&id) || !view.usable(id),

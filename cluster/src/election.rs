@@ -65,7 +65,8 @@ mod tests {
     #[test]
     fn only_those_who_can_win_take_turns() {
         let all = [survivor(1, Some((3, 9)), true), survivor(2, Some((4, 1)), true), survivor(3, Some((4, 7)), false)];
-        let (three, five) = ([(1..=3).collect()], [(1..=5).collect()]);
+        let three = [(1..=3).collect()];
+        let five = [(1..=5).collect()];
         assert_eq!(turns(&all, &three), [2, 3, 2], "two votes are enough, and 2 stays");
         assert_eq!(candidate(&all, &three, TRIES_PER_CANDIDATE - 1), Some(NodeId(2)));
         assert_eq!(turns(&all, &five), [3, 3, 3], "3 would not vote for 2");
@@ -78,7 +79,8 @@ mod tests {
     fn replicas_that_know_other_voters_agree_on_the_one_who_can_win() {
         let learner = Survivor { may_stand: false, ..survivor(4, Some((2, 8)), true) };
         let all = [survivor(1, Some((2, 9)), true), survivor(2, Some((2, 8)), true), learner];
-        let (old, joint) = ([[1, 2, 3].into()], [[1, 2, 3].into(), [1, 2, 4].into()]);
+        let old = [[1, 2, 3].into()];
+        let joint = [[1, 2, 3].into(), [1, 2, 4].into()];
         assert_eq!(turns(&all, &old), [1, 1, 1], "as 2 sees it, 4 has no vote");
         assert_eq!(turns(&all, &joint), [1, 1, 1]);
         assert_eq!(turns(&all[..2], &joint), [1, 1, 1], "two of four are a majority of both sets");

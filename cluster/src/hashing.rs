@@ -86,7 +86,8 @@ mod tests {
                 held[shard_of(PartitionId { topic: TopicId(topic), index }, 64).0 as usize] += 1;
             }
         }
-        let (least, most) = (held.iter().min().expect("64"), held.iter().max().expect("64"));
+        let least = held.iter().min().expect("64");
+        let most = held.iter().max().expect("64");
         assert!(*least > 60 && *most < 150, "{least}..{most} for an average of 100");
     }
 }

@@ -116,7 +116,8 @@ mod tests {
         let mut keepalive = Keepalive::new(start, Duration::from_secs(2), Duration::from_secs(5));
         assert_eq!(keepalive.next_deadline(), start, "a look at once");
         for (row, (input, expected)) in table.iter().enumerate() {
-            let (now, mut effects) = (keepalive.next_deadline(), Vec::new());
+            let now = keepalive.next_deadline();
+            let mut effects = Vec::new();
             keepalive.handle(now, *input, &mut effects);
             assert_eq!(effects, *expected, "row {row}");
             let is_look = matches!(input, Look { .. });

@@ -422,7 +422,8 @@ mod tests {
 
     #[test]
     fn looks_are_due_twice_per_ping_and_with_each_ping_of_a_probe() {
-        let (start, ms) = (crate::origin(), Duration::from_millis);
+        let start = crate::origin();
+        let ms = Duration::from_millis;
         let mut liveness = Liveness::new(start, ms(200), ms(600), false);
         assert_eq!(liveness.next_deadline(), start + ms(100));
         liveness.handle(start + ms(50), Input::Probe, &mut Vec::new());
@@ -439,11 +440,13 @@ mod tests {
 
     #[test]
     fn a_link_on_demand_ends_when_it_is_not_used_and_is_pinged_seldom_while_nothing_waits() {
-        let (start, ms) = (crate::origin(), Duration::from_millis);
+        let start = crate::origin();
+        let ms = Duration::from_millis;
         let mut liveness = Liveness::new(start, ms(200), ms(600), false).on_demand(ms(6_000), 5);
         // Looks whenever that is due, hears nothing, and tells how many pings were sent and what else was to be done when.
         let mut watch = |until: u64, retired, idle, calm| {
-            let (mut pings, mut others) = (0, Vec::new());
+            let mut pings = 0;
+            let mut others = Vec::new();
             while liveness.next_deadline() <= start + ms(until) {
                 let now = liveness.next_deadline();
                 let sight = Sight { datagrams: 0, rtt: ms(1), retired, idle, calm };

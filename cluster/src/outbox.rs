@@ -23,7 +23,8 @@ pub enum Step {
 
 /// What may be done about `record`, as a copy of the registry shows it that may be older than the record.
 pub fn step(registry: &State, record: &OutboxRecord) -> Step {
-    let (source, group) = (TopicId(record.topic), GroupId(record.group));
+    let source = TopicId(record.topic);
+    let group = GroupId(record.group);
     let place = record.place.map(|place| TopicId(place.topic)).filter(|topic| !registry.topic_gone(*topic));
     let knows = |topic: TopicId| registry.topic_by_id(topic).is_some();
     let gone = registry.topic_gone(source) || registry.group_gone(group);
@@ -67,7 +68,9 @@ mod tests {
     }
 
     fn topic(name: &str) -> Command {
-        let (name, partitions, event_bytes_max) = (name.to_owned(), 1, 1 << 20);
+        let name = name.to_owned();
+        let partitions = 1;
+        let event_bytes_max = 1 << 20;
         Command::CreateTopic(CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() })
     }
 

@@ -124,7 +124,8 @@ mod tests {
     fn a_follower_wakes_when_the_word_of_its_leader_is_old_or_another_leads() {
         let began = crate::origin();
         for (after, epoch, asleep) in [(LEASE / 2, 3, true), (LEASE, 3, false), (Duration::ZERO, 4, false)] {
-            let (mut follower, now) = (Quiescence::new(LEASE), began + after);
+            let mut follower = Quiescence::new(LEASE);
+            let now = began + after;
             follower.sleep(began, END);
             assert_eq!(follower.look(now, Role::Follower(Epoch(epoch))), None);
             assert_eq!(

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn a_namespace_has_as_many_connections_as_its_quota_allows() {
-        let (all, view) = (Connections::default(), view(Quota { connections_max: 1, ..Quota::default() }, 0));
+        let all = Connections::default();
+        let view = view(Quota { connections_max: 1, ..Quota::default() }, 0);
         let limits = SharedLimits::default();
         let connect = |view, caller: &Caller, namespace| connect(&limits, view, caller, namespace, origin());
         let connections = [all.open(), all.open()];

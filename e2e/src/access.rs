@@ -132,10 +132,12 @@ fn no_token_is_logged(cluster: &Cluster) -> Result<()> {
 /// An edge node has all doors and holds nothing. It is the last to hear of a revocation: from the node that it follows.
 async fn at_an_edge(cluster: &mut Cluster, admin: &str, instances: &Instances, report: &mut Report) -> Result<()> {
     cluster.add_edge().await.context("an edge node joins")?;
-    let (nodes, token) = (cluster.addresses(), Token::read(admin)?);
+    let nodes = cluster.addresses();
+    let token = Token::read(admin)?;
     let edge = nodes.len() - 1;
     let connect = |node: usize| Client::builder().servers([&nodes[node]]).token(token.clone()).connect();
-    let (here, elsewhere) = (connect(edge).await?, connect(0).await?);
+    let here = connect(edge).await?;
+    let elsewhere = connect(0).await?;
     matrix::check(Ports::of(cluster, edge), (&here.access(), &elsewhere.access()), instances, report).await?;
     identity::methods(Ports::of(cluster, edge), &here.access(), instances, report).await?;
     identity::principals(cluster, 0, &elsewhere.access(), instances).await?;
@@ -231,7 +233,8 @@ fn by_thrift(address: &str, token: &str, folder: &Path, report: &mut Report) -> 
 async fn by_console(node: &str, token: &str, report: &mut Report) -> Result<()> {
     let ask = async |method: &str, path: &str, cookie: &str, form: String| -> Result<String> {
         let mut stream = TcpStream::connect(node).await?;
-        let (host, length) = (format!("host: {node}\r\norigin: http://{node}"), form.len());
+        let host = format!("host: {node}\r\norigin: http://{node}");
+        let length = form.len();
         let head = format!("{host}\r\ncookie: {cookie}\r\nconnection: close\r\ncontent-length: {length}");
         stream.write_all(format!("{method} /console{path} HTTP/1.1\r\n{head}\r\n\r\n{form}").as_bytes()).await?;
         let mut answer = String::new();
@@ -307,7 +310,8 @@ fn bounded(ask: impl Fn(&[&str]) -> Result<String>) -> Result<()> {
     let second = ask(&["--namespace", "shop", "topic", "create", "stock"]);
     let second = second.err().context("a second topic is made")?.to_string();
     ensure!(second.contains("topic quota of 1"), "a second topic is refused with {second}");
-    let (large, since) = ("x".repeat(20_000), Instant::now());
+    let large = "x".repeat(20_000);
+    let since = Instant::now();
     for _ in 0..3 {
         ask(&["--namespace", "shop", "publish", "carts", "--data", &large])?;
     }

@@ -112,7 +112,8 @@ impl Cluster {
     ) -> Result<Cluster> {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = TempDir::with_prefix("weft-e2e-").context("make a folder for the nodes")?;
-        let (folders, other) = (folders.to_vec(), other.map(Path::to_owned));
+        let folders = folders.to_vec();
+        let other = other.map(Path::to_owned);
         let wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         let mut cluster =
             Cluster { nodes: Vec::new(), founders: count, dir, variables, folders, wrapper, other, relays: Vec::new() };
@@ -146,11 +147,15 @@ impl Cluster {
     fn add_as(&mut self, count: usize, is_edge: bool) -> Result<()> {
         let mut ports = free_ports(5 * count)?.into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut address = || ports.next().context("a free port");
-        let (before, ca) = (self.nodes.len(), self.ca()?);
+        let before = self.nodes.len();
+        let ca = self.ca()?;
         for number in before + 1..=before + count {
             let name = format!("n{number}");
             weft(&["ca", "issue", &name, "--dir", &ca, "--ip", "127.0.0.1"])?;
-            let (listen, peer, admin, thrift) = (address()?, address()?, address()?, address()?);
+            let listen = address()?;
+            let peer = address()?;
+            let admin = address()?;
+            let thrift = address()?;
             let peer = self.relays.get(number - 1).map_or(peer, |relayed| relayed.relay.clone());
             self.nodes.push(Node { name, listen, peer, admin, thrift, kafka: address()?, is_edge, process: None });
         }
@@ -335,7 +340,9 @@ impl Cluster {
             let client = Client::builder().servers([&node.listen]).timeout(Duration::from_secs(5));
             let client = admin.iter().cloned().fold(client, Builder::token).connect().await?;
             let status = client.cluster().status().await?;
-            let (name, seen, alive) = (&node.name, status.members_alive as usize, alive.len());
+            let name = &node.name;
+            let seen = status.members_alive as usize;
+            let alive = alive.len();
             ensure!(seen == alive, "{name} sees {seen} of {alive} nodes");
             ensure!(status.healthy, "{name}: {}", status.problems.join("; "));
         }

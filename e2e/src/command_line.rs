@@ -172,7 +172,8 @@ fn dev_with_tls() -> Result<()> {
     let kept = folder.path().join("data");
     let kept = kept.to_str().context("a folder with a plain name")?;
     let dev = Dev::start(folder.path(), &["--tls", "--dir", kept])?;
-    let (node, ca) = (format!("127.0.0.1:{}", dev.port), format!("{kept}/clients/ca.pem"));
+    let node = format!("127.0.0.1:{}", dev.port);
+    let ca = format!("{kept}/clients/ca.pem");
     weft(&["--server", &node, "--tls-ca", &ca, "topic", "create", "orders"])?;
     let greeted = weft(&["--server", &node, "--tls-ca", &ca, "call", "weft.demo.v1.Greeter"])?;
     ensure!(greeted.contains("Greet"), "the demo service is not described: {greeted}");
@@ -186,7 +187,8 @@ fn dev_with_tls() -> Result<()> {
     let admin = format!("127.0.0.1:{}", dev.port + 3);
     // Whether this machine is well does not matter, but that it is looked at.
     let checked = command()?.args(["--server", &node, "--tls-ca", &ca, "check", "--admin-listen", &admin]).output()?;
-    let (found, told) = (String::from_utf8_lossy(&checked.stdout), String::from_utf8_lossy(&checked.stderr));
+    let found = String::from_utf8_lossy(&checked.stdout);
+    let told = String::from_utf8_lossy(&checked.stderr);
     ensure!(found.contains(": certificates"), "weft check has not looked at the machine: {found}{told}");
     weft(&["health", "--admin-listen", &admin]).map(drop)
 }

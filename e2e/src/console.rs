@@ -59,9 +59,11 @@ async fn check(
     let _observer = client.subscriber("orders").name("dashboard").observe().await.context("observe")?;
 
     let pictures = std::env::current_exe().context("find this executable")?.with_file_name("../console-pages");
-    let (chromium, pictures) = (text(&chromium)?, text(&pictures)?);
+    let chromium = text(&chromium)?;
+    let pictures = text(&pictures)?;
     let broken = how.map(|how| format!("{how:?}").to_lowercase()).unwrap_or_default();
-    let (admin, door) = (&cluster.admin_addresses()[0], &cluster.addresses()[1]);
+    let admin = &cluster.admin_addresses()[0];
+    let door = &cluster.addresses()[1];
     let program = python.node_with(&PACKAGES, "console.js", &[chromium, admin, door, pictures, &broken])?;
     report.figure("pictures", pictures);
     report.cases(program.lines()?, CASES);

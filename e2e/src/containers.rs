@@ -93,8 +93,8 @@ impl Containers {
     async fn check(&self, python: &Python, folder: &Path, abrupt: bool, report: &mut Report) -> Result<()> {
         let began = Instant::now();
         let mut issue = vec!["run", "--rm", "--network", "none"];
-        let (authority, certificates) =
-            (self.volume("authority", "/var/lib/weft"), self.volume("certificates", "/etc/weft"));
+        let authority = self.volume("authority", "/var/lib/weft");
+        let certificates = self.volume("certificates", "/etc/weft");
         issue.extend(["--volume", &authority, "--volume", &certificates, &self.image, "ca", "ensure"]);
         issue.extend(NODES);
         podman(&[&*issue, &["--dir", "/var/lib/weft", "--out", "/etc/weft"]].concat())?;
@@ -133,8 +133,10 @@ impl Containers {
     /// As deploy/compose.yaml has it.
     fn start(&self, node: usize) -> Result<()> {
         let name = NODES[node];
-        let (container, publish) = (self.name(name), format!("{}:7400", self.addresses[node]));
-        let (data, certificates) = (self.volume(name, "/var/lib/weft"), self.volume("certificates", "/etc/weft:ro"));
+        let container = self.name(name);
+        let publish = format!("{}:7400", self.addresses[node]);
+        let data = self.volume(name, "/var/lib/weft");
+        let certificates = self.volume("certificates", "/etc/weft:ro");
         let seeds = NODES.map(|name| format!("{name}:7401")).join(",");
         let settings = [
             format!("WEFT_NODE__SEEDS={seeds}"),

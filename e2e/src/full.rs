@@ -232,7 +232,8 @@ struct Load {
 
 impl Load {
     async fn start(client: &Client) -> Result<Load> {
-        let (going, acked) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicU64::new(0)));
+        let going = Arc::new(AtomicBool::new(true));
+        let acked = Arc::new(AtomicU64::new(0));
         let producer = client.producer(TOPIC).linger(Duration::from_millis(5)).timeout(WAITS_MAX);
         let producer = producer.open().await.context("open a producer")?;
         let mut consumer = client.subscriber(TOPIC).start(StartAt::Earliest).group("readers").await?;
@@ -247,9 +248,11 @@ impl Load {
             }
         });
         let publishing = tokio::spawn({
-            let (going, producer) = (going.clone(), producer.clone());
+            let going = going.clone();
+            let producer = producer.clone();
             async move {
-                let (mut number, mut due) = (0_u64, tokio::time::Instant::now());
+                let mut number = 0_u64;
+                let mut due = tokio::time::Instant::now();
                 while going.load(Ordering::Relaxed) {
                     let event = weft_sdk::event((number % 100).to_string(), vec![b'x'; EVENT_BYTES]);
                     producer.push(event).await.context("publish")?;
@@ -306,7 +309,8 @@ impl Disk {
     /// disk full is there for its journal.
     fn fill(&self) -> Result<PathBuf> {
         let path = self.folder.path().join("filler");
-        let (file, mut free) = (File::create(&path)?, u64::MAX);
+        let file = File::create(&path)?;
+        let mut free = u64::MAX;
         loop {
             let disk = rustix::fs::fstatvfs(&file).context("ask how full a disk is")?;
             // More than at the last try is what the node has given back.

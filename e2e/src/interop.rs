@@ -52,7 +52,8 @@ fn check(
     cluster: &Cluster,
     report: &mut Report,
 ) -> Result<()> {
-    let (weft, nodes) = (binary()?, cluster.addresses().join(","));
+    let weft = binary()?;
+    let nodes = cluster.addresses().join(",");
     let [weft, programs, folder] = [&weft, programs, folder].map(|path| path.to_str().context("a plain name"));
     let arguments =
         ["--weft", weft?, "--programs", programs?, "--folder", folder?, "--nodes", &nodes, "--spoil", spoil];

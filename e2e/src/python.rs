@@ -29,7 +29,9 @@ impl Python {
     /// It can neither be found nor made: why.
     pub(crate) fn find() -> Result<Python> {
         let folder = own_folder()?;
-        let (own, theirs, whole) = (folder.join("bin/python"), PathBuf::from("python3"), folder.join("whole.txt"));
+        let own = folder.join("bin/python");
+        let theirs = PathBuf::from("python3");
+        let whole = folder.join("whole.txt");
         // To import everything takes seconds, for each check.
         if fs::read_to_string(&whole).is_ok_and(|made| made_of(&own).is_ok_and(|now| made == now)) {
             return Ok(Python(own));
@@ -225,7 +227,8 @@ impl Client {
     pub(crate) fn running<T: DeserializeOwned + Send + 'static>(mut self) -> Result<Running<T>> {
         let stdin = self.process.stdin.take().context("its stdin")?;
         let lines = Arc::new(Mutex::new(Vec::new()));
-        let (mut client, said) = (self, lines.clone());
+        let mut client = self;
+        let said = lines.clone();
         let reading = tokio::task::spawn_blocking(move || client.read_into(&said));
         Ok(Running { stdin, lines, reading })
     }

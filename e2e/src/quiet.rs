@@ -148,7 +148,9 @@ fn publish_singly(nodes: &[String], going: &Arc<AtomicBool>) -> Vec<JoinHandle<R
         let going = going.clone();
         tokio::spawn(async move {
             let client = Client::builder().servers(servers).timeout(ANSWER_MAX).connect().await.context("connect")?;
-            let (started, mut sent, mut published) = (tokio::time::Instant::now(), 0_u32, Published::default());
+            let started = tokio::time::Instant::now();
+            let mut sent = 0_u32;
+            let mut published = Published::default();
             while going.load(Ordering::Relaxed) {
                 let due = Duration::from_secs(1) * sent * SINGLE_CLIENTS / SINGLES_PER_S;
                 tokio::time::sleep_until(started + due).await;

@@ -102,7 +102,8 @@ async fn check(how: Option<Break>, cluster: &mut Cluster, report: &mut Report) -
 
     let code = refusal(&client).await?;
     report.check(code == ErrorCode::OffsetTrimmed, || format!("an offset that is gone is refused with {code:?}"));
-    let (had, held) = (handled.load(Ordering::Relaxed), after.iter().map(|(start, end)| end - start).sum::<u64>());
+    let had = handled.load(Ordering::Relaxed);
+    let held = after.iter().map(|(start, end)| end - start).sum::<u64>();
     weft(&["--server", &nodes[0], "group", "seek", TOPIC, GROUP, "--to-start"])?;
     until("the group has had all that is held once more", || async {
         Ok(lag(&client).await? == 0 && handled.load(Ordering::Relaxed) >= had + held)
@@ -121,7 +122,8 @@ async fn compacted(client: &Client, node: &str, report: &mut Report) -> Result<(
     let producer = client.producer(PRICES).open().await.context("open a producer")?;
     let mut expected = BTreeMap::new();
     for number in 0..EVENTS / 2 {
-        let (key, mut data) = ((number % KEYS).to_string(), vec![b'x'; EVENT_BYTES]);
+        let key = (number % KEYS).to_string();
+        let mut data = vec![b'x'; EVENT_BYTES];
         data[..8].copy_from_slice(&number.to_le_bytes());
         expected.insert(key.clone().into_bytes(), data.clone());
         producer.push(weft_sdk::event(key, data)).await.context("publish")?;
@@ -133,7 +135,8 @@ async fn compacted(client: &Client, node: &str, report: &mut Report) -> Result<(
     })
     .await?;
     let mut observer = client.subscriber(PRICES).start(StartAt::Earliest).until_end().observe().await?;
-    let (mut found, mut events) = (BTreeMap::new(), 0_u64);
+    let mut found = BTreeMap::new();
+    let mut events = 0_u64;
     while let Some(observed) = observer.next().await? {
         let event = observed.event()?;
         found.insert(event.key.to_vec(), event.data.to_vec());

@@ -60,7 +60,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let folder = TempDir::with_prefix("weft-e2e-tls-").context("make a folder for certificates")?;
     let ports = Ports::make(folder.path())?;
     let believed = if args.how.is_some() { Ports::make(&folder.path().join("other"))?.ca } else { ports.ca.clone() };
-    let (cert, key) = (ports.file("ports.pem"), ports.file("ports.key"));
+    let cert = ports.file("ports.pem");
+    let key = ports.file("ports.key");
     // Those who start and watch the nodes speak without TLS.
     let variables = [
         ("WEFT_API__TLS__CERT", &*cert),
@@ -72,7 +73,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     ];
     let cluster = Cluster::start_with(2, &variables).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
-        let (node, admin) = (cluster.addresses()[0].clone(), cluster.admin_addresses()[0].clone());
+        let node = cluster.addresses()[0].clone();
+        let admin = cluster.admin_addresses()[0].clone();
         let arguments = ["conform", "--address", &node, "--admin", &admin, "--tls-ca", &believed];
         report.cases(python.program("tls_client.py", &arguments)?.lines::<Case>()?, CASES);
         by_command_line(&node, &believed, report);

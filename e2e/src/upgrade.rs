@@ -143,7 +143,8 @@ async fn declare_oneway(client: &Client) -> Result<(), weft_sdk::Error> {
 async fn check_too_old(cluster: &mut Cluster, previous: &Path) -> Result<()> {
     cluster.change_version(Some(previous));
     cluster.add(1)?;
-    let (newest, deadline) = (cluster.names().len() - 1, Instant::now() + TOO_OLD_MAX);
+    let newest = cluster.names().len() - 1;
+    let deadline = Instant::now() + TOO_OLD_MAX;
     while !cluster.log(newest)?.contains(TOO_OLD) {
         ensure!(Instant::now() < deadline, "a node of the previous version does not say that it is too old");
         tokio::time::sleep(Duration::from_millis(100)).await;

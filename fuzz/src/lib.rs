@@ -28,7 +28,8 @@ const EDGES: [u64; 10] = [0, 1, 0x7f, 0x80, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ff
 /// in hex, on stderr.
 pub fn run(seeds: &[Vec<u8>], mut decode: impl FnMut(&[u8])) {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let (seed, time) = (number("WEFT_FUZZ_SEED").unwrap_or(1), number("WEFT_FUZZ_SECONDS").map(Duration::from_secs));
+    let seed = number("WEFT_FUZZ_SEED").unwrap_or(1);
+    let time = number("WEFT_FUZZ_SECONDS").map(Duration::from_secs);
     let began = Instant::now();
     let mut rng = SmallRng::seed_from_u64(seed);
     for input in seeds {

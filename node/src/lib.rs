@@ -89,7 +89,8 @@ pub async fn run_reloading(
         reason = tasks.failed() => (Some(reason), false),
         () = tasks.retired() => (None, true),
     };
-    let (storage, replicas) = (node.storage.clone(), node.replicas.clone());
+    let storage = node.storage.clone();
+    let replicas = node.replicas.clone();
     node.stop(config.node.stop_timeout).await;
     if retired && config.node.erase_when_removed && replicas.are_elsewhere() {
         match storage.erase().await {

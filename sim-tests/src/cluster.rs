@@ -401,7 +401,8 @@ impl<'a> Cluster<'a> {
                 self.strike_successor(node, after, fault);
             }
             Fault::Drain { node } => {
-                let (name, history) = (self.controls[node].name.clone(), self.history.clone());
+                let name = self.controls[node].name.clone();
+                let history = self.history.clone();
                 self.operate(|servers, seed| operator::drain(servers, name, seed, history));
             }
             Fault::Version { node, feature_level } => {
@@ -433,7 +434,8 @@ impl<'a> Cluster<'a> {
         let begun = Arc::new(AtomicBool::new(false));
         let mut servers = self.client_addresses();
         servers.remove(node);
-        let (successor, seed) = (self.controls[node].name.clone(), self.rng.random());
+        let successor = self.controls[node].name.clone();
+        let seed = self.rng.random();
         let asked = operator::hand_over(servers, successor, seed, begun.clone());
         self.operators += 1;
         self.sim.client(format!("operator-{}", self.operators), async move {

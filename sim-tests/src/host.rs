@@ -97,8 +97,8 @@ impl Control {
 
     /// How many copies of a datagram reach the network.
     pub(crate) fn copies(&self) -> u32 {
-        let (loss, double) =
-            (self.loss_per_mille.load(Ordering::Relaxed), self.double_per_mille.load(Ordering::Relaxed));
+        let loss = self.loss_per_mille.load(Ordering::Relaxed);
+        let double = self.double_per_mille.load(Ordering::Relaxed);
         if loss == 0 && double == 0 {
             return 1;
         }
@@ -190,10 +190,12 @@ impl Host for SimHost {
             while control.disk.faults().hangs {
                 tokio::time::sleep(HANG_POLL).await;
             }
-            let (delay, slow) = (control.disk_delay(), control.disk.faults().slow);
+            let delay = control.disk_delay();
+            let slow = control.disk.faults().slow;
             // A part of the wait before the work and the rest after it: a crash may find it done and unanswered.
             tokio::time::sleep(delay / 2 + slow).await;
-            let (before, syncs) = (control.disk.calls(), control.disk.syncs());
+            let before = control.disk.calls();
+            let syncs = control.disk.syncs();
             work();
             let syncing = control.disk.faults().slow_sync * control.disk.syncs().saturating_sub(syncs) as u32;
             // Each call costs its time, until the disk is well again.

@@ -117,7 +117,8 @@ fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
         command.arg("--calm");
     }
     let mut process = command.stdout(Stdio::piped()).spawn().context("start a run")?;
-    let (mut worked, mut since) = (Duration::ZERO, Instant::now());
+    let mut worked = Duration::ZERO;
+    let mut since = Instant::now();
     while process.try_wait().context("wait for a run")?.is_none() {
         // It may have ended since it was looked at.
         let now = cpu_time(process.id()).unwrap_or(worked);
@@ -141,7 +142,8 @@ fn child(seed: u64, calm: bool) -> Result<(bool, String)> {
 
 fn many(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     let started = Instant::now();
-    let (next, passed) = (AtomicU64::new(seeds.start), AtomicUsize::new(0));
+    let next = AtomicU64::new(seeds.start);
+    let passed = AtomicUsize::new(0);
     let failed: Mutex<Vec<u64>> = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
@@ -182,7 +184,8 @@ fn meta(seed: u64) -> Result<ExitCode> {
         let verdict: serde_json::Value = serde_json::from_str(&line).with_context(|| format!("read `{line}`"))?;
         Ok(serde_json::json!([verdict["hash"], verdict["messages"], verdict["stored"]]))
     };
-    let (first, second) = (hash()?, hash()?);
+    let first = hash()?;
+    let second = hash()?;
     println!("seed {seed}: hash, messages, stored: {first} and {second}");
     ensure!(first == second, "one seed was two runs: compare two files of --trace");
     Ok(ExitCode::SUCCESS)

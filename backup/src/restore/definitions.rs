@@ -29,7 +29,8 @@ fn message<M: Named>(json: &Value) -> Result<M, Error> {
 
 /// Restores a topic's settings, schemas and groups. This follows the events, because schemas and deduplication could reject some.
 pub(super) async fn topic(target: &Target) -> Result<Vec<String>, Error> {
-    let (topics, name) = (target.client.topics(), target.full_name());
+    let topics = target.client.topics();
+    let name = target.full_name();
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
     let mut refused: Vec<String> =
         refusal(format!("schema of topic {name}"), set_schemas(target, schemas?).await).into_iter().collect();
@@ -158,7 +159,8 @@ pub(super) async fn handlers(target: &Target) -> Result<Vec<String>, Error> {
 
 /// Roles, grants, the settings of services, and last of all quotas: they would hold up the rest.
 pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
-    let (access, mut refused) = (client.access(), Vec::new());
+    let access = client.access();
+    let mut refused = Vec::new();
     for role in &cluster.roles {
         let role: v1::Role = message(role)?;
         if role.name != ADMIN {

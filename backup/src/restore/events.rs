@@ -180,7 +180,9 @@ pub(super) async fn stored(
     append: bool,
 ) -> Result<BTreeMap<u32, u64>, Error> {
     let ask = |place: &weft_sdk::PartitionDescription| {
-        let (client, topic, partition) = (target.client.clone(), target.name.clone(), place.partition);
+        let client = target.client.clone();
+        let topic = target.name.clone();
+        let partition = place.partition;
         let held = (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default());
         async move { (partition, stored_in(&client, &topic, partition, held, id, append).await) }
     };

@@ -187,7 +187,8 @@ fn source_id(backup: &str, folder: &str) -> u64 {
 /// Checks that the namespaces' quotas allow this many new topics.
 async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<String, usize>) -> Result<(), Error> {
     for quota in quotas {
-        let (namespace, max) = (&*quota.namespace, quota.topics_max as usize);
+        let namespace = &*quota.namespace;
+        let max = quota.topics_max as usize;
         let Some(new) = new.get(namespace).filter(|_| max > 0) else { continue };
         let has = client.in_namespace(namespace).topics().list().await?.len();
         if has + new > max {
@@ -241,7 +242,8 @@ async fn is_there(target: &Target, place: &Place, backup: &str) -> Result<(), Er
 
 /// Checks that an existing topic can take the events, and returns the method that continues an earlier attempt.
 async fn fits(target: &Target, described: &TopicDescription, backup: &str, append: bool) -> Result<Method, Error> {
-    let (name, partitions) = (target.full_name(), target.source.partitions.len());
+    let name = target.full_name();
+    let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
         let message = format!(
             "the partition count of topic {name} is {}, but {partitions} in backup {backup}, so keys would be in the \
@@ -293,7 +295,8 @@ mod tests {
             let written = placed.into_keys().map(|(namespace, name)| format!("{namespace}/{name}"));
             Ok::<_, String>(written.collect::<Vec<_>>())
         };
-        let (prefix, into) = (|| "old.".to_owned(), || Some("copies".to_owned()));
+        let prefix = || "old.".to_owned();
+        let into = || Some("copies".to_owned());
         let two = [("default", "a"), ("shop", "a")];
         assert_eq!(names(&two, Restore::default()).expect("as they were"), ["default/a", "shop/a"]);
         let prefixed = Restore { prefix: prefix(), ..Restore::default() };

@@ -62,7 +62,8 @@ impl Counters {
     ) -> Result<Figure> {
         waits_for("answers");
         race(clients().await?, time / 5).await?;
-        let (ready, before) = (clients().await?, self.read()?);
+        let ready = clients().await?;
+        let before = self.read()?;
         let answers = race(ready, time).await?.len().max(1) as f64;
         let mut figure = Figure::new(format!("{name}{ENDING}"));
         for ((_, measure), (after, before)) in COLUMNS.iter().zip(self.read()?.into_iter().zip(before)) {

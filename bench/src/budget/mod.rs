@@ -38,7 +38,8 @@ pub(crate) struct Args {
 
 /// Measures all operations: a line of JSON for each on stdout, then tables on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
+    let time = args.time.each(5, 2);
+    let mut parts = Parts::new(&args.only);
     let counts = system_calls_are_counted().await;
     operations(&mut parts, time, Count::Threads { system_calls: counts }).await?;
     operations(&mut parts, time, Count::Stages).await?;
@@ -132,11 +133,15 @@ pub(crate) async fn cost<A: Asks>(
     counts: bool,
 ) -> Result<Figure> {
     waits_for("answers");
-    let (nodes, mut figure) = (cluster.pids(), Figure::new(name));
+    let nodes = cluster.pids();
+    let mut figure = Figure::new(name);
     race(clients().await?, time / 5).await?;
-    let (ready, before, started) = (clients().await?, Threads::of(&nodes)?, Instant::now());
+    let ready = clients().await?;
+    let before = Threads::of(&nodes)?;
+    let started = Instant::now();
     let answers = race(ready, time).await?.len().max(1) as f64;
-    let (seconds, after) = (started.elapsed().as_secs_f64(), Threads::of(&nodes)?);
+    let seconds = started.elapsed().as_secs_f64();
+    let after = Threads::of(&nodes)?;
 
     figure.set("per_s", answers / seconds);
     let kinds = after.since(&before);
@@ -150,7 +155,8 @@ pub(crate) async fn cost<A: Asks>(
     }
     if counts {
         // In a turn of its own: to count costs processor time, too.
-        let (ready, counting) = (clients().await?, Counting::begin(&nodes).await?);
+        let ready = clients().await?;
+        let counting = Counting::begin(&nodes).await?;
         let answers = race(ready, time).await?.len().max(1) as f64;
         for (measure, count) in counting.end().await? {
             figure.set(measure, count as f64 / answers);
@@ -195,7 +201,8 @@ pub(crate) async fn publishers_of(
     event_bytes: usize,
     events: u64,
 ) -> Result<Vec<Publisher>> {
-    let (made, mut all) = (Arc::new(Events::of(event_bytes)), Vec::new());
+    let made = Arc::new(Events::of(event_bytes));
+    let mut all = Vec::new();
     for (node, number) in nodes.iter().cycle().zip(0..count as u64) {
         let producer = node.producer(topic).open().await?;
         // They begin with other keys, so that they do not all publish to one partition at a time.

@@ -31,10 +31,13 @@ pub(super) async fn cost<A: Asks>(
 ) -> Result<Figure> {
     waits_for("answers");
     race(clients().await?, time / 5).await?;
-    let (ready, before, threads) = (clients().await?, seconds(cluster).await?, Threads::of(&cluster.pids())?);
+    let ready = clients().await?;
+    let before = seconds(cluster).await?;
+    let threads = Threads::of(&cluster.pids())?;
     let answers = race(ready, time).await?.len().max(1) as f64;
     let all_ns: u64 = Threads::of(&cluster.pids())?.since(&threads).values().map(|used| used.cpu_ns).sum();
-    let (mut figure, mut left_us) = (Figure::new(format!("{name}{ENDING}")), all_ns as f64 / 1e3);
+    let mut figure = Figure::new(format!("{name}{ENDING}"));
+    let mut left_us = all_ns as f64 / 1e3;
     for (stage, after) in seconds(cluster).await? {
         let us = (after - before.get(&stage).unwrap_or(&0.0)) * 1e6;
         figure.set(&stage, us / answers);

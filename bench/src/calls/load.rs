@@ -89,7 +89,8 @@ async fn rate(address: &str, per_second: u32, time: Duration) -> Result<Histogra
     for number in 0..(f64::from(per_second) * time.as_secs_f64()) as u32 {
         let due = started + Duration::from_secs(1) * number / per_second;
         tokio::time::sleep_until(due.into()).await;
-        let (mut echo, data) = (connections[number as usize % 4].clone(), data.clone());
+        let mut echo = connections[number as usize % 4].clone();
+        let data = data.clone();
         tasks.spawn(async move {
             let mut measured = micros()?;
             echo.unary(data).await?;
@@ -105,10 +106,12 @@ async fn chat(address: &str, streams: usize, time: Duration) -> Result<Histogram
     let data = Bytes::from(vec![b'x'; 100]);
     let mut tasks = JoinSet::new();
     for place in 0..streams {
-        let (mut echo, data) = (connections[place % 4].clone(), data.clone());
+        let mut echo = connections[place % 4].clone();
+        let data = data.clone();
         tasks.spawn(async move {
             let (send, mut answers) = echo.chat().await?;
-            let (mut measured, end) = (micros()?, Instant::now() + time);
+            let mut measured = micros()?;
+            let end = Instant::now() + time;
             while Instant::now() < end {
                 let sent = Instant::now();
                 send.send(data.clone()).await?;

@@ -120,7 +120,8 @@ pub(crate) async fn echo(protocol: Protocol) -> Result<()> {
 /// Runs all loads and prints one JSON line for each way, then a table.
 pub(crate) async fn run(args: Args, protocol: Protocol) -> Result<()> {
     let mut parts = Parts::new(&args.only);
-    let (time, is_thrift) = (args.time.each(3, 1), protocol == Protocol::Thrift);
+    let time = args.time.each(3, 1);
+    let is_thrift = protocol == Protocol::Thrift;
     if is_thrift {
         parts.run(thrift::HEADS, time, || async { thrift::heads(time / 10) }).await;
     }

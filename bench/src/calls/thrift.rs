@@ -99,7 +99,8 @@ fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
     let mut out = match protocol {
         Protocol::Binary => [&[11, 0, 1][..], &(bytes as u32).to_be_bytes()].concat(),
         _ => {
-            let (mut out, mut left) = (vec![0x18], bytes);
+            let mut out = vec![0x18];
+            let mut left = bytes;
             while left >= 0x80 {
                 out.push((left & 0x7f) as u8 | 0x80);
                 left >>= 7;
@@ -130,7 +131,8 @@ pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (wire, name) in WAYS.into_iter().zip(["framed binary", "unframed compact"]) {
         let calls = call(wire, 100).1.repeat(CALLS as usize);
-        let (mut took, mut rounds) = (Duration::ZERO, 0u32);
+        let mut took = Duration::ZERO;
+        let mut rounds = 0u32;
         while rounds == 0 || took < time {
             let mut buffer = BytesMut::from(&calls[..]);
             let started = Instant::now();

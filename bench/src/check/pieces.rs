@@ -70,7 +70,8 @@ fn batch_check() -> Result<Turn> {
 }
 
 fn shard_apply(turns: u64, count: u64) -> Result<Turn> {
-    let (mut state, events) = (State::default(), Events::of(EVENT_BYTES));
+    let mut state = State::default();
+    let events = Events::of(EVENT_BYTES);
     let put =
         ShardEntry { put_partitions: vec![PutPartition { topic: 1, ..Default::default() }], ..Default::default() };
     state.apply(LogPosition { term: 1, index: 1 }, put, &mut Outcome::default())?;
@@ -80,7 +81,8 @@ fn shard_apply(turns: u64, count: u64) -> Result<Turn> {
     };
     let mut entries = (0..turns).map(entry).collect::<Result<Vec<_>>>()?.into_iter();
     Ok(Box::new(move |number| {
-        let (entry, mut outcome) = (entries.next().context("an entry for each turn")?, Outcome::default());
+        let entry = entries.next().context("an entry for each turn")?;
+        let mut outcome = Outcome::default();
         state.apply(LogPosition { term: 1, index: number + 2 }, entry, &mut outcome)?;
         ensure!(matches!(outcome.appends[..], [AppendResult::Stored(_)]), "not stored: {:?}", outcome.appends);
         Ok(())
@@ -90,15 +92,21 @@ fn shard_apply(turns: u64, count: u64) -> Result<Turn> {
 /// Events of as many keys come, are given to a consumer, and are acked; the acks are committed.
 fn group_dispatch() -> Result<Turn> {
     const EVENTS: u64 = 100;
-    let (epoch, consumer, partition, dispatch) = (Epoch(1), ConsumerId(1), 0, 0);
-    let (mut dispatcher, now, mut effects) = (Dispatcher::new(epoch, Config::default(), 1), Instant::now(), Vec::new());
+    let epoch = Epoch(1);
+    let consumer = ConsumerId(1);
+    let partition = 0;
+    let dispatch = 0;
+    let mut dispatcher = Dispatcher::new(epoch, Config::default(), 1);
+    let now = Instant::now();
+    let mut effects = Vec::new();
     let open = Input::Open { partition, dispatch, cursor: Cursor::default(), failed: BTreeMap::new() };
     dispatcher.handle(now, open, &mut effects);
     dispatcher.handle(now, Input::Join { consumer, credit: EVENTS, room: i64::MAX }, &mut effects);
     let outline = |key_hash| Outline { gone: 0, key_hash, bytes: EVENT_BYTES as u32, expires: None, skipped: false };
     let events: Vec<Outline> = (1..=EVENTS).map(outline).collect();
     Ok(Box::new(move |token| {
-        let (first, last) = (token * EVENTS, (token + 1) * EVENTS - 1);
+        let first = token * EVENTS;
+        let last = (token + 1) * EVENTS - 1;
         effects.clear();
         dispatcher.handle(now, Input::Events { partition, base: first, events: events.clone() }, &mut effects);
         let all =

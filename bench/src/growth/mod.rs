@@ -117,7 +117,9 @@ pub(crate) struct Args {
 
 /// Measures all sizes: a line of JSON for each on stdout, then a table on stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
-    let (time, partitions, mut parts) = (args.time.each(5, 2), args.partitions, Parts::new(&args.only));
+    let time = args.time.each(5, 2);
+    let partitions = args.partitions;
+    let mut parts = Parts::new(&args.only);
     if let Some(count) = args.topics {
         let name = format!("{count} topics");
         parts
@@ -144,7 +146,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 /// All topics get events in turn, and all connections carry them in turn.
 async fn at_size(name: &str, size: Size, partitions: u32, time: Duration) -> Result<Figure> {
     waits_for("a healthy cluster");
-    let (topics, shards) = (size.topics, size.shards.to_string());
+    let topics = size.topics;
+    let shards = size.shards.to_string();
     let variables = [("WEFT_RAFT__SHARDS", shards.as_str())];
     let cluster = settled_cluster(size.nodes, &variables).await?;
     waits_for("connections");

@@ -39,7 +39,8 @@ pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>
         "tcp",
     ])?;
     let grpc = measured(cluster, "call over gRPC", async || greeters(cluster).await, 1, time).await?;
-    let (path, bodies) = (format!("/v1/call/{SERVICE}/Greet"), [Bytes::from(json!({"name": "you"}).to_string())]);
+    let path = format!("/v1/call/{SERVICE}/Greet");
+    let bodies = [Bytes::from(json!({"name": "you"}).to_string())];
     let what = (path.as_str(), "application/json", &bodies[..]);
     let json = measured(cluster, "call with JSON", async || posts(cluster, IN_FLIGHT, what).await, 1, time).await?;
     Ok(vec![grpc, json])

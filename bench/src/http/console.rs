@@ -19,7 +19,8 @@ const VERSION: &str = "?v=";
 
 /// The page with all that it needs, one after the other on a new connection.
 pub(super) async fn first_page(cluster: &Cluster) -> Result<Figure> {
-    let (mut times, mut bytes) = (micros()?, 0);
+    let mut times = micros()?;
+    let mut bytes = 0;
     for node in cluster.admin_addresses().iter().cycle().take(LOADS) {
         let began = Instant::now();
         let mut connection = Connection::open(node).await?;

@@ -32,7 +32,9 @@ pub(super) fn all(time: Duration) -> Result<Vec<Figure>> {
     for (from, of) in FORMATS {
         let data = if of == FORMATS[0].1 { json.clone() } else { converted(&json, FORMATS[0].1, of, &message)? };
         for (to, wanted) in FORMATS.into_iter().filter(|(to, _)| *to != from) {
-            let (accept, started, mut times) = (Accept::parse(wanted)?, Instant::now(), 0u32);
+            let accept = Accept::parse(wanted)?;
+            let started = Instant::now();
+            let mut times = 0u32;
             converted(&data, of, wanted, &message)?;
             while started.elapsed() < time {
                 black_box(convert(black_box(&data), of, &accept, Some(&message)));

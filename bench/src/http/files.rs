@@ -22,7 +22,8 @@ const FILE_BYTES: usize = 64 << 20;
 /// One file after the other.
 pub(super) async fn upload(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     waits_for("files to be stored");
-    let (topic, file) = (topic(client, "uploads").await?, file());
+    let topic = topic(client, "uploads").await?;
+    let file = file();
     let mut node = Connection::open(&cluster.addresses()[0]).await?;
     // The first one finds fresh pages.
     store(&mut node, &topic, &file).await?;
@@ -32,7 +33,8 @@ pub(super) async fn upload(cluster: &Cluster, client: &Client, time: Duration) -
 /// One file again and again, from another node than it was sent to.
 pub(super) async fn download(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
     waits_for("a file to be stored");
-    let (topic, nodes) = (topic(client, "downloads").await?, cluster.addresses());
+    let topic = topic(client, "downloads").await?;
+    let nodes = cluster.addresses();
     let id = store(&mut Connection::open(&nodes[0]).await?, &topic, &file()).await?;
     waits_for("a file to come back");
     let mut node = Connection::open(&nodes[1]).await?;
@@ -49,7 +51,9 @@ async fn measured(
     time: Duration,
     mut transfer: impl AsyncFnMut() -> Result<()>,
 ) -> Result<Figure> {
-    let (stretch, started, mut bytes) = (Stretch::begin(cluster)?, Instant::now(), 0);
+    let stretch = Stretch::begin(cluster)?;
+    let started = Instant::now();
+    let mut bytes = 0;
     while started.elapsed() < time {
         transfer().await?;
         bytes += FILE_BYTES as u64;
@@ -69,7 +73,8 @@ async fn store(node: &mut Connection, topic: &str, file: &Bytes) -> Result<Strin
 
 async fn read(node: &mut Connection, id: &str) -> Result<()> {
     let request = Request::get(format!("/v1/files/{id}")).header(HOST, "localhost").body(Full::default())?;
-    let (mut file, mut bytes) = (node.send(request).await?.into_body(), 0);
+    let mut file = node.send(request).await?.into_body();
+    let mut bytes = 0;
     while let Some(part) = file.frame().await {
         bytes += part?.data_ref().map_or(0, Bytes::len);
     }

@@ -65,7 +65,9 @@ async fn posts(cluster: &Cluster, count: usize, what: (&str, &'static str, &[Byt
     let (path, content_type, bodies) = what;
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(count) {
-        let (connection, path, bodies) = (Connection::open(node).await?, path.to_owned(), bodies.to_vec());
+        let connection = Connection::open(node).await?;
+        let path = path.to_owned();
+        let bodies = bodies.to_vec();
         all.push(Posts { connection, host: "localhost", path, content_type, bodies });
     }
     Ok(all)

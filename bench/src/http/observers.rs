@@ -32,11 +32,15 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration
     allow_all_descriptors()?;
     let topic = topic(client, "observed-over-http").await?;
     waits_for("observers to be connected");
-    let (nodes, path) = (cluster.addresses(), format!("/v1/topics/{topic}/events?from=earliest"));
+    let nodes = cluster.addresses();
+    let path = format!("/v1/topics/{topic}/events?from=earliest");
     let opening = nodes.iter().cycle().take(OBSERVERS).map(|node| open(node, &path));
     let streams: Vec<_> = stream::iter(opening).buffer_unordered(OPENING_MAX).try_collect().await?;
-    let (events, producer) = (Events::of(EVENT_BYTES), client.producer(&topic).open().await?);
-    let (stretch, began, count) = (Stretch::begin(cluster)?, Instant::now(), time.div_duration_f64(PACE) as u32);
+    let events = Events::of(EVENT_BYTES);
+    let producer = client.producer(&topic).open().await?;
+    let stretch = Stretch::begin(cluster)?;
+    let began = Instant::now();
+    let count = time.div_duration_f64(PACE) as u32;
     let mut observing = JoinSet::new();
     for (stream, connection) in streams {
         observing.spawn(async move {
@@ -71,10 +75,13 @@ async fn open(node: &str, path: &str) -> Result<(Incoming, Connection)> {
 
 /// Reads until `count` events are there. Of each part that has come: the microseconds since its first event was due, and its events.
 async fn read(mut stream: Incoming, began: Instant, count: u32) -> Result<Vec<(u64, u64)>> {
-    let (mut seen, mut before, mut parts) = (0, b'\n', Vec::new());
+    let mut seen = 0;
+    let mut before = b'\n';
+    let mut parts = Vec::new();
     while seen < count {
         let part = stream.frame().await.context("the stream has ended")??;
-        let (behind, mut events) = ((began + PACE * seen).elapsed(), 0);
+        let behind = (began + PACE * seen).elapsed();
+        let mut events = 0;
         for byte in part.data_ref().into_iter().flatten() {
             // A line that begins so is the data of an event; an event has one.
             events += u32::from(before == b'\n' && *byte == b'd');

@@ -148,7 +148,8 @@ impl Nats {
         let mut publisher = std::net::TcpStream::connect(leader).context("connect to NATS")?;
         publisher.set_nodelay(true)?;
         publisher.write_all(HELLO.as_bytes())?;
-        let (schedule, stretch) = (Schedule::new(time), Stretch::of(self.pids())?);
+        let schedule = Schedule::new(time);
+        let stretch = Stretch::of(self.pids())?;
         let subject = stream.clone();
         let sender = std::thread::spawn(move || {
             let event = |number| {
@@ -157,7 +158,8 @@ impl Nats {
             // The connection stays open until all is observed.
             schedule.each(|number| Ok(publisher.write_all(&event(number))?)).map(|()| publisher)
         });
-        let (mut histogram, mut observed) = (micros()?, 0);
+        let mut histogram = micros()?;
+        let mut observed = 0;
         while observed < schedule.count {
             let message = observer.next().await?;
             if message.subject == stream {
@@ -182,9 +184,11 @@ async fn keep_in_flight(
     in_flight: usize,
     time: Duration,
 ) -> Result<Histogram<u64>> {
-    let (events, end) = (event.repeat(in_flight), Instant::now() + time);
+    let events = event.repeat(in_flight);
+    let end = Instant::now() + time;
     // A stream answers the publishes of a connection in their order.
-    let (mut histogram, mut sent) = (micros()?, VecDeque::new());
+    let mut histogram = micros()?;
+    let mut sent = VecDeque::new();
     loop {
         let now = Instant::now();
         if now < end {

@@ -59,7 +59,8 @@ impl Load {
         let until = Instant::now() + time;
         let mut timed = FuturesUnordered::new();
         while Instant::now() < until {
-            let (begun, pending) = (Instant::now(), self.producer.send(self.events.make(self.number)).await?);
+            let begun = Instant::now();
+            let pending = self.producer.send(self.events.make(self.number)).await?;
             timed.push(async move { pending.await.map(|_| begun.elapsed()) });
             for number in 1..TIMED_EVERY {
                 self.producer.push(self.events.make(self.number + number)).await?;

@@ -25,7 +25,8 @@ pub(crate) async fn idle(cluster: &Cluster, time: Duration) -> Result<Figure> {
 
 /// The same of any servers, from now on. A wake-up is a context switch of one of their threads.
 pub(crate) async fn at_rest(pids: &[u32], time: Duration) -> Result<Figure> {
-    let (before, time) = (Threads::of(pids)?, time.max(TIME_MIN));
+    let before = Threads::of(pids)?;
+    let time = time.max(TIME_MIN);
     tokio::time::sleep(time).await;
     let after = Threads::of(pids)?;
     let used = after.since(&before);

@@ -76,7 +76,8 @@ async fn publish(
     let mut number = first;
     while Instant::now() < end {
         while pending.len() < in_flight {
-            let (sent, receipt) = (Instant::now(), producer.send(events.make(number)).await?);
+            let sent = Instant::now();
+            let receipt = producer.send(events.make(number)).await?;
             pending.push(async move { receipt.await.map(|_| (sent, Instant::now())) });
             number += 1;
         }

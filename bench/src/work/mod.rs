@@ -28,7 +28,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let cluster = settled_cluster(3, &[]).await?;
     let client = Client::connect(cluster.addresses()).await.context("connect")?;
-    let (time, mut parts) = (args.time.each(5, 2), Parts::new(&args.only));
+    let time = args.time.each(5, 2);
+    let mut parts = Parts::new(&args.only);
     parts.run(pushed::CONSUMER, time, || pushed::consumer(&cluster, &client)).await;
     parts.run(pushed::HANDLER, time, || pushed::handler(&cluster, &client)).await;
     parts.run(pushed::RETRIES, time, || pushed::retries(&cluster, &client)).await;

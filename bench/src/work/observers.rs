@@ -41,8 +41,10 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, count: usize) 
             });
         }
     }
-    let (events, producer) = (Events::of(EVENT_BYTES), client.producer(&topic).open().await?);
-    let (before, mut figure) = (sent_bytes(cluster).await?, Figure::new(name(count)));
+    let events = Events::of(EVENT_BYTES);
+    let producer = client.producer(&topic).open().await?;
+    let before = sent_bytes(cluster).await?;
+    let mut figure = Figure::new(name(count));
     let stretch = Stretch::begin(cluster)?;
     for number in 0..EVENTS {
         producer.push(events.make(number)).await?;

@@ -74,7 +74,8 @@ async fn one_by_one(
     while Instant::now() < warm_up {
         ask().await?;
     }
-    let (mut histogram, mut figure): (Histogram<u64>, _) = (micros()?, Figure::new(name));
+    let mut histogram: Histogram<u64> = micros()?;
+    let mut figure = Figure::new(name);
     let stretch = Stretch::begin(cluster)?;
     let until = Instant::now() + time;
     while Instant::now() < until {

@@ -37,7 +37,8 @@ pub(super) async fn store(client: &Client, name: &str, count: u64) -> Result<Str
 /// Publishes so many events.
 pub(super) async fn fill(client: &Client, topic: &str, count: u64) -> Result<()> {
     waits_for("events to be stored");
-    let (events, producer) = (Events::of(EVENT_BYTES), client.producer(topic).open().await?);
+    let events = Events::of(EVENT_BYTES);
+    let producer = client.producer(topic).open().await?;
     for number in 0..count {
         producer.push(events.make(number)).await?;
     }
@@ -64,7 +65,8 @@ pub(super) async fn consumer(cluster: &Cluster, client: &Client) -> Result<Figur
 pub(super) async fn handler(cluster: &Cluster, client: &Client) -> Result<Figure> {
     let topic = store(client, "handler", STORED).await?;
     let listener = TcpListener::bind("127.0.0.1:0").await.context("listen for events")?;
-    let (address, count) = (listener.local_addr()?, Arc::new(AtomicU64::new(0)));
+    let address = listener.local_addr()?;
+    let count = Arc::new(AtomicU64::new(0));
     let counted = count.clone();
     let handler = service(move |_| {
         counted.fetch_add(1, Ordering::Relaxed);

@@ -34,7 +34,8 @@ pub(super) async fn delayed(cluster: &Cluster, client: &Client) -> Result<Figure
     producer.close().await?;
     ensure!(now_us()? / 1_000 < start_ms, "it took more than {AHEAD:?} to publish {WAITING} delayed events");
     waits_for("delayed events");
-    let (mut histogram, mut figure) = (micros()?, Figure::new(DELAYED));
+    let mut histogram = micros()?;
+    let mut figure = Figure::new(DELAYED);
     let stretch = Stretch::begin(cluster)?;
     for _ in 0..WAITING {
         let observed = observer.next().await?;

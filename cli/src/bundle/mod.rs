@@ -57,7 +57,8 @@ pub(crate) async fn run(wanted: SupportBundle, target: &Target, output: &mut Out
         }
         _ => Failure::failed(format!("cannot write {}: {error}", out.display())),
     };
-    let (files, missing) = (bundle.files.len(), bundle.missing.len());
+    let files = bundle.files.len();
+    let missing = bundle.missing.len();
     let mut options = File::options();
     let file = options.write(true).create_new(true).mode(0o600).open(&out).map_err(unwritable)?;
     bundle.write(file).map_err(unwritable)?;
@@ -114,7 +115,8 @@ impl Bundle {
 /// Returns its id.
 async fn cluster(bundle: &mut Bundle, target: &Target, wanted: &SupportBundle) -> Result<u64, Failure> {
     let cluster = target.connect().await?.cluster();
-    let (status, members) = (cluster.status().await?, cluster.members().await?);
+    let status = cluster.status().await?;
+    let members = cluster.members().await?;
     bundle.json("cluster/status.json", &status_json(&status));
     bundle.json("cluster/members.json", &Value::from_iter(members.iter().map(member_json)));
     bundle.json("cluster/shards.json", &Value::from_iter(cluster.shards().await?.iter().map(shard_json)));

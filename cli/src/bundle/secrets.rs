@@ -13,7 +13,8 @@ const TOKEN_ID_DIGITS: usize = 16;
 pub(super) fn scrub(text: &str) -> String {
     let text = without_private_keys(text);
     let mut clean = String::with_capacity(text.len());
-    let (mut after_scheme, mut in_query) = (false, false);
+    let mut after_scheme = false;
+    let mut in_query = false;
     for piece in text.split_inclusive([' ', '\t', '\n', '"', '\'', ',', '<', '>']) {
         let end = piece.trim_end_matches([' ', '\t', '\n', '"', '\'', ',', '<', '>']).len();
         let (word, separator) = piece.split_at(end);

@@ -52,7 +52,8 @@ fn step(host: &dyn Host, command: Rotate) -> Result<Guide, Failure> {
             })
         }
         Rotate::Renew { names, folders, days } => {
-            let (out, valid) = (out(&folders), Duration::from_secs(u64::from(days) * 86_400));
+            let out = out(&folders);
+            let valid = Duration::from_secs(u64::from(days) * 86_400);
             let (authority, made) = Rollover::new(host, &folders.dir).renew(&names, out, valid)?;
             authorities(&folders)?;
             Ok(Guide {
@@ -119,7 +120,8 @@ mod tests {
     #[test]
     fn nodes_are_added_in_the_middle_of_it() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (dir, out) = (folder.path().join("ca"), folder.path().join("out"));
+        let dir = folder.path().join("ca");
+        let out = folder.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
         let add = |name: &str| ensure(&host, &[name.to_owned()], &dir, &out).expect("the same authority");
         let folders = CaFolders { dir: dir.clone(), out: Some(out.clone()) };
@@ -138,7 +140,8 @@ mod tests {
     #[test]
     fn certificates_that_lie_beside_the_authority_are_renewed_into_another_folder() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (dir, out) = (folder.path().join("ca"), folder.path().join("out"));
+        let dir = folder.path().join("ca");
+        let out = folder.path().join("out");
         let host = Production::new(Arc::new(OsDisk));
         ensure(&host, &["n1".to_owned()], &dir, &dir).expect("an authority");
         let folders = CaFolders { dir, out: Some(out.clone()) };

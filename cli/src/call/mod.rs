@@ -207,7 +207,8 @@ async fn feed(
     messages: tokio::sync::mpsc::Sender<DynamicMessage>,
 ) -> Result<(), Failure> {
     let reading = tokio::task::spawn_blocking(move || {
-        let (mut sent, streams) = (0, method.is_client_streaming());
+        let mut sent = 0;
+        let streams = method.is_client_streaming();
         let given = !bodies.is_empty();
         let mut send = |text: &str, place: &str| {
             for value in serde_json::Deserializer::from_str(text).into_iter::<Value>() {

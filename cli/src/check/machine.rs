@@ -18,7 +18,8 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
         (measure.name == "weft_link_clock_ahead_seconds").then(|| (measure.label("peer").to_owned(), measure.value))
     };
     let certificate = |port: &str| Some((port.to_owned(), value(page, &format!("weft_{port}_certificate_days_left"))?));
-    let (receive, send) = (value(page, "weft_link_socket_receive_bytes"), value(page, "weft_link_socket_send_bytes"));
+    let receive = value(page, "weft_link_socket_receive_bytes");
+    let send = value(page, "weft_link_socket_send_bytes");
     let mtu = || Some((value(page, "weft_link_mtu_bytes").filter(|mtu| *mtu > 0.0)?, carried(members)?));
     Measures {
         clocks: read(page).filter_map(clock).collect(),
@@ -57,7 +58,8 @@ fn interface(routes: &str, to: IpAddr) -> Option<&str> {
         |text: &str| u32::from_str_radix(text, 16).ok().map(|raw| u32::from(Ipv4Addr::from(raw.to_ne_bytes())));
     let leads = routes.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (network, mask) = (number(fields.get(1)?)?, number(fields.get(7)?)?);
+        let network = number(fields.get(1)?)?;
+        let mask = number(fields.get(7)?)?;
         (u32::from(to) & mask == network).then_some((mask, fields[0]))
     });
     leads.max_by_key(|(mask, _)| *mask).map(|(_, name)| name)

@@ -32,7 +32,8 @@ pub(super) struct Found {
 
 pub(crate) async fn run(check: Check, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let cluster = target.connect().await?.cluster();
-    let (status, members) = (cluster.status().await?, cluster.members().await?);
+    let status = cluster.status().await?;
+    let members = cluster.members().await?;
     let (found, unseen) = look(&status, &members, &check.nodes.admin_listen, target).await;
     show(&found, output)?;
     output.flush()?;

@@ -21,7 +21,8 @@ pub(super) struct Admin {
 impl Admin {
     /// Makes the file in `dir` if it is missing.
     pub(super) fn prepare(dir: &Path, host: &dyn Host) -> Result<Admin, Failure> {
-        let (file, disk) = (dir.join("admin.token"), host.disk());
+        let file = dir.join("admin.token");
+        let disk = host.disk();
         if !disk.exists(&file) {
             let written = disk.open(&file, Open::Create)?;
             written.write_at(new_token(host).as_bytes(), 0)?;

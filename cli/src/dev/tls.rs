@@ -20,13 +20,15 @@ pub(super) struct PortFiles {
 impl PortFiles {
     /// Makes what is missing in the folder `clients` of `dir`.
     pub(super) fn prepare(dir: &Path, host: &dyn Host) -> Result<PortFiles, Failure> {
-        let (dir, disk) = (dir.join("clients"), host.disk());
+        let dir = dir.join("clients");
+        let disk = host.disk();
         let (ca, ca_key) = (dir.join("ca.pem"), dir.join("ca.key"));
         let authority = match disk.exists(&ca) && disk.exists(&ca_key) {
             true => Authority::load(&*disk, &ca, &ca_key)?,
             false => ca::init(host, &dir, "dev-clients", Keys::P256)?,
         };
-        let (cert, key) = (dir.join("ports.pem"), dir.join("ports.key"));
+        let cert = dir.join("ports.pem");
+        let key = dir.join("ports.key");
         if !disk.exists(&cert) || !disk.exists(&key) {
             let issued = authority.issue(host, "weft-dev", &["localhost".to_owned()], &[loopback(0).ip()])?;
             issued.replace(&*disk, &cert, &key)?;

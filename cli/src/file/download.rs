@@ -27,7 +27,9 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
             "upload {id} is not complete; see its progress with `weft file describe {id}`"
         )));
     }
-    let (id, name, sha256) = (text(file, "id"), text(file, "name"), text(file, "sha256"));
+    let id = text(file, "id");
+    let name = text(file, "name");
+    let sha256 = text(file, "sha256");
     let bytes = file["size"].as_u64().unwrap_or_default();
     let place = Place::of(out, &name, &id)?;
     let progress = progress(output.json, Some(bytes));

@@ -62,9 +62,11 @@ fn describe(shown: &Value, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(shown);
     }
-    let (id, file) = (text(shown, "id"), &shown["file"]);
+    let id = text(shown, "id");
+    let file = &shown["file"];
     if file.is_null() {
-        let (at, all) = (shown["offset"].as_u64().unwrap_or_default(), shown["length"].as_u64());
+        let at = shown["offset"].as_u64().unwrap_or_default();
+        let all = shown["length"].as_u64();
         let all = all.map_or_else(String::new, |all| format!(" of {}", size(all)));
         return output.line(format_args!("upload {id} is not complete: {}{all} stored", size(at)));
     }

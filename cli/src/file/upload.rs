@@ -116,14 +116,16 @@ async fn send(
     };
     let path = format!("/v1/uploads/{}?{}", encoded(&id), handling(upload));
     // Where an upload is that has failed is not known: the node is asked that first, by a piece without a byte.
-    let (mut at, mut is_known) = (0, upload.resume.is_none());
+    let mut at = 0;
+    let mut is_known = upload.resume.is_none();
     loop {
         let piece = if is_known { local.read(at, progress).await? } else { Body::empty() };
         let request = Request::patch(&path).header("tus-resumable", "1.0.0").header("upload-offset", at).body(piece);
         match tell(nodes, request.map_err(unwritable)?, Some(at)).await {
             Ok(Told::Stored(file)) => return Ok(file),
             Ok(Told::At(offset, _)) if offset > local.size => {
-                let (path, size) = (local.path.display(), local.size);
+                let path = local.path.display();
+                let size = local.size;
                 return Err(Failure::invalid(format!(
                     "{path} ({size} bytes) is shorter than upload {id} ({offset} bytes); resume with the \
                  original file"
@@ -230,7 +232,8 @@ fn summary(stored: &Value, waits: bool) -> Vec<String> {
     }
     let mut lines = vec![sentence];
     for handled in stored["receipt"]["handled"].as_array().into_iter().flatten() {
-        let (group, outcome) = (text(handled, "group"), text(handled, "outcome"));
+        let group = text(handled, "group");
+        let outcome = text(handled, "outcome");
         let more = [text(handled, "result"), text(handled, "reason")].concat();
         let more = if more.is_empty() { more } else { format!(": {more}") };
         lines.push(format!("{group}: {outcome}{more}"));

@@ -199,7 +199,8 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
             "members": Value::from_iter(members),
         }));
     }
-    let (name, topic) = (&group.name, &group.topic);
+    let name = &group.name;
+    let topic = &group.topic;
     match lag {
         Some(lag) => output.line(format_args!("group {name} of topic {topic}: {}\n", plural(lag, "unacked event")))?,
         None => {

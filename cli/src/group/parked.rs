@@ -17,7 +17,8 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
         Command::Show(which) => chosen(client, &which).await?.events.iter().try_for_each(|event| show(event, output)),
         Command::Retry(which) => {
             let parked = chosen(client, &which).await?;
-            let (count, dead_letters) = (parked.events.len(), parked.dead_letter_topic.clone());
+            let count = parked.events.len();
+            let dead_letters = parked.dead_letter_topic.clone();
             let left = parked.retry().await?.len();
             let count = count - left;
             let text = format!("redelivering {} to group {}", plural(count, "event"), which.group);
@@ -35,7 +36,8 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
         }
         Command::Drop(which) => {
             let parked = chosen(client, &which).await?;
-            let (count, dead_letters) = (parked.events.len(), parked.dead_letter_topic.clone());
+            let count = parked.events.len();
+            let dead_letters = parked.dead_letter_topic.clone();
             parked.discard().await?;
             let told =
                 format!("removed {} from the parked list; topic {dead_letters} is unchanged", plural(count, "event"));
@@ -60,7 +62,8 @@ async fn chosen(client: &Client, which: &ParkedEvents) -> Result<Parked, Failure
     for &(partition, first, last) in &which.events {
         if !parked.events.iter().any(|event| within(event, (partition, first, last))) {
             let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
-            let (group, topic) = (&which.group, &which.topic);
+            let group = &which.group;
+            let topic = &which.topic;
             let message = format!("{partition}/{range} is not parked; see `weft group parked list {topic} {group}`");
             return Err(Failure::invalid(message));
         }

@@ -24,8 +24,11 @@ pub(super) fn of(line: &str) -> Result<Vec<(String, &str)>, String> {
 
 /// Cuts valid JSON at each `at` that is in no string, list or object; of `:`, at the first alone.
 fn split(text: &str, at: u8) -> Vec<&str> {
-    let (mut parts, mut from, mut depth) = (Vec::new(), 0, 0_usize);
-    let (mut quoted, mut escaped) = (false, false);
+    let mut parts = Vec::new();
+    let mut from = 0;
+    let mut depth = 0_usize;
+    let mut quoted = false;
+    let mut escaped = false;
     for (place, byte) in text.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,

@@ -70,7 +70,8 @@ impl Folder {
 
     /// Moves what is there away and the copy in, each entry in an order that tells what has been done.
     pub(super) fn finish(&self) -> io::Result<()> {
-        let (from, kept) = (self.dir.join(RECOVERING), self.kept());
+        let from = self.dir.join(RECOVERING);
+        let kept = self.kept();
         let new = fs::read_to_string(from.join(NAMES))?;
         let new: Vec<&str> = new.lines().collect();
         for name in names(&self.dir)?.iter().filter(|name| !LEFT.contains(&name.as_str())) {

@@ -96,7 +96,8 @@ async fn decide(
     if let Some(file) = &command.survey {
         let text = serde_json::to_vec(here).map_err(|error| Failure::failed(error.to_string()))?;
         std::fs::write(file, text).map_err(|error| Failure::from(error).context(&file.display().to_string()))?;
-        let (file, replicas) = (file.display().to_string(), here.survivors.len());
+        let file = file.display().to_string();
+        let replicas = here.survivors.len();
         let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
         output.say(&json!({"survey": file, "replicas": replicas}), text)?;
         return Ok(false);
@@ -168,7 +169,8 @@ fn tell(
     let alone = shards().filter(|(_, fate)| matches!(fate, Fate::Alone(..))).count();
     let whole = shards().count() - alone;
     let partitions: Vec<String> = before.map(|state| named(state, lost)).unwrap_or_default();
-    let (cluster, registry_of) = (format!("{:016x}", plan.cluster), name(&plan.registry.0));
+    let cluster = format!("{:016x}", plan.cluster);
+    let registry_of = name(&plan.registry.0);
     let damaged: Vec<&String> = surveys.iter().flat_map(|survey| &survey.damaged).collect();
     if output.json {
         return output.line(json!({

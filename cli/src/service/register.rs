@@ -55,7 +55,9 @@ fn sentence(
     known: &Service,
     before: Option<&Instance>,
 ) -> String {
-    let (service, address, home) = (&register.name, &register.address, &registered.home);
+    let service = &register.name;
+    let address = &register.address;
+    let home = &registered.home;
     let mut sentence = format!("registered {address} as an instance of {service}; home node: {home}");
     if service.starts_with(HTTP) && !known.grpc_services.is_empty() {
         sentence.push_str(&format!("; routes: {}", known.grpc_services.join(", ")));
@@ -103,7 +105,8 @@ fn health(registered: &RegisterInstanceResponse) -> String {
 
 fn builder(client: &Client, register: &RegisterService) -> Result<InstanceBuilder, Failure> {
     let has_route = register.host.is_some() || register.path.is_some();
-    let (host, path) = (register.host.as_deref().unwrap_or_default(), register.path.as_deref().unwrap_or_default());
+    let host = register.host.as_deref().unwrap_or_default();
+    let path = register.path.as_deref().unwrap_or_default();
     let route = has_route.then(|| names::http_route(host, path));
     let mut instance = client
         .services()

@@ -55,7 +55,8 @@ fn arguments_in_the_chart_are_understood() {
 
 #[test]
 fn variables_and_ports_in_the_chart_are_those_of_a_node() {
-    let (text, keys) = (templates(), keys());
+    let text = templates();
+    let keys = keys();
     let letters = |letter: char| letter.is_ascii_uppercase() || letter == '_';
     let variables: BTreeSet<&str> = text.split(|letter| !letters(letter)).collect();
     let variables = variables.into_iter().filter_map(|word| word.strip_prefix("WEFT_")).filter(|word| !word.is_empty());

@@ -105,7 +105,9 @@ impl Idl {
     /// # Errors
     /// What there is instead.
     pub(super) fn method(&self, service: &str, method: &str) -> Result<Method<'_>, String> {
-        let (mut source, mut name, mut known) = (0, service, Vec::new());
+        let mut source = 0;
+        let mut name = service;
+        let mut known = Vec::new();
         for _ in 0..ALIASES_MAX {
             let here = || self.sources[source].document.services.iter();
             let only = here().next().filter(|_| source == 0 && here().count() == 1);

@@ -86,7 +86,8 @@ async fn make(call: &ThriftCall, target: &Target, output: &mut Output) -> Result
             // It is read before the connection ends.
             return io.shutdown().await.map(|()| None).map_err(lost);
         }
-        let (mut messages, mut buffer) = (Messages::new(Transport::Header, Limits::default()), BytesMut::new());
+        let mut messages = Messages::new(Transport::Header, Limits::default());
+        let mut buffer = BytesMut::new();
         loop {
             match messages.next(&mut buffer) {
                 Ok(message) => return Ok(Some(message.payload)),

@@ -108,8 +108,9 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<Found>, usize), Failure> {
         Ok(Opening::Tls) => return Err(Failure::invalid("this is TLS: what is within cannot be read")),
         Err(error) => return Err(Failure::invalid(format!("the input is not Thrift: {error}"))),
     };
-    let (mut of, mut found, mut rest) =
-        (Messages::new(transport, Limits::default()), Vec::new(), BytesMut::from(bytes));
+    let mut of = Messages::new(transport, Limits::default());
+    let mut found = Vec::new();
+    let mut rest = BytesMut::from(bytes);
     while !rest.is_empty() {
         let left = rest.len();
         let message = of.next(&mut rest).and_then(|it| Found::read(transport, &it.envelope, &it.payload));

@@ -36,7 +36,8 @@ pub(super) struct Counts {
 impl Counts {
     /// Events of a topic a second since `before`; `None` if it was not there yet, or there is no time between.
     pub(super) fn events_per_s(&self, before: &Counts, topic: &str) -> Option<f64> {
-        let (now, then) = (self.topics.get(topic)?, before.topics.get(topic)?);
+        let now = self.topics.get(topic)?;
+        let then = before.topics.get(topic)?;
         let more = now.events.saturating_sub(then.events) as f64;
         let seconds = self.at.saturating_duration_since(before.at).as_secs_f64();
         (seconds > 0.0).then(|| more / seconds)

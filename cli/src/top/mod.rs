@@ -134,7 +134,8 @@ async fn look(client: &Client) -> Result<Picture, Failure> {
         let stored = client.topics().describe(topic).await.map(|it| Stored::of(&it)).ok()?;
         Some((topic.clone(), stored, client.groups().flow(topic, None, None).await.unwrap_or_default()))
     });
-    let (mut stored, mut flows) = (BTreeMap::new(), Vec::new());
+    let mut stored = BTreeMap::new();
+    let mut flows = Vec::new();
     for (topic, of_topic, groups) in join_all(described).await.into_iter().flatten() {
         flows.extend(groups.into_iter().map(|flow| (topic.clone(), flow)));
         stored.insert(topic, of_topic);
@@ -171,7 +172,8 @@ fn tables(picture: &Picture, before: &Counts) -> [Table; TABLES] {
         vec![name.clone(), per_s(rate(name)), stored.events.to_string(), bytesize::ByteSize(stored.bytes).to_string()]
     });
     let groups = picture.flows.iter().map(|(topic, flow)| {
-        let (arrive, consumed) = (per_s(Some(flow.arrivals_per_s)), per_s(Some(flow.consumed_per_s)));
+        let arrive = per_s(Some(flow.arrivals_per_s));
+        let consumed = per_s(Some(flow.consumed_per_s));
         let counts = [flow.waiting.to_string(), flow.consumers.to_string()];
         [topic.clone(), flow.group.clone(), arrive, consumed].into_iter().chain(counts).collect()
     });

@@ -45,7 +45,8 @@ impl Screen {
     }
 
     pub(super) fn draw(&mut self, frame: &mut Frame, seen: &Seen) {
-        let (notices, width) = (notices(seen), usize::from(frame.area().width.max(1)));
+        let notices = notices(seen);
+        let width = usize::from(frame.area().width.max(1));
         let lines = notices.iter().map(|line| line.width().div_ceil(width)).sum::<usize>().min(NOTICE_LINES_MAX);
         let [top, below, middle, bottom] =
             Layout::vertical([length(1), length(lines), Constraint::Fill(1), length(1)]).areas(frame.area());
@@ -74,7 +75,8 @@ impl Screen {
     }
 
     fn draw_table(&mut self, frame: &mut Frame, index: usize, table: &Table, area: Rect) {
-        let (all, room) = (table.rows.len(), usize::from(area.height).saturating_sub(HEAD_LINES));
+        let all = table.rows.len();
+        let room = usize::from(area.height).saturating_sub(HEAD_LINES);
         let first = self.firsts[index].min(all.saturating_sub(room));
         self.firsts[index] = first;
         let mut title = Line::from(match room {
@@ -186,7 +188,8 @@ mod tests {
 
     #[test]
     fn the_chosen_table_scrolls_up_to_its_ends() {
-        let (mut screen, seen) = (Screen::default(), seen());
+        let mut screen = Screen::default();
+        let seen = seen();
         for (key, first) in [
             (Key::Rows(1), 1),
             (Key::NextTable, 1),

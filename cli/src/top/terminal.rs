@@ -23,10 +23,12 @@ pub(super) fn is_there() -> bool {
 
 /// Draws what is seen until a key or a signal ends it, or the terminal is gone.
 pub(super) async fn show(mut seen: watch::Receiver<Seen>) -> Result<(), Failure> {
-    let (mut stops, mut resized) = (Stops::of_dev()?, signal(SignalKind::window_change())?);
+    let mut stops = Stops::of_dev()?;
+    let mut resized = signal(SignalKind::window_change())?;
     let _taken = Taken::new()?;
     let mut terminal = Terminal::new(TermionBackend::new(BufWriter::new(io::stdout())))?;
-    let (mut screen, mut typed) = (Screen::default(), typed());
+    let mut screen = Screen::default();
+    let mut typed = typed();
     loop {
         terminal.draw(|frame| screen.draw(frame, &seen.borrow_and_update()))?;
         tokio::select! {
@@ -62,7 +64,8 @@ impl Taken {
     fn new() -> io::Result<Taken> {
         let taken = Taken(tcgetattr(io::stdin())?);
         // A release aborts at a panic, and drops nothing. And the message belongs on the first screen.
-        let (before, tell) = (taken.0.clone(), std::panic::take_hook());
+        let before = taken.0.clone();
+        let tell = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             give_back(&before);
             tell(panic);

@@ -98,7 +98,8 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: On<'_>) ->
     if caller.proof == Proof::Node {
         return Ok(());
     }
-    let (registry, groups) = (&*view.registry, groups(view, caller)?);
+    let registry = &*view.registry;
+    let groups = groups(view, caller)?;
     if may(registry, &caller.principal, groups, wants, on) {
         return Ok(());
     }

@@ -68,7 +68,8 @@ fn callers_may_do_what_their_roles_allow_and_are_told_which_would() {
     let writer = role("writer", &[Permission::Publish], [&["default"], &["orders*"], &[]]);
     let view = view(vec![writer], &[("writer", "alice")]);
     let publish = |caller: &Caller, topic| check(&view, caller, Permission::Publish, On::Topic("", topic));
-    let (alice, bob) = (with_certificate("alice"), with_certificate("bob"));
+    let alice = with_certificate("alice");
+    let bob = with_certificate("bob");
     assert_eq!(publish(&alice, "orders.eu"), Ok(()));
     let (code, message) = refusal(publish(&bob, "orders"));
     assert_eq!(code, ErrorCode::PermissionDenied);

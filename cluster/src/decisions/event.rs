@@ -24,7 +24,8 @@ impl<'a> EventPlace<'a> {
 
     /// Whether it is there, and what each group has made of it: a sentence each. `topic`: as its owners describe it now.
     pub fn now(&self, topic: &TopicDescription) -> Vec<String> {
-        let (name, offset) = (format!("{}/{}", self.within, self.offset), self.offset);
+        let name = format!("{}/{}", self.within, self.offset);
+        let offset = self.offset;
         let held = topic.partitions.iter().find(|partition| partition.partition == self.partition);
         let Some((start, end)) = held.and_then(|held| held.start_offset.zip(held.end_offset)) else {
             return vec![format!("the state of {name} is not known: the owner of its partition is not responding")];

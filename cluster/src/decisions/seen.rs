@@ -15,7 +15,8 @@ pub fn of_members(
 ) -> Vec<DecisionRecord> {
     let mut told = Vec::new();
     for member in now.values().filter(|member| member.id != me) {
-        let (name, last) = (&member.name, before.get(&member.id));
+        let name = &member.name;
+        let last = before.get(&member.id);
         let note = |text: String| DecisionRecord { text, node: member.id.0, ..DecisionRecord::default() };
         if last.map(|last| last.state) != Some(member.state) {
             told.push(note(match member.state {
@@ -93,6 +94,7 @@ fn of_instance(now: &ClusterView, was: Option<&InstanceRecord>, is: Option<&Inst
 }
 
 fn of_service(instance: &InstanceRecord, text: String) -> DecisionRecord {
-    let (namespace, service) = (instance.namespace.clone(), instance.service.clone());
+    let namespace = instance.namespace.clone();
+    let service = instance.service.clone();
     DecisionRecord { text, namespace, service, ..DecisionRecord::default() }
 }

@@ -89,7 +89,8 @@ fn of_node(node: u64, text: &str) -> DecisionRecord {
 }
 
 fn of_call(trace: &str) -> DecisionRecord {
-    let (namespace, service) = ("default".into(), "shop.Cart".into());
+    let namespace = "default".into();
+    let service = "shop.Cart".into();
     DecisionRecord { method: "Get".into(), trace: trace.into(), namespace, service, ..Default::default() }
 }
 
@@ -214,7 +215,8 @@ fn it_is_told_how_things_are_now() {
 
 #[test]
 fn a_new_owner_and_another_health_are_seen_where_they_are_decided() {
-    let (dead, taken) = (owned_by(NodeId(1), 6), owned_by(ME, 7));
+    let dead = owned_by(NodeId(1), 6);
+    let taken = owned_by(ME, 7);
     let found = of_view(&dead, &taken);
     assert_eq!(texts(&found), ["becomes the owner, replacing n1, which is not responding"]);
     assert_eq!((found[0].node, found[0].group, found[0].epoch), (1, Some(2), 7));
@@ -227,7 +229,8 @@ fn a_new_owner_and_another_health_are_seen_where_they_are_decided() {
     assert_eq!(texts(&found), ["detects a health change of 10.0.0.5:80: it receives no calls: connection refused"]);
     assert_eq!(found[0].service, "shop.Cart");
 
-    let (mut before, now) = (taken.members.clone(), taken.members);
+    let mut before = taken.members.clone();
+    let now = taken.members;
     before.get_mut(&NodeId(1)).expect("it is there").state = MemberState::Alive;
     assert_eq!(texts(&of_members(ME, &before, &now)), ["learns by gossip that n1 is down"]);
     assert!(of_members(ME, &now, &now).is_empty());
@@ -266,7 +269,9 @@ fn a_decision_says_what_it_is_about() {
     let of_shards = |shards: Vec<u32>, epoch| subject(&Decision { shards, epoch, ..Decision::default() });
     assert_eq!(of_shards(vec![3], 7), " (shard 3, epoch 7)");
     assert_eq!(of_shards((0..64).collect(), 0), " (shards 0, 1, 2, 3, 4 and 59 more)");
-    let (service, method, trace) = ("shop.Cart".into(), "Get".into(), "4bf9".into());
+    let service = "shop.Cart".into();
+    let method = "Get".into();
+    let trace = "4bf9".into();
     let call = subject(&Decision { service, method, trace, ..Decision::default() });
     assert_eq!(call, " (shop.Cart/Get, call 4bf9)");
     assert_eq!(subject(&Decision::default()), "");

@@ -56,7 +56,9 @@ const FIRST_TURN: u64 = 1 << 32;
 impl Consumers {
     /// `seed`: for the order of newcomers.
     pub(super) fn new(seed: u64) -> Consumers {
-        let (all, line, due) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let all = BTreeMap::new();
+        let line = BTreeSet::new();
+        let due = Vec::new();
         Consumers { all, line, free: 0, due, turn: FIRST_TURN, rng: SeededRng::new(seed) }
     }
 

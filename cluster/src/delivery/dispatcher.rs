@@ -95,7 +95,8 @@ impl Dispatcher {
         self.dispatch(now, effects);
         self.consumers.flush(effects);
         self.want(effects);
-        let (windows, in_flight) = (&self.windows, self.in_flight());
+        let windows = &self.windows;
+        let in_flight = self.in_flight();
         self.timers.sweep(in_flight, |at, place| deadline_of(windows, place) == Some(at));
     }
 
@@ -164,7 +165,8 @@ impl Dispatcher {
 
     fn events(&mut self, now: Instant, partition: u32, base: u64, events: &[Outline], effects: &mut Vec<Effect>) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
-        let (ready, timers) = (&mut self.ready, &mut self.timers);
+        let ready = &mut self.ready;
+        let timers = &mut self.timers;
         let mut skipped = Answer::default();
         let passed = window.extend(now, base, events, &self.config, |offset, phase| match phase {
             Phase::Acked => skipped.propose(partition, offset),
@@ -185,7 +187,8 @@ impl Dispatcher {
         let Some(Phase::InFlight(consumer, _)) = self.phase(place) else { return };
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("its phase was just read");
-        let (bytes, next) = (window.bytes(offset), window.finish(offset, Phase::Acked));
+        let bytes = window.bytes(offset);
+        let next = window.finish(offset, Phase::Acked);
         self.ready.extend(next.map(|next| ((partition, next), Some(consumer))));
         self.consumers.answered(consumer, 1);
         self.consumers.grant(consumer, 1);
@@ -266,14 +269,16 @@ impl Dispatcher {
     fn park(&mut self, place: Place, why: &str, effects: &mut Vec<Effect>) {
         let (partition, offset) = place;
         let window = self.windows.get_mut(&partition).expect("it was just looked up there");
-        let (failures, next) = (window.failures(offset), window.finish(offset, Phase::Acked));
+        let failures = window.failures(offset);
+        let next = window.finish(offset, Phase::Acked);
         self.ready.extend(next.map(|next| ((partition, next), None)));
         effects.push(Effect::Park { partition, offset, failures, reason: why.to_owned() });
     }
 
     fn ack(&mut self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Answer {
         let mut answer = Answer::default();
-        let (mut answered, mut looks) = (0, ACKED_AGAIN_MAX);
+        let mut answered = 0;
+        let mut looks = ACKED_AGAIN_MAX;
         for range in self.joined(ranges) {
             if !self.is_present(&range) {
                 self.ack_again(range, &mut looks, &mut answer);
@@ -357,7 +362,8 @@ impl Dispatcher {
         let held = self.held(consumer, ranges);
         self.consumers.answered(consumer, held.len() as u64);
         // What is given back together comes again together, in order: then its acks are one range, and not one for each event.
-        let (backoff, roll) = (self.config.backoff, self.timers.roll());
+        let backoff = self.config.backoff;
+        let roll = self.timers.roll();
         for place in held {
             match verdict {
                 Verdict::Again(delay, reason) => {

@@ -217,7 +217,8 @@ impl Model {
                 | Effect::Failed { .. } => {}
             }
         }
-        let (looked_at, again) = (self.dispatcher.looked_at(), self.logs.iter().map(Vec::len).sum::<usize>());
+        let looked_at = self.dispatcher.looked_at();
+        let again = self.logs.iter().map(Vec::len).sum::<usize>();
         assert!(looked_at <= self.lookahead * PARTITIONS as usize + again, "memory is bounded, {looked_at} events");
         assert_eq!(self.dispatcher.in_flight(), self.in_flight.len());
         self.feed();
@@ -240,7 +241,8 @@ impl Model {
                     gone += 1;
                     return None;
                 }
-                let (key_hash, expires) = (log[offset as usize], expires[offset as usize]);
+                let key_hash = log[offset as usize];
+                let expires = expires[offset as usize];
                 let gone = std::mem::take(&mut gone);
                 Some(Outline { gone, key_hash, bytes: 1, expires, skipped: is_skipped(offset) })
             });

@@ -196,7 +196,8 @@ fn a_client_may_say_less() {
         shard.publish(0, &[0, 0]);
         let open = std::mem::take(&mut shard.open);
         for (consumer, open) in open {
-            let (events, ranges) = (open.len() as u64, open.iter().map(range).collect());
+            let events = open.len() as u64;
+            let ranges = open.iter().map(range).collect();
             match consumer == MEMBERS[0] {
                 true => shard.input(Input::Ack { consumer, token: 0, ranges }),
                 false => shard.input(Input::Credit { consumer, events }),

@@ -235,9 +235,11 @@ impl Window {
         config: &Config,
         mut first: impl FnMut(u64, Phase),
     ) -> Vec<(u64, u64)> {
-        let (mut place, mut passed) = (base, Vec::new());
+        let mut place = base;
+        let mut passed = Vec::new();
         for Outline { gone, key_hash, bytes, expires, skipped } in events.iter().copied() {
-            let (before, offset) = (place, place + gone);
+            let before = place;
+            let offset = place + gone;
             place = offset + 1;
             if offset < self.next_offset() {
                 continue;

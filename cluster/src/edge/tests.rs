@@ -55,9 +55,12 @@ fn shares(sources: &BTreeMap<u64, u64>) -> BTreeMap<u64, u64> {
 
 /// Pings that each end of a link sends in a minute while only the registry's watch runs on it.
 fn pings_in_a_minute() -> [u64; 2] {
-    let (start, ms) = (origin(), Duration::from_millis);
+    let start = origin();
+    let ms = Duration::from_millis;
     let mut ends = [0, 1].map(|_| Liveness::new(start, ms(200), ms(600), false).on_demand(ms(60_000), 5));
-    let (mut pings, mut datagrams, mut effects) = ([0, 0], 0, Vec::new());
+    let mut pings = [0, 0];
+    let mut datagrams = 0;
+    let mut effects = Vec::new();
     loop {
         let end = usize::from(ends[1].next_deadline() < ends[0].next_deadline());
         let now = ends[end].next_deadline();
@@ -90,12 +93,14 @@ fn three_hundred_edge_nodes_have_a_link_each_and_few_pings() {
 
 #[test]
 fn only_those_that_have_followed_a_dead_node_turn_to_others() {
-    let (before, after) = (sources(&[]), sources(&[2]));
+    let before = sources(&[]);
+    let after = sources(&[2]);
     assert!(before.iter().all(|(edge, source)| *source == 2 || after[edge] == *source));
     let orphans = after.iter().filter(|(edge, _)| before[*edge] == 2).map(|(edge, source)| (*edge, *source)).collect();
     let orphans = shares(&orphans);
     assert!(orphans.len() == 4 && !orphans.contains_key(&2), "{orphans:?}");
-    let (alone, lost) = (view(9, |_| 1, &[1, 2, 3, 4, 5]), view(9, |_| 1, &[1, 3, 4]));
+    let alone = view(9, |_| 1, &[1, 2, 3, 4, 5]);
+    let lost = view(9, |_| 1, &[1, 3, 4]);
     assert_eq!(source(&alone, 0), None);
     assert_ne!(source(&lost, 0), source(&lost, 1), "the next turn is another's");
     assert_eq!(source(&lost, 0), source(&lost, 2));
@@ -113,12 +118,14 @@ fn only_those_that_have_followed_a_dead_node_turn_to_others() {
 #[test]
 fn an_edge_node_is_gone_when_whom_it_follows_or_the_leader_misses_it() {
     let start = origin();
-    let (soon, late) = (start + MISSED_MAX / 2, start + MISSED_MAX);
+    let soon = start + MISSED_MAX / 2;
+    let late = start + MISSED_MAX;
     let follows = |id| if id == 6 { 1 } else { 2 };
     let all: BTreeSet<NodeId> = [NodeId(6)].into();
     let lost = |followed, nodes: Vec<u64>| vec![EdgesLost { followed, nodes }];
 
-    let (mut missed, seen) = (Missed::default(), view(1, follows, &[]));
+    let mut missed = Missed::default();
+    let seen = view(1, follows, &[]);
     assert_eq!(missed.gone(start, &seen, &all, true), []);
     assert_eq!(missed.gone(late, &seen, &all, true), []);
     // It has lost its stream, and may be about to open another one, here or elsewhere.
@@ -133,7 +140,8 @@ fn an_edge_node_is_gone_when_whom_it_follows_or_the_leader_misses_it() {
     assert_eq!(missed.gone(late, &dead, &all, false), lost(1, vec![6]), "what is dead is not waited for");
 
     // Node 2 has died, and those that follow it with it, for all that the leader knows.
-    let (mut missed, seen) = (Missed::default(), view(1, follows, &[2]));
+    let mut missed = Missed::default();
+    let seen = view(1, follows, &[2]);
     assert_eq!(missed.gone(start, &seen, &all, false), []);
     assert_eq!(missed.gone(late, &seen, &all, true), [], "who begins to lead begins to count");
     assert_eq!(missed.gone(late + MISSED_MAX, &seen, &all, false), [], "others say nothing");
@@ -172,7 +180,8 @@ fn an_edge_node_that_holds_replicas_is_seen_by_gossip() {
     assert_eq!(states, [MemberState::Down, MemberState::Alive]);
     let view = ClusterView { members: all, registry: Arc::new(registry), ..ClusterView::empty(NodeId(1)) };
     assert_eq!(news(&view).nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [6], "it may own shards");
-    let (mut missed, followers) = (Missed::default(), [NodeId(7)].into());
+    let mut missed = Missed::default();
+    let followers = [NodeId(7)].into();
     assert_eq!(missed.gone(origin(), &view, &followers, true), []);
     let lost = missed.gone(origin() + MISSED_MAX, &view, &followers, true);
     assert_eq!(lost, [EdgesLost { followed: 6, nodes: vec![6] }]);

@@ -40,7 +40,8 @@ fn deaths_are_told_once_and_taken_back() {
 
 #[test]
 fn a_group_whose_leader_is_dead_is_asked_about_at_once_and_others_after_a_while() {
-    let (start, mut effects) = (origin(), Vec::new());
+    let start = origin();
+    let mut effects = Vec::new();
     let mut elections = Elections::new(ME);
     assert_eq!(elections.next_deadline(), None);
     elections.handle(start, Input::Leaderless(vec![(RaftGroup(1), false)]), &mut effects);
@@ -103,7 +104,8 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
     /// From a request for votes to the last of them.
     const ELECTION_MS: u64 = 10;
     let mut rng = crate::rng::SeededRng::new(seed);
-    let (start, group) = (origin(), RaftGroup(1));
+    let start = origin();
+    let group = RaftGroup(1);
     let survivors: Vec<Survivor> = (1..=alive)
         .map(|id| {
             let last = Some(LogPosition { term: 1 + rng.below(2), index: rng.below(4) });
@@ -134,7 +136,8 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
             let heard =
                 (0..survivors.len()).filter(|other| answers(&mut rng, *other)).map(|at| survivors[at]).collect();
             let mut stands = Vec::new();
-            let (took, roll) = (ms(rng.below(20)), rng.roll());
+            let took = ms(rng.below(20));
+            let roll = rng.roll();
             let asked = Input::Asked { group, survivors: heard, voters: vec![(1..=voters).collect()], took, roll };
             node.handle(now, asked, &mut stands);
             let mine = survivors[index];
@@ -151,8 +154,10 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
 proptest! {
     #[test]
     fn the_next_try_is_due_when_the_history_says_so(steps in steps()) {
-        let (start, group) = (origin(), RaftGroup(7));
-        let (mut now_ms, mut history) = (0, Vec::new());
+        let start = origin();
+        let group = RaftGroup(7);
+        let mut now_ms = 0;
+        let mut history = Vec::new();
         let mut elections = Elections::new(ME);
         let mut is_led = true;
         for step in steps {
@@ -170,7 +175,8 @@ proptest! {
                 }
                 Step::Death => elections.handle(now, Input::Death, &mut stands),
                 Step::Asked { took, roll } => {
-                    let (took, roll) = (ms(*took), *roll);
+                    let took = ms(*took);
+                    let roll = *roll;
                     let asked = Input::Asked { group, survivors: alone(), voters: vec![[1].into()], took, roll };
                     elections.handle(now, asked, &mut stands);
                     prop_assert_eq!(!stands.is_empty(), !is_led, "it stands alone where there is no leader");

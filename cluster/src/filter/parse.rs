@@ -128,7 +128,8 @@ impl<'a> Reader<'a> {
             let missing = || self.wrong(format!("{what} is missing; write an empty one as \"\""));
             return if word.is_empty() { Err(missing()) } else { Ok(word.to_owned()) };
         }
-        let (mut text, mut escaped) = (String::new(), false);
+        let mut text = String::new();
+        let mut escaped = false;
         for (place, c) in self.rest().char_indices().skip(1) {
             match c {
                 '\\' if !escaped => escaped = true,

@@ -35,7 +35,8 @@ impl Queue {
     /// `None` without servers or without a response time.
     pub fn responding_in(arrivals_per_s: f64, response_s: f64, servers: u32) -> Option<Queue> {
         // A longer service never makes the response shorter, and is never longer than it.
-        let (mut low, mut high) = (0.0, response_s);
+        let mut low = 0.0;
+        let mut high = response_s;
         for _ in 0..60 {
             let middle = f64::midpoint(low, high);
             let queue = Queue::new(arrivals_per_s, middle, servers);
@@ -77,7 +78,8 @@ impl Queue {
     /// The time within which a share of events (0.99 for the 99th percentile) is handled, in seconds.
     pub fn response_within_s(&self, share: f64) -> f64 {
         let later = 1.0 - share.clamp(0.0, 1.0 - f64::EPSILON);
-        let (mut low, mut high) = (0.0, self.response_s());
+        let mut low = 0.0;
+        let mut high = self.response_s();
         while self.later_than(high) > later {
             (low, high) = (high, high * 2.0);
         }

@@ -16,7 +16,8 @@ pub fn report(group: &str, shards: &[Vec<FlowCounts>], lag: u64, consumers: u32,
     let partitions = || shards.iter().flatten();
     let per_s =
         |events: fn(&FlowCounts) -> f64| partitions().map(|counts| events(counts) * 1e3 / over_ms(counts)).sum();
-    let (arrivals_per_s, consumed_per_s): (f64, f64) = (per_s(wanted), per_s(|counts| counts.consumed as f64));
+    let arrivals_per_s: f64 = per_s(wanted);
+    let consumed_per_s: f64 = per_s(|counts| counts.consumed as f64);
     let service_s = service_s(shards, consumers, consumed_per_s);
     let mut counts = Counts::default();
     partitions().for_each(|partition| counts += Counts::from(partition));

@@ -50,7 +50,9 @@ fn simulated(arrivals_per_s: f64, service_s: f64, servers: usize, events: usize)
     let mut exponential = |mean: f64| -mean * (1.0 - rng.roll()).ln();
     // When each server is free, in whole nanoseconds, the earliest first.
     let mut free: BinaryHeap<_> = (0..servers).map(|_| std::cmp::Reverse(0u64)).collect();
-    let (mut now, mut waited, mut responses) = (0.0, 0.0, Vec::with_capacity(events));
+    let mut now = 0.0;
+    let mut waited = 0.0;
+    let mut responses = Vec::with_capacity(events);
     for _ in 0..events {
         now += exponential(1.0 / arrivals_per_s);
         let std::cmp::Reverse(at) = free.pop().expect("there are servers");

@@ -148,7 +148,8 @@ impl World {
     }
 
     fn publish(&mut self, number: u64) {
-        let (packed, tag) = (packed(self.numbered.then_some(number)), self.publishes.len());
+        let packed = packed(self.numbered.then_some(number));
+        let tag = self.publishes.len();
         self.publishes.push((packed.clone(), number, Fate::Open));
         let deadline = self.now + Duration::from_secs(30);
         self.input(Input::Publish(Batch { packed, span: None, ack: Ack::Committed, deadline, tag }));

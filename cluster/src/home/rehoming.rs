@@ -228,7 +228,8 @@ mod tests {
         let three = view(&[(1, "a", Alive), (2, "a", Alive), (3, "a", Alive)]);
         let four = view(&[(1, "a", Alive), (2, "a", Alive), (3, "a", Alive), (4, "a", Alive)]);
         let instances: Vec<_> = (1..=200).map(|id| instance(id, "a")).collect();
-        let (before, after) = (rehome(&three, NodeId(9), instances.iter()), rehome(&four, NodeId(9), instances.iter()));
+        let before = rehome(&three, NodeId(9), instances.iter());
+        let after = rehome(&four, NodeId(9), instances.iter());
         assert!(before.iter().zip(&after).all(|(before, after)| before == after || after.home == 4));
     }
 

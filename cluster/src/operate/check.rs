@@ -92,7 +92,8 @@ fn nodes(members: &[Member]) -> Finding {
 }
 
 fn registry(status: &ClusterStatus, members: &[Member]) -> Finding {
-    let (voters, bears) = (status.registry_voters, status.registry_failures_max);
+    let voters = status.registry_voters;
+    let bears = status.registry_failures_max;
     let said = format!("voters: {voters}; further failures tolerated: {bears}");
     finding("registry", worst(status.registry_leader.is_empty(), bears == 0), said, more_voters(members))
 }
@@ -150,7 +151,8 @@ fn zones(members: &[Member]) -> Finding {
         .iter()
         .filter(|member| !member.edge)
         .for_each(|member| *voters.entry(&member.zone).or_default() += usize::from(member.voter));
-    let (zones, all) = (voters.len(), voters.values().sum::<usize>());
+    let zones = voters.len();
+    let all = voters.values().sum::<usize>();
     let stops = |count: usize| all > 0 && all - count <= all / 2;
     let most = voters.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| zones > 1 && stops(**count));
     match most {
@@ -394,7 +396,9 @@ mod tests {
 
     #[test]
     fn one_node_that_does_not_enforce_access_is_bad_where_others_do() {
-        let (none, core, edge) = (&[][..], &["n1".to_owned()][..], &["e1".to_owned()][..]);
+        let none = &[][..];
+        let core = &["n1".to_owned()][..];
+        let edge = &["e1".to_owned()][..];
         let verdict = |open, guarded| access(open, guarded).map(|it| it.verdict);
         assert_eq!(
             [verdict(none, none), verdict(core, none), verdict(none, core)],

@@ -106,7 +106,8 @@ pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
         return Ok(Some(level));
     }
     if state.nodes().any(|node| node.level_max > state.level()) {
-        let (name, version) = (&oldest.name, &oldest.version);
+        let name = &oldest.name;
+        let version = &oldest.version;
         let message = format!(
             "node {name:?} runs version {version}, which supports feature levels up to {level}: upgrade it first, or \
              remove it if it is gone"

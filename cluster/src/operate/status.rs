@@ -168,12 +168,14 @@ pub fn summary(
         problem(true, &|| format!("the disk of {} is full: it accepts no events until space is freed", member.name));
     }
     for member in view.members.values().filter(|member| view.usable(member.id) && member.replicas_fenced > 0) {
-        let (name, fenced) = (&member.name, member.replicas_fenced);
+        let name = &member.name;
+        let fenced = member.replicas_fenced;
         problem(true, &|| format!("replicas on {name} failed an integrity check and must be rebuilt ({fenced})"));
     }
     // Of a dead one its own absence is said already.
     for (node, reason) in missing_links.iter().filter(|(node, _)| view.present(*node)) {
-        let (me, node) = (view.name_of(view.me), view.name_of(*node));
+        let me = view.name_of(view.me);
+        let node = view.name_of(*node);
         problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
     }
     // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
@@ -280,6 +282,7 @@ fn moving(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
     let nodes = |replicas: &[weft_proto::internal::v1::ReplicaRecord]| -> BTreeSet<u64> {
         replicas.iter().map(|replica| replica.node).collect()
     };
-    let (now, then) = (nodes(&row.replicas), nodes(&row.target));
+    let now = nodes(&row.replicas);
+    let then = nodes(&row.target);
     now.symmetric_difference(&then).map(|node| view.name_of(NodeId(*node))).collect()
 }

@@ -50,7 +50,8 @@ pub(super) fn slots<'a>(nodes: impl Iterator<Item = &'a Candidate>, shards: usiz
         let weights: Vec<f64> = members.iter().map(weight).collect();
         let quotas = share(quota, &weights, &vec![(0.0, shards as f64); members.len()]);
         for (node, quota) in members.iter().zip(quotas) {
-            let (floor, ceil) = ((quota + ROUNDING).floor() as usize, (quota - ROUNDING).ceil() as usize);
+            let floor = (quota + ROUNDING).floor() as usize;
+            let ceil = (quota - ROUNDING).ceil() as usize;
             slots[*node] = Slot { zone, floor, ceil: ceil.max(floor), ..slots[*node] };
         }
     }

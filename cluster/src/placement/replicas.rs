@@ -65,11 +65,13 @@ impl Board<'_> {
         if self.held[node].contains(&shard) {
             return false;
         }
-        let (to, from) = (self.slots.nodes[node].zone, leaving.map(|leaving| self.slots.nodes[leaving].zone));
+        let to = self.slots.nodes[node].zone;
+        let from = leaving.map(|leaving| self.slots.nodes[leaving].zone);
         if from == Some(to) {
             return true;
         }
-        let (count, zone) = (self.in_zone(shard, to), &self.slots.zones[to]);
+        let count = self.in_zone(shard, to);
+        let zone = &self.slots.zones[to];
         // An extra that leaves makes room for another one.
         let gone = from.is_some_and(|from| self.in_zone(shard, from) > self.slots.zones[from].base);
         count < zone.base || (count < zone.max && self.extras(shard) - usize::from(gone) < self.slots.extras)
@@ -88,7 +90,8 @@ impl Board<'_> {
 
     /// 0: the node is below its quota; 1: it has room up to the rounded-up quota; 2: it is full.
     fn fullness(&self, node: usize) -> u8 {
-        let (held, slot) = (self.held[node].len(), &self.slots.nodes[node]);
+        let held = self.held[node].len();
+        let slot = &self.slots.nodes[node];
         u8::from(held >= slot.floor) + u8::from(held >= slot.ceil)
     }
 

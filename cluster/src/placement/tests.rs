@@ -64,7 +64,8 @@ const FIGURES: [(u64, u64, u32, &[u32], f64, f64, f64, f64); 4] = [
 fn balance_and_moves_are_as_published() {
     for (count, zones, shards, weights, replicas_max, leaders_max, add_max, remove_max) in FIGURES {
         let all = nodes(count + 1, zones, weights);
-        let (some, added) = (&all[..count as usize], &all[count as usize]);
+        let some = &all[..count as usize];
+        let added = &all[count as usize];
         let mut table = Table::default();
         table.plan(some, shards, 3);
         let (replicas, leaders) = table.peaks(some);
@@ -155,7 +156,8 @@ fn a_target_counts_as_what_is_held() {
 #[test]
 fn a_leader_that_a_person_chose_stays_until_replicas_move() {
     let four = nodes(4, 1, &[100]);
-    let (three, chosen) = (&four[..3], four[0].id.0);
+    let three = &four[..3];
+    let chosen = four[0].id.0;
     let mut table = Table::default();
     table.plan(three, 8, 3);
     table.0.values_mut().for_each(|row| row.preferred = chosen);

@@ -60,7 +60,8 @@ pub fn plan_seats(
         return None;
     }
     let sitter = |node: &NodeRecord| {
-        let (id, seated) = (NodeId(node.id), node.registry_replica_id != 0);
+        let id = NodeId(node.id);
+        let seated = node.registry_replica_id != 0;
         // A node that is away and may come back takes no seat.
         let gone = if seated { gone.contains(&id) } else { absences.is_away(id) };
         Sitter { id, zone: node.zone.clone(), seated, gone, draining: !holds_replicas(node) }

@@ -105,7 +105,8 @@ fn the_table_gives_each_node_its_replica() {
 
 #[test]
 fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
-    let (state, start) = (state(3, &[]), origin());
+    let state = state(3, &[]);
+    let start = origin();
     let mut absences = absences(&state, &[2, 3], start);
     assert!(absences.is_away(NodeId(2)) && !absences.is_away(NodeId(1)));
     assert!(absences.gone(start + 9 * SECOND, 10 * SECOND).is_empty());
@@ -116,7 +117,8 @@ fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
 
 #[test]
 fn the_preferred_node_founds_a_group_and_the_others_after_a_while() {
-    let (mut founding, start) = (Founding::default(), origin());
+    let mut founding = Founding::default();
+    let start = origin();
     assert!(founding.writes(start, SHARD, true) && !founding.writes(start, SHARD, false));
     assert!(!founding.writes(start + 4 * SECOND, SHARD, false) && founding.writes(start + 5 * SECOND, SHARD, false));
     founding.founded(SHARD);
@@ -201,7 +203,8 @@ fn successors_are_preferred_ready_and_fit() {
 
 #[test]
 fn few_groups_are_handed_over_in_a_round_and_none_again_soon() {
-    let (mut successions, start) = (Successions::default(), origin());
+    let mut successions = Successions::default();
+    let start = origin();
     let round = |successions: &mut Successions, now| {
         successions.begin(now);
         let mut handed: Vec<u64> = (0..6).collect();

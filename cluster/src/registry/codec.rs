@@ -169,14 +169,16 @@ impl State {
             }
         }
         for service in state.services {
-            let (namespace, name) = (service.namespace.clone(), service.name.clone());
+            let namespace = service.namespace.clone();
+            let name = service.name.clone();
             if new.service(&namespace, &name).is_some() || namespace.is_empty() {
                 return wrong(format!("service {namespace}/{name} is there twice, or of no namespace"));
             }
             new.put_service(service);
         }
         for instance in state.instances {
-            let (id, address) = (InstanceId(instance.id), instance.address.clone());
+            let id = InstanceId(instance.id);
+            let address = instance.address.clone();
             let service = new.service(&instance.namespace, &instance.service);
             let twice = new.instance(id).is_some() || service.is_none_or(|it| it.instance_at(&address).is_some());
             if twice || id.0 >= new.next_instance_id {

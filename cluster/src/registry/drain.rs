@@ -12,7 +12,8 @@ impl State {
     /// Marks a node as one that drains, or takes the mark back. One that waits for its successor drains from the moment on
     /// at which that one is registered, so that the shards are planned anew once, not twice.
     pub(super) fn drain_node(&mut self, command: &DrainNode) -> Answer {
-        let (id, successor) = (NodeId(command.id), command.successor.as_str());
+        let id = NodeId(command.id);
+        let successor = command.successor.as_str();
         let node = self.node(id).cloned();
         let node = node.ok_or_else(|| error(ErrorCode::NotFound, format!("there is no node with ID {id}")))?;
         if command.undo {

@@ -78,7 +78,8 @@ impl State {
             return Ok(());
         }
         let first = dead_letter_topic(&topic.name, group);
-        let (mut seen, mut next) = (BTreeSet::from([first.clone()]), vec![first.clone()]);
+        let mut seen = BTreeSet::from([first.clone()]);
+        let mut next = vec![first.clone()];
         while let Some(name) = next.pop() {
             let Some(on) = self.topic(&topic.namespace, &name) else { continue };
             for other in self.groups_of(TopicId(on.id)) {
@@ -192,7 +193,8 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
     }
     let config = Config::of(settings);
     if config.backoff.first > config.backoff.max {
-        let (first, max) = (config.backoff.first.as_millis(), config.backoff.max.as_millis());
+        let first = config.backoff.first.as_millis();
+        let max = config.backoff.max.as_millis();
         return Err(invalid(format!("backoff_first_ms is {first}: use at most backoff_max_ms, which is {max}")));
     }
     if let Some(order) =

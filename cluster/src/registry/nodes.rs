@@ -175,7 +175,8 @@ impl State {
     /// Gives the registry's seats to these nodes.
     pub(super) fn plan_seats(&mut self, command: &PlanSeats) -> Answer {
         let seated: BTreeSet<u64> = self.registry_seats().map(|(node, _)| node.0).collect();
-        let (present, wanted) = (&command.present, &command.nodes);
+        let present = &command.present;
+        let wanted = &command.nodes;
         if present.iter().copied().collect::<BTreeSet<_>>() != seated {
             return Err(not_now("the registry's voters have changed since the plan was made"));
         }

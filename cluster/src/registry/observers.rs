@@ -34,7 +34,8 @@ impl State {
                     self.observers_of(topic).min_by_key(|record| record.seen_ms).map(|record| record.name.clone());
                 away.map(|name| self.observers.remove(&(topic, name)));
             }
-            let (name, seen_ms) = (seen.name.clone(), self.log_time.0);
+            let name = seen.name.clone();
+            let seen_ms = self.log_time.0;
             self.put_observer(ObserverRecord { topic: seen.topic, name, created_ms, seen_ms });
         }
         DONE

@@ -99,7 +99,8 @@ impl State {
     }
 
     fn drop_schedule(&mut self, record: &ScheduleRecord) {
-        let (id, topic) = (ScheduleId(record.id), TopicId(record.topic));
+        let id = ScheduleId(record.id);
+        let topic = TopicId(record.topic);
         let (namespace, name) = record.schedule.as_ref().map(|it| (&it.namespace, &it.name)).unzip();
         self.schedules.remove(&id);
         if let (Some(namespace), Some(name)) = (namespace, name)

@@ -35,7 +35,8 @@ impl State {
             return Err(not_now("the topic's schema was changed concurrently; review it and set yours again"));
         }
         if newest.is_none_or(|newest| newest.definition.as_ref() != Some(&definition)) {
-            let (id, created_ms) = (self.applied.map_or(0, |at| at.index), self.log_time.0);
+            let id = self.applied.map_or(0, |at| at.index);
+            let created_ms = self.log_time.0;
             let version = newest.map_or(0, |newest| newest.version).saturating_add(1);
             let gone = record.versions.len().saturating_sub(SCHEMA_VERSIONS_MAX - 1);
             record.versions.drain(..gone);

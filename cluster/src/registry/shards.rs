@@ -96,7 +96,8 @@ impl State {
     /// not vote on again under the old id. One at a time in a group, and never the only one, whose data somebody may
     /// still want to look at.
     pub(super) fn replace_replica(&mut self, command: &ReplaceReplica) -> Answer {
-        let (group, failed) = (RaftGroup(command.group), command.replica_id);
+        let group = RaftGroup(command.group);
+        let failed = command.replica_id;
         let Some(shard) = group.shard() else { return self.replace_seat(failed) };
         let Some(row) = self.shard(shard).cloned() else {
             return Err(error(ErrorCode::NotFound, format!("shard {shard} has no row in the table")));
@@ -175,7 +176,8 @@ impl State {
                 ReplicaRecord { replica_id, node: *node }
             })
             .collect();
-        let (shard, preferred) = (row.shard, row.preferred);
+        let shard = row.shard;
+        let preferred = row.preferred;
         if old.replicas.is_empty() {
             ShardRecord { shard, replicas: wanted, target: Vec::new(), preferred }
         } else if ids(&old.replicas) == ids(&wanted) {

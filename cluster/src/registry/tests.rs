@@ -113,7 +113,8 @@ fn register(node: NodeRecord) -> Command {
 }
 
 fn create(name: &str, partitions: u32) -> Command {
-    let (name, namespace) = (name.into(), String::new());
+    let name = name.into();
+    let namespace = String::new();
     Command::CreateTopic(CreateTopic {
         namespace,
         name,
@@ -578,7 +579,8 @@ proptest! {
 
     #[test]
     fn any_log_gives_one_state_that_survives_its_snapshot(commands in prop::collection::vec(command(), 0..60), cut in 0..60usize) {
-        let (mut one, mut two) = (Log::founded(), Log::founded());
+        let mut one = Log::founded();
+        let mut two = Log::founded();
         for (at, command) in commands.into_iter().enumerate() {
             if at == cut {
                 two.state = State::from_proto(two.state.to_proto()).expect("what a registry wrote");

@@ -65,7 +65,8 @@ pub fn due(retention: &Retention, now: Millis, compacted: Offset, segments: &[Se
     let (done, rest) = closed.split_at(closed.partition_point(|segment| segment.end <= compacted));
     let may_go = |segment: &&Segment| segment.newest.is_some_and(|newest| may_take(retention, now, newest));
     let new: Vec<&Segment> = rest.iter().take_while(may_go).collect();
-    let (first, last) = (new.first()?, new.last()?);
+    let first = new.first()?;
+    let last = new.last()?;
     let beside: u64 = done.iter().map(|segment| segment.bytes).sum();
     let enough = new.iter().map(|segment| segment.bytes).sum::<u64>() >= beside;
     let wait = retention.compact_after_ms().saturating_add(WAIT_MS_MAX);

@@ -105,7 +105,8 @@ impl Filling {
 
 /// A topic's retention with those limits of `change` that are there in place of its own. `None`: all events stay.
 pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Option<Retention> {
-    let (old, new) = (retention.unwrap_or_default(), change.unwrap_or_default());
+    let old = retention.unwrap_or_default();
+    let new = change.unwrap_or_default();
     let all = Retention {
         age_ms: new.age_ms.or(old.age_ms).filter(|ms| *ms > 0),
         partition_bytes: new.partition_bytes.or(old.partition_bytes).filter(|bytes| *bytes > 0),
@@ -122,13 +123,15 @@ pub fn changed(retention: Option<Retention>, change: Option<Retention>) -> Optio
 /// # Errors
 /// One sentence that says what is wrong and what would be right.
 pub fn check(retention: &Retention) -> Result<(), String> {
-    let (age, bytes) = (retention.age_ms(), retention.partition_bytes());
+    let age = retention.age_ms();
+    let bytes = retention.partition_bytes();
     if age != 0 && !(AGE_MS_MIN..=AGE_MS_MAX).contains(&age) {
         return Err(format!(
             "retention.age_ms is {age}: use {AGE_MS_MIN} (1 s) to {AGE_MS_MAX} (10 years), or 0 for no limit"
         ));
     }
-    let (after, tombstones) = (retention.compact_after_ms(), retention.tombstones_ms());
+    let after = retention.compact_after_ms();
+    let tombstones = retention.tombstones_ms();
     if after > AGE_MS_MAX {
         return Err(format!("retention.compact_after_ms is {after}: use at most {AGE_MS_MAX} (10 years)"));
     }

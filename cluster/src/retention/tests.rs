@@ -112,7 +112,8 @@ fn limits_have_limits() {
     assert!(check(&by_age(u64::MAX)).unwrap_err().contains("10 years"));
     assert!(check(&by_size(65_535)).unwrap_err().contains("at least 65536"));
     let compacted = |compact_after_ms, tombstones_ms| {
-        let (after, tombstones) = (Some(compact_after_ms), Some(tombstones_ms));
+        let after = Some(compact_after_ms);
+        let tombstones = Some(tombstones_ms);
         check(&Retention { compact_after_ms: after, tombstones_ms: tombstones, ..Retention::default() })
     };
     assert_eq!([compacted(0, 0), compacted(AGE_MS_MAX, 1_000)], [Ok(()), Ok(())]);
@@ -124,7 +125,8 @@ fn any_held() -> impl Strategy<Value = Held> {
     let segments = proptest::collection::vec((1..5u64, 1..200u64, 0..50i64, any::<bool>()), 0..8);
     let offset = || proptest::option::of((0..40u64).prop_map(Offset));
     (0..9u64, segments, offset(), offset()).prop_map(|(start, sizes, acked_below, needed)| {
-        let (mut end, mut now) = (start, 0);
+        let mut end = start;
+        let mut now = 0;
         let segment = |(events, bytes, later, seen): (u64, u64, i64, bool)| {
             (end, now) = (end + events, now + later);
             Segment { end: Offset(end), bytes, newest: bool::then_some(seen, Millis(now)) }

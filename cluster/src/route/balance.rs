@@ -69,7 +69,8 @@ pub fn choose(
 
 fn by_load(balance: Balance, count: usize, look: &impl Fn(usize) -> Candidate, turn: u64, rng: u64) -> Option<usize> {
     let open = |index: usize| look(index).open;
-    let (high, low) = ((rng >> 32) as u32, rng as u32);
+    let high = (rng >> 32) as u32;
+    let low = rng as u32;
     match balance {
         Balance::RoundRobin => in_turn(count, turn, open),
         Balance::Random => any_open(count, high, low, open),
@@ -113,7 +114,8 @@ fn scaled(rng: u32, count: usize) -> usize {
 
 /// Round robin. The turns of closed instances rotate among the open ones, so that no neighbour gets a double share.
 fn in_turn(count: usize, turn: u64, open: impl Fn(usize) -> bool) -> Option<usize> {
-    let (round, index) = (turn / count as u64, (turn % count as u64) as usize);
+    let round = turn / count as u64;
+    let index = (turn % count as u64) as usize;
     if open(index) {
         return Some(index);
     }

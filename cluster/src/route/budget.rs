@@ -18,7 +18,8 @@ pub struct Budget {
 impl Budget {
     /// `percent` of the calls may be retries, and `per_second_min` in any case. It begins full.
     pub fn new(percent: u32, per_second_min: u32, now_ms: u64) -> Budget {
-        let (percent, per_second_min) = (u64::from(percent), u64::from(per_second_min));
+        let percent = u64::from(percent);
+        let per_second_min = u64::from(per_second_min);
         let mut budget = Budget { percent, per_second_min, saved: 0, calls: 0, at_ms: now_ms };
         budget.saved = budget.saved_max();
         budget

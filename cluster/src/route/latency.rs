@@ -33,8 +33,10 @@ impl Latency {
         let age = now_us.saturating_sub(self.at_us).min(STALE_US);
         // From a sixteenth, when samples come thick and fast, to all, after a long silence.
         let share = age.max(STALE_US / SAMPLES);
-        let (old, new) = (u128::from(self.average_us), u128::from(sample_us.max(1)));
-        let (share, all) = (u128::from(share), u128::from(STALE_US));
+        let old = u128::from(self.average_us);
+        let new = u128::from(sample_us.max(1));
+        let share = u128::from(share);
+        let all = u128::from(STALE_US);
         let average = if self.average_us == 0 { new } else { (old * (all - share) + new * share) / all };
         Latency { average_us: u64::try_from(average).unwrap_or(u64::MAX).max(1), at_us: now_us }
     }

@@ -58,7 +58,8 @@ use crate::view::ClusterView;
 pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -> Result<&'a Service, Error> {
     view.registry.service_of_grpc(namespace, grpc_service).ok_or_else(|| {
         let namespace = names::namespace_or_default(namespace);
-        let (service, namespace) = (names::shown(grpc_service), names::shown(namespace));
+        let service = names::shown(grpc_service);
+        let namespace = names::shown(namespace);
         let kind = if names::is_grpc(grpc_service) { "gRPC service" } else { "service" };
         let message = format!("no {kind} {service} is registered in namespace {namespace}");
         error(ErrorCode::UnknownService, message)

@@ -16,7 +16,8 @@ fn random(seed: &mut u64) -> u64 {
 }
 
 fn shares(balance: Balance, candidates: &[Candidate], calls: u64) -> Vec<u64> {
-    let (mut shares, mut seed) = (vec![0; candidates.len()], 1);
+    let mut shares = vec![0; candidates.len()];
+    let mut seed = 1;
     for turn in 0..calls {
         let chosen = choose(balance, None, candidates.len(), |index| candidates[index], turn, random(&mut seed));
         shares[chosen.expect("there are some")] += 1;
@@ -68,7 +69,8 @@ fn each_way_of_balancing_gives_its_shares() {
 #[test]
 fn least_request_spreads_calls_that_come_one_after_another() {
     let latencies = [1_000, 1_300, 9_000].map(|latency_us| Candidate { latency_us, ..FRESH });
-    let (mut seed, mut calls) = (5, [0; 3]);
+    let mut seed = 5;
+    let mut calls = [0; 3];
     for turn in 0..3_000 {
         calls[choose(Balance::LeastRequest, None, 3, |index| latencies[index], turn, random(&mut seed))
             .expect("three")] += 1;
@@ -290,7 +292,8 @@ proptest! {
     #[test]
     fn latency_never_overflows_and_stays_between(samples in prop::collection::vec((any::<u64>(), any::<u64>()), 1..50)) {
         let mut latency = Latency::default();
-        let (mut least, mut most) = (u64::MAX, 0);
+        let mut least = u64::MAX;
+        let mut most = 0;
         for (now, sample) in samples {
             latency = latency.with(now, sample);
             (least, most) = (least.min(sample.max(1)), most.max(sample.max(1)));

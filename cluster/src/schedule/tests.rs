@@ -146,7 +146,9 @@ proptest! {
     fn ticks_are_those_of_the_list(
         every in 1..40i64, from in 0..50i64, after in 0..300i64, outage in 0..200i64, newest in 0..6u32,
     ) {
-        let (every, from, after) = (every * 500, from * 500, after * 500);
+        let every = every * 500;
+        let from = from * 500;
+        let after = after * 500;
         let now = after + outage * 500;
         let when = When::Every { ms: every, from: Millis(from) };
         let all: Vec<i64> = (1..).map(|tick| from + tick * every).take_while(|at| *at <= now).collect();

@@ -91,7 +91,8 @@ impl State {
     /// `UNKNOWN_PARTITION` or `TOO_LARGE`.
     pub(super) fn admit(&self, id: PartitionId, batch: &Batch) -> Result<(), Refusal> {
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        let (bytes, max) = (batch.record_bytes_max(), partition.event_bytes_max());
+        let bytes = batch.record_bytes_max();
+        let max = partition.event_bytes_max();
         if !batch.fits(max) {
             let message = format!("an event of {bytes} bytes, the topic allows {max}");
             return Err(Refusal::over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message));
@@ -205,7 +206,8 @@ impl State {
 
     /// Gives a batch the next offsets of a partition. `None` if that is not here, or has none left.
     pub(super) fn store(&mut self, at: LogPosition, id: PartitionId, batch: &Batch) -> Option<Stored> {
-        let (log_time, count) = (self.log_time, batch.count());
+        let log_time = self.log_time;
+        let count = batch.count();
         let partition = self.partitions.get_mut(&id)?;
         let base_offset = partition.end();
         base_offset.0.checked_add(u64::from(count)).filter(|end| *end < u64::MAX)?;
@@ -265,7 +267,9 @@ impl State {
 
 pub(super) fn stored(at: LogPosition, id: PartitionId, base_offset: Offset, log_time: Millis, batch: &Batch) -> Stored {
     let header = batch.stamp(stamp(id, at, base_offset, log_time));
-    let (count, epoch, body) = (batch.count(), Epoch(at.term), batch.body());
+    let count = batch.count();
+    let epoch = Epoch(at.term);
+    let body = batch.body();
     Stored { partition: id, base_offset, count, epoch, begins_segment: false, header, body }
 }
 

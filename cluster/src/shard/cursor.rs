@@ -55,7 +55,8 @@ impl Cursor {
         if last < self.acked_below {
             return;
         }
-        let (mut first, mut last) = (first.max(self.acked_below), last);
+        let mut first = first.max(self.acked_below);
+        let mut last = last;
         // Swallow the range before, if it touches, and all that begin within or right after.
         let before = self.acked.range(..first).next_back().map(|(start, end)| (*start, *end));
         if let Some((start, end)) = before

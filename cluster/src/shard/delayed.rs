@@ -146,7 +146,8 @@ impl Delayed {
 
     /// Lets a batch wait. Returns its first ticket, and the bucket that it is to be stored in, at that offset.
     pub(super) fn add(&mut self, partition: PartitionId, batch: &Batch, due: Millis) -> (u64, PartitionId) {
-        let (first, count) = (self.next_ticket, u64::from(batch.count()));
+        let first = self.next_ticket;
+        let count = u64::from(batch.count());
         if self.buckets.last_key_value().is_none_or(|(_, bucket)| bucket.bytes >= BUCKET_BYTES) {
             self.buckets.insert(first, Bucket { index: self.next_bucket, waiting: 0, bytes: 0 });
             self.next_bucket = self.next_bucket.wrapping_add(1);

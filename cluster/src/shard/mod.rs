@@ -281,7 +281,8 @@ impl State {
         let id = PartitionId { topic: TopicId(ack.topic), index: ack.partition };
         // Followers refuse acks of epoch 7 in an entry of term 8: a stale owner's deliveries may be out again.
         if ack.epoch != at.term {
-            let (given, now) = (Epoch(ack.epoch), Epoch(at.term));
+            let given = Epoch(ack.epoch);
+            let now = Epoch(at.term);
             return Err(Refusal::new(ErrorCode::StaleEpoch, format!("delivered under {given}, the epoch is {now}")));
         }
         let redrives = self.split_redrives(id, &mut ack)?;
@@ -308,7 +309,8 @@ impl State {
 
     /// Notes for publishers what the group has come to.
     fn settle_awaited(&mut self, id: PartitionId, ack: &AckCommand) {
-        let (group, now) = (GroupId(ack.group), self.log_time);
+        let group = GroupId(ack.group);
+        let now = self.log_time;
         for parked in &ack.parked {
             let outcome = |_| awaited::Outcome::parked(parked.reason.clone());
             self.awaited.settle(id, group, (parked.offset, parked.offset), now, outcome);

@@ -70,7 +70,8 @@ impl Outbox {
         }
         for record in &route.ids {
             if let Some(record) = self.records.get_mut(record) {
-                let (epoch, sequence) = (target.epoch, target.next_sequence);
+                let epoch = target.epoch;
+                let sequence = target.next_sequence;
                 record.place = Some(OutboxPlace { topic: id.topic.0, partition: id.index, epoch, sequence });
                 target.next_sequence += 1;
             }

@@ -40,8 +40,8 @@ impl Schedules {
     }
 
     pub(super) fn put(&mut self, put: &PutSchedule) {
-        let (id, partition) =
-            (ScheduleId(put.schedule), PartitionId { topic: TopicId(put.topic), index: put.partition });
+        let id = ScheduleId(put.schedule);
+        let partition = PartitionId { topic: TopicId(put.topic), index: put.partition };
         if !self.knows(id) {
             self.all.insert(id, Progress { partition, ticks: 0, last: Millis(0) });
         }

@@ -47,7 +47,8 @@ impl State {
     /// # Errors
     /// A rule is broken; the message says which and where.
     pub fn from_proto(state: ShardState) -> Result<State, StateError> {
-        let (mut partitions, mut limited) = (BTreeMap::new(), BTreeSet::new());
+        let mut partitions = BTreeMap::new();
+        let mut limited = BTreeSet::new();
         let mut restored = BTreeMap::new();
         for partition in state.partitions {
             let id = PartitionId { topic: TopicId(partition.topic), index: partition.partition };

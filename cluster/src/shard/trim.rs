@@ -11,7 +11,8 @@ impl State {
     /// What is to be known of a partition to decide which of its segments go. `None`: it is not here.
     pub fn held(&self, id: PartitionId, segments: Vec<Segment>) -> Option<Held> {
         let partition = self.partition(id)?;
-        let (start, acked_below) = (partition.start(), partition.acked_below());
+        let start = partition.start();
+        let acked_below = partition.acked_below();
         Some(Held { start, segments, acked_below, needed: self.outbox().first_of(id) })
     }
 

@@ -35,7 +35,8 @@ pub(super) struct Authorities {
 impl Authorities {
     pub(super) fn make(folder: &Path) -> Result<Authorities> {
         let folder = folder.to_str().context("a folder with a plain name")?;
-        let (own, foreign) = (format!("{folder}/clients"), format!("{folder}/foreign"));
+        let own = format!("{folder}/clients");
+        let foreign = format!("{folder}/foreign");
         for dir in [&own, &foreign] {
             weft(&["ca", "init", "--dir", dir, "--for-clients"])?;
         }
@@ -77,7 +78,8 @@ impl Clients {
         let read = |file: &str| std::fs::read_to_string(format!("{folder}/{file}"));
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         let at = |after_s: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((self.now_s + after_s) as u64);
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::default();
         (params.not_before, params.not_after) = (at(from_s), at(until_s));
         params.subject_alt_names = vec![SanType::URI(name.try_into()?)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -100,7 +102,8 @@ pub(super) async fn check(
         roots.add(CertificateDer::from_pem_file(file)?)?;
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let (clients, good) = (Clients { roots: Arc::new(roots), now_s: now_s as i64 }, (-HOUR_S, HOUR_S));
+    let clients = Clients { roots: Arc::new(roots), now_s: now_s as i64 };
+    let good = (-HOUR_S, HOUR_S);
     let (mut table, took) = expires(&clients, &own, &ports, &served).await?;
 
     let but_metrics = |door: &Door, why: &Outcome| if door.name == METRICS.name { Outcome::In } else { why.clone() };

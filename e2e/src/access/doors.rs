@@ -245,7 +245,8 @@ async fn http_poll(visit: Visit, path: &str) -> Result<()> {
 
 async fn server_sent(visit: Visit) -> Result<()> {
     let request = visit.request("GET", &format!("/v1/topics/{READ}/events")).header("accept", "text/event-stream");
-    let (mut answer, mut read) = (visit.http(&visit.ports.client).await?.begin(request, "").await?, Vec::new());
+    let mut answer = visit.http(&visit.ports.client).await?.begin(request, "").await?;
+    let mut read = Vec::new();
     visit.is_in();
     while let Some(frame) = answer.frame().await {
         read.extend(frame?.into_data().unwrap_or_default());
@@ -259,7 +260,8 @@ async fn socket(visit: Visit, path: &str) -> Result<()> {
     let request = request.header("connection", "upgrade").header("upgrade", "websocket");
     let request = request.header("sec-websocket-version", "13").header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
     let answer = visit.http(&visit.ports.client).await?.begin(request, "").await?;
-    let (mut socket, mut read) = (TokioIo::new(hyper::upgrade::on(answer).await?), Vec::new());
+    let mut socket = TokioIo::new(hyper::upgrade::on(answer).await?);
+    let mut read = Vec::new();
     visit.is_in();
     // Frames of servers are not masked.
     while socket.read_buf(&mut read).await? > 0 {

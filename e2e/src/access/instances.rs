@@ -32,11 +32,13 @@ pub(super) struct Instances {
 impl Instances {
     /// Starts them, and registers them by `ask`, which runs the command line as an administrator.
     pub(super) async fn start(ask: impl Fn(&[&str]) -> Result<String>) -> Result<Instances> {
-        let (instances, thrift) = (Instances::default(), format!("thrift:{THRIFT}"));
+        let instances = Instances::default();
+        let thrift = format!("thrift:{THRIFT}");
         for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"]] {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let address = listener.local_addr()?.to_string();
-            let (noting, is_grpc) = (instances.clone(), service == [GRPC]);
+            let noting = instances.clone();
+            let is_grpc = service == [GRPC];
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     match is_grpc {
@@ -79,7 +81,8 @@ impl Instances {
     }
 
     async fn hold_streams(self, stream: TcpStream) -> Result<()> {
-        let (mut connection, mut held) = (h2::server::handshake(stream).await?, Vec::new());
+        let mut connection = h2::server::handshake(stream).await?;
+        let mut held = Vec::new();
         while let Some((request, respond)) = connection.accept().await.transpose()? {
             let head = format!("{}\n{}", request.uri(), lines(request.headers()));
             self.note(&head);

@@ -78,7 +78,8 @@ pub(super) async fn check(
     ask_as_admin: &impl Fn(&[&str]) -> Result<String>,
     report: &mut Report,
 ) -> Result<()> {
-    let (nodes, hour) = (cluster.addresses(), Duration::from_secs(3_600));
+    let nodes = cluster.addresses();
+    let hour = Duration::from_secs(3_600);
     ask_as_admin(&["grant", "add", "reader", "group:Domain Readers"])?;
     let ask = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
     let good = provider.token(json!({}), json!({}), hour)?;

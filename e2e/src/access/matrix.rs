@@ -79,7 +79,8 @@ pub(super) async fn check(
 
 /// Calls of all protocols share their namespace's quota, and whoever may not call takes nothing of it. `here`: at the node `index`.
 pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instances: &Instances) -> Result<()> {
-    let (ports, caller) = (Ports::of(cluster, index), Shown::Token(holder(here, role("caller", &[Call])).await?));
+    let ports = Ports::of(cluster, index);
+    let caller = Shown::Token(holder(here, role("caller", &[Call])).await?);
     let calls = async |shown: &Shown, each: usize| -> Vec<Outcome> {
         let doors = FOR_CLIENTS.into_iter().filter(|door| door.needs == Call).flat_map(|door| vec![door; each]);
         let visits = doors.map(|door| enter(door, Visit::new(&ports, shown.clone(), &instances.served)));
@@ -93,7 +94,8 @@ pub(super) async fn quota(cluster: &Cluster, index: usize, here: &Access, instan
     let since = Instant::now();
     let outcomes = calls(&caller, 10).await;
     let count = |wanted: Outcome| outcomes.iter().filter(|outcome| **outcome == wanted).count();
-    let (served, over) = (count(Outcome::In), count(Outcome::Refused(ErrorCode::Overloaded)));
+    let served = count(Outcome::In);
+    let over = count(Outcome::Refused(ErrorCode::Overloaded));
     // What a second gives may come at once, and a call is paid for after it has begun.
     let most = since.elapsed().as_secs() as usize + 2;
     ensure!((1..=most).contains(&served), "{served} calls went through a quota that has room for {most}");

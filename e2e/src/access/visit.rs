@@ -310,7 +310,8 @@ impl Thrift {
         let limits = Limits::default();
         self.io.write_all(&Envelope::Header(self.header.clone()).wrap(call)).await?;
         self.io.flush().await?;
-        let (mut messages, mut read) = (Messages::new(Transport::Header, limits), BytesMut::new());
+        let mut messages = Messages::new(Transport::Header, limits);
+        let mut read = BytesMut::new();
         let answer = loop {
             match messages.next(&mut read) {
                 Err(wire::Error::Incomplete) if self.io.read_buf(&mut read).await? == 0 => bail!(Outcome::Ended),

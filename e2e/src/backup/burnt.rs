@@ -111,7 +111,8 @@ impl Was {
         report.check(self.cursors == is.cursors, || {
             format!("a group was at {:?}, and is at {:?}", self.cursors, is.cursors)
         });
-        let (was, is) = (&self.definitions, &is.definitions);
+        let was = &self.definitions;
+        let is = &is.definitions;
         report.check(was == is, || format!("the definitions were {was:#?}, and are {is:#?}"));
     }
 }

@@ -125,7 +125,8 @@ async fn back_up(cluster: &mut Cluster, place: &str, store: &Store, report: &mut
 
     burnt::publish(&client, ORDERS, EVENTS..EVENTS + EVENTS / 10).await?;
     let second = Running::start(&nodes, &["backup", "create", "--to", place])?.json()?;
-    let (bytes, written) = (second["bytes"].as_u64(), second["written"].as_u64());
+    let bytes = second["bytes"].as_u64();
+    let written = second["written"].as_u64();
     ensure!(written > Some(0) && written < bytes.map(|bytes| bytes / 2), "not only what is new was written: {second}");
     report.figure("bytes", json!(bytes));
     report.figure("written", json!(written));
@@ -155,7 +156,8 @@ fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result
     let wrong = Endpoint { secret: "wrong".into(), ..store.clone() };
     let refused = run(&create, &wrong).err().context("a wrong key is taken")?;
     ensure!(refused.to_string().contains("SignatureDoesNotMatch"), "it is not told what the store said: {refused:#}");
-    let (first, second) = (run(&create, store)?, run(&create, store)?);
+    let first = run(&create, store)?;
+    let second = run(&create, store)?;
     ensure!(first["written"].as_u64() > Some(0) && second["written"] == 0, "written were {first}, then {second}");
     report.figure("moto_bytes", first["written"].clone());
     let listed = run(&["backup", "list", "--from", "s3://burnt/weft"], store)?;
@@ -183,7 +185,8 @@ async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was
     first.until("events are there", async || Ok(burnt::count(&client).await > 0)).await?;
     // If it has ended by now it is begun again all the same.
     first.kill()?;
-    let (began, before) = (Instant::now(), burnt::count(&client).await);
+    let began = Instant::now();
+    let before = burnt::count(&client).await;
     let mut second = Running::start(&nodes, &[&arguments[..], &["--no-verify"]].concat())?;
     second.until("more events are there", async || Ok(burnt::count(&client).await > before)).await?;
     cluster.kill(0)?;
@@ -216,7 +219,8 @@ async fn restore(cluster: &mut Cluster, place: &str, store: &Endpoint, was: &Was
 /// A topic that lets go of what all groups have handled keeps its events for the group that comes back last.
 async fn restore_queue(cluster: &Cluster) -> Result<()> {
     let folder = TempDir::with_prefix("weft-e2e-backup-").context("make a folder for backups")?;
-    let (nodes, place) = (cluster.addresses(), folder.path().to_str().context("a folder with a plain name")?);
+    let nodes = cluster.addresses();
+    let place = folder.path().to_str().context("a folder with a plain name")?;
     let client = Client::connect(nodes.clone()).await?;
     let acked = Retention { acked: Some(true), ..Retention::default() };
     client.topics().create_kept("queue", 1, 0, Duration::ZERO, acked).await?;

@@ -15,7 +15,8 @@ pub(super) struct Moto(Child);
 impl Moto {
     /// Installs it in the target folder unless it is there, and starts it with this bucket.
     pub(super) fn start(bucket: &str) -> Result<(Moto, Endpoint)> {
-        let (folder, programs) = (in_target("e2e-moto")?, Path::new(env!("CARGO_MANIFEST_DIR")).join("python"));
+        let folder = in_target("e2e-moto")?;
+        let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
         let python = folder.join("bin/python");
         if !python.exists() {
             run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;

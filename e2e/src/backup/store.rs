@@ -147,7 +147,8 @@ impl Store {
         let held = self.held();
         let found = held.objects.iter().filter(|(key, _)| key.starts_with(&prefix));
         let entries = found.map(|(key, object)| {
-            let (key, size) = (&key[bucket.len()..], object.len());
+            let key = &key[bucket.len()..];
+            let size = object.len();
             format!(
                 "<Contents><Key>{key}</Key><LastModified>{MODIFIED_XML}</LastModified><ETag>\"1\"</ETag><Size>{size}</Size></Contents>"
             )

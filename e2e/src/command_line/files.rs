@@ -22,7 +22,8 @@ const CUT_BYTES: i64 = 8 << 20;
 pub(super) fn files(node: &str) -> Result<()> {
     let folder = TempDir::with_prefix("weft-e2e-files-").context("make a folder")?;
     let path = |name: &str| folder.path().join(name).to_str().map(str::to_owned).context("a folder with a plain name");
-    let (film, copy) = (path("film.bin")?, path("copy.bin")?);
+    let film = path("film.bin")?;
+    let copy = path("copy.bin")?;
     let bytes: Vec<u8> =
         (0..FILE_BYTES as u64 / 8).flat_map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()).collect();
     std::fs::write(&film, &bytes)?;
@@ -70,8 +71,10 @@ struct Cut {
 impl Cut {
     fn before(node: &str) -> Result<Cut> {
         let listener = TcpListener::bind("127.0.0.1:0").context("listen before a node")?;
-        let (address, left) = (listener.local_addr()?.to_string(), Arc::new(AtomicI64::new(CUT_BYTES)));
-        let (node, passed) = (node.to_owned(), left.clone());
+        let address = listener.local_addr()?.to_string();
+        let left = Arc::new(AtomicI64::new(CUT_BYTES));
+        let node = node.to_owned();
+        let passed = left.clone();
         std::thread::spawn(move || {
             for client in listener.incoming() {
                 let (Ok(client), Ok(server)) = (client, TcpStream::connect(&node)) else { return };
@@ -79,7 +82,8 @@ impl Cut {
                     return;
                 }
                 let (Ok(back), Ok(forth)) = (server.try_clone(), client.try_clone()) else { return };
-                let (up, down) = (passed.clone(), passed.clone());
+                let up = passed.clone();
+                let down = passed.clone();
                 std::thread::spawn(move || carry(client, server, &up));
                 std::thread::spawn(move || carry(back, forth, &down));
             }

@@ -113,7 +113,8 @@ pub(super) fn manual() -> Result<()> {
         all_have_a_page(&root().join("docs"))?;
         all_pages().collect()
     };
-    let (server, waiting) = (serve()?, Mutex::new(pages.into_iter()));
+    let server = serve()?;
+    let waiting = Mutex::new(pages.into_iter());
     let next = || waiting.lock().expect("nothing panics while it takes a page").next();
     let failure = |page: &Page| page.run(&server).err().map(|error| format!("docs/{}.md: {error:#}", page.name));
     let failures: Vec<String> = std::thread::scope(|scope| {
@@ -170,7 +171,8 @@ impl Page {
         let folder = TempDir::with_prefix("weft-e2e-manual-").context("make a folder")?;
         let home = folder.path();
         let dev = Dev::start(home, self.flags)?;
-        let (node, admin) = (format!("127.0.0.1:{}", dev.port), format!("127.0.0.1:{}", dev.port + 3));
+        let node = format!("127.0.0.1:{}", dev.port);
+        let admin = format!("127.0.0.1:{}", dev.port + 3);
         let script = format!("{TOOLS}{}\n{script}{}", self.before, self.after).replace("localhost:7400", &node);
         fs::create_dir(home.join("bin"))?;
         std::os::unix::fs::symlink(binary()?, home.join("bin/weft"))?;
@@ -214,7 +216,8 @@ impl Page {
 /// The commands of the blocks for shells. A line that ends with a backslash goes on, and one with a here-document to its end.
 /// What commands print belongs in blocks of `text`.
 fn shell_lines(page: &str) -> Vec<String> {
-    let (mut lines, mut language) = (Vec::<String>::new(), None);
+    let mut lines = Vec::<String>::new();
+    let mut language = None;
     for line in page.replace("\\\n", " ").lines().map(str::trim) {
         match (line.strip_prefix("```"), language) {
             (Some(opened), None) => language = Some(["", "sh", "bash", "console"].contains(&opened)),

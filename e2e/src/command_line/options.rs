@@ -19,7 +19,8 @@ pub(super) async fn call_timeout(node: &str) -> Result<()> {
     let file = folder.path().join("rude.proto");
     let proto = "syntax = 'proto3'; package faults; message Empty {} service Rude { rpc Deaf(Empty) returns (Empty); }";
     std::fs::write(&file, proto)?;
-    let (method, file) = (format!("{SERVICE}/Deaf"), file.to_str().context("a folder with a plain name")?);
+    let method = format!("{SERVICE}/Deaf");
+    let file = file.to_str().context("a folder with a plain name")?;
     let called = weft(&["--server", node, "call", &method, "--proto", file, "--timeout", "500ms", "--json", "{}"]);
     let said = called.err().context("a method that says nothing has answered")?.to_string();
     ensure!(said.contains(r#""code":"DEADLINE""#) && said.contains(r#""retry":"IF_IDEMPOTENT""#), "{said}");
@@ -30,7 +31,8 @@ pub(super) async fn call_timeout(node: &str) -> Result<()> {
 pub(super) fn unknown_method(target: &[&str]) -> Result<()> {
     const GREETER: &str = "weft.demo.v1.Greeter";
     let service = |words: &[&str]| weft(&[target, &["service"], words].concat());
-    let (known, unknown) = (format!("{GREETER}/Greet"), format!("{GREETER}/Wave"));
+    let known = format!("{GREETER}/Greet");
+    let unknown = format!("{GREETER}/Wave");
     service(&["configure", GREETER, "--add-idempotent", &known])?;
     let refused = service(&["configure", GREETER, "--add-idempotent", &unknown]).err().context("it is taken")?;
     ensure!(refused.to_string().contains("use --force to add it anyway"), "it does not say what helps: {refused}");
@@ -49,7 +51,8 @@ pub(super) async fn members(node: &str) -> Result<()> {
         |more: &[&str]| weft(&[&["--server", node, "group", "describe", "watched", "watchers"], more].concat());
     let members = || anyhow::Ok(serde_json::from_str::<Value>(&describe(&["--json"])?)?["members"].take());
     until("the consumer is listed", || Ok(members()?[0]["node"] == "n1"))?;
-    let (member, text) = (members()?[0].take(), describe(&[])?);
+    let member = members()?[0].take();
+    let text = describe(&[])?;
     for part in ["id", "address"] {
         let told = member[part].as_str().filter(|told| !told.is_empty());
         ensure!(told.is_some_and(|told| text.contains(told)), "the {part} of {member} is not in {text}");

@@ -49,7 +49,9 @@ pub(super) async fn check() -> Result<Value> {
         clients.spawn(wander(addresses.clone(), served.clone()));
     }
     let began = Instant::now();
-    let (mut events, mut most, mut topic) = (0u32, 0, 0);
+    let mut events = 0u32;
+    let mut most = 0;
+    let mut topic = 0;
     // Three nodes have room for about half as many again; on one of them alone there is none for all.
     while began.elapsed() < LASTS || most <= IDLE_CLIENTS / 2 && began.elapsed() < SERVED_MAX {
         if topic < TOPICS {

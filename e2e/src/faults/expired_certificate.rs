@@ -15,7 +15,8 @@ const LIVES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(10), D
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(1).await?;
-    let (ca, admin) = (cluster.ca()?, cluster.admin_addresses().remove(0));
+    let ca = cluster.ca()?;
+    let admin = cluster.admin_addresses().remove(0);
     let said = expire(&cluster, Path::new(&ca), &admin).await?;
     weft(&["ca", "issue", "n1", "--dir", &ca, "--ip", "127.0.0.1", "--replace"])?;
     cluster.signal(0, Signal::HUP)?;

@@ -24,7 +24,8 @@ pub(super) async fn check() -> Result<Value> {
     other.terminate(0, STOP_MAX).await?;
     let mut cluster = Cluster::start(3).await?;
     cluster.terminate(2, STOP_MAX).await?;
-    let (folder, own) = (cluster.folder(2), cluster.folder(2).with_extension("own"));
+    let folder = cluster.folder(2);
+    let own = cluster.folder(2).with_extension("own");
     fs::rename(&folder, &own)?;
     copy_folder(&other.folder(0), &folder)?;
     // The seeds respond only after the directory's own registry has had time to elect a leader.

@@ -22,7 +22,9 @@ pub(super) async fn check() -> Result<Value> {
     builder.max_concurrent_streams(STREAMS_MAX);
     let _registration = register(&nodes, &instance(builder).await?).await?;
 
-    let (client, mut held, began) = (connect(&nodes[0]).await?, Vec::new(), Instant::now());
+    let client = connect(&nodes[0]).await?;
+    let mut held = Vec::new();
+    let began = Instant::now();
     while held.len() < (STREAMS_MAX * CONNECTIONS_MAX) as usize {
         ensure!(began.elapsed() < TIMEOUT, "only {} calls come to the instance at a time", held.len());
         let (response, send) = begin(&client, "Echo", 1).await?;

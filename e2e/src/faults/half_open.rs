@@ -38,7 +38,8 @@ async fn relay(to: String, forgotten: watch::Receiver<u32>) -> Result<String> {
     let address = listener.local_addr()?.to_string();
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
-            let (to, mut forgotten) = (to.clone(), forgotten.clone());
+            let to = to.clone();
+            let mut forgotten = forgotten.clone();
             forgotten.borrow_and_update();
             tokio::spawn(async move {
                 let Ok(mut far) = TcpStream::connect(to).await else { return };

@@ -33,7 +33,8 @@ pub(super) async fn instance_at(builder: Builder, address: &str) -> Result<Strin
     let at = HeaderValue::from_str(&address)?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (builder, at) = (builder.clone(), at.clone());
+            let builder = builder.clone();
+            let at = at.clone();
             tokio::spawn(async move {
                 // As gRPC's libraries have it: else each part of a call waits for the acknowledgement of the one before.
                 let _ = stream.set_nodelay(true);

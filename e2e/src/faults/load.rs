@@ -64,7 +64,9 @@ impl Load {
 
 async fn publish(client: Client, topic: &str, going: Arc<AtomicBool>) -> Result<Published> {
     let producer = client.producer(topic).timeout(RECEIPT_MAX).open().await.context("open the producer")?;
-    let (mut events, mut last, mut longest_gap) = (0_u64, Instant::now(), Duration::ZERO);
+    let mut events = 0_u64;
+    let mut last = Instant::now();
+    let mut longest_gap = Duration::ZERO;
     while going.load(Ordering::Relaxed) {
         let sent = producer.send(weft_sdk::event(events.to_string(), events.to_string())).await.context("publish")?;
         sent.await.context("a receipt")?;

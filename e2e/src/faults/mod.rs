@@ -152,7 +152,8 @@ pub(crate) async fn run(args: Args) -> Report {
 
 /// Runs a check to its end, on a thread of its own: it also waits for commands and files, which holds up whatever is on its thread.
 async fn end(&(name, check): &'static Check) -> (&'static str, Result<Value>) {
-    let (began, runtime) = (Instant::now(), Handle::current());
+    let began = Instant::now();
+    let runtime = Handle::current();
     let outcome = tokio::task::spawn_blocking(move || runtime.block_on(check())).await;
     eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
     (name, outcome.context("it has panicked").flatten())

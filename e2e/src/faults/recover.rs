@@ -134,7 +134,8 @@ async fn publish(client: &Client, from: u32) -> Result<()> {
 /// How many different events there are; none may be there twice.
 async fn read(client: &Client) -> Result<usize> {
     let mut reader = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await?;
-    let (mut seen, mut count) = (std::collections::BTreeSet::new(), 0);
+    let mut seen = std::collections::BTreeSet::new();
+    let mut count = 0;
     while let Some(event) = reader.next().await? {
         seen.insert(event.event()?.data.to_vec());
         count += 1;

@@ -38,7 +38,8 @@ pub(super) async fn check() -> Result<Value> {
     let _registration = register(&nodes, &format!("{NAME}:{port}")).await.context("by a name")?;
 
     leads_to(second)?;
-    let (client, began) = (connect(&nodes[0]).await?, Instant::now());
+    let client = connect(&nodes[0]).await?;
+    let began = Instant::now();
     loop {
         let (response, _send) = begin(&client, "Echo", 1).await?;
         let response = tokio::time::timeout(TIMEOUT, response).await.context("a call is not answered")??;

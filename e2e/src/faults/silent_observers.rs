@@ -54,7 +54,8 @@ pub(super) async fn check_many() -> Result<Value> {
 
 async fn unread_by(observers: usize) -> Result<Value> {
     let cluster = Cluster::start_with(1, &SETTINGS).await?;
-    let (node, pids) = (cluster.addresses().remove(0), cluster.pids());
+    let node = cluster.addresses().remove(0);
+    let pids = cluster.pids();
     let client = Client::connect([&node]).await?;
     client.topics().create(TOPIC, PARTITIONS).await?;
     let numbers: Vec<usize> = (0..EVENTS).collect();
@@ -74,7 +75,8 @@ async fn unread_by(observers: usize) -> Result<Value> {
     let (_connection, body) = silent.pop().context("an observer")?;
     timeout(READ_MAX, read(body)).await.context("an observer that reads on does not come to the end")??;
 
-    let (after, peak) = (largest_mib(&pids, "VmRSS")?, largest_mib(&pids, "VmHWM")?);
+    let after = largest_mib(&pids, "VmRSS")?;
+    let peak = largest_mib(&pids, "VmHWM")?;
     let most = before + CACHES_MIB_MAX + OBSERVER_MIB_MAX * observers as u64;
     ensure!(peak < most, "the node has grown from {before} to {peak} MiB");
     Ok(json!({"observers": observers, "mib_before": before, "mib_after": after, "mib_peak": peak}))
@@ -103,7 +105,8 @@ async fn observe(node: &str) -> Result<(SendRequest<Empty<Bytes>>, Incoming)> {
 
 /// Reads until all events have come, each once.
 async fn read(mut body: Incoming) -> Result<()> {
-    let (mut seen, mut line) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut line = Vec::new();
     while seen.len() <= EVENTS {
         let part = body.frame().await.context("the stream has ended")??;
         for byte in part.data_ref().into_iter().flatten() {

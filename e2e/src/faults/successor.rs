@@ -24,7 +24,8 @@ const SETTINGS: [(&str, &str); 1] = [("WEFT_RAFT__SHARD_ELECTION", "30s")];
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start_with(3, &SETTINGS).await?;
-    let (names, nodes) = (cluster.names(), cluster.addresses());
+    let names = cluster.names();
+    let nodes = cluster.addresses();
     let mut figures = serde_json::Map::new();
     for (topic, fate) in [("successor-killed", Signal::KILL), ("successor-paused", Signal::STOP)] {
         // Through the others, so that only the shards are concerned.
@@ -33,7 +34,9 @@ pub(super) async fn check() -> Result<Value> {
         let shards = client.cluster().shards().await.context("list the shards")?;
         let others: Vec<u32> = shards.iter().filter(|row| row.owner != names[1]).map(|row| row.shard).collect();
         ensure!(!others.is_empty(), "the other nodes lead nothing");
-        let (mut handed, mut taken, began) = (JoinSet::new(), 0, Instant::now());
+        let mut handed = JoinSet::new();
+        let mut taken = 0;
+        let began = Instant::now();
         // With the first that it has taken over, all others are under way.
         while taken == 0 {
             match handed.join_next().await {
@@ -41,7 +44,8 @@ pub(super) async fn check() -> Result<Value> {
                 None => {
                     ensure!(began.elapsed() < HANDED_MAX, "nothing was handed over");
                     for shard in others.iter().copied() {
-                        let (client, successor) = (client.clone(), names[1].clone());
+                        let client = client.clone();
+                        let successor = names[1].clone();
                         handed.spawn(async move { client.cluster().transfer(shard, &successor).await });
                     }
                 }

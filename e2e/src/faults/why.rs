@@ -12,7 +12,8 @@ const TOLD_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn check() -> Result<Value> {
     let mut cluster = Cluster::start(3).await?;
-    let (names, nodes) = (cluster.names(), cluster.addresses());
+    let names = cluster.names();
+    let nodes = cluster.addresses();
     for made in [
         &["topic", "create", "orders", "--partitions", "1"][..],
         &["group", "create", "orders", "billing"],
@@ -47,8 +48,8 @@ pub(super) async fn check() -> Result<Value> {
 
     let text = weft(&["--server", survivor, "why", "orders/0", "--since", "10m"])?;
     ensure!(text.contains(&format!("is owned by {next} since epoch {epoch}")), "a person is not told: {text}");
-    let (began, of_event) =
-        (Instant::now(), ["orders/0/0 is stored", "group billing has not handled it: the group has no consumers"]);
+    let began = Instant::now();
+    let of_event = ["orders/0/0 is stored", "group billing has not handled it: the group has no consumers"];
     loop {
         let text = weft(&["--server", survivor, "why", "orders/0/0"])?;
         if of_event.iter().all(|said| text.contains(said)) {

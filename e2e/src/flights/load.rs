@@ -56,7 +56,8 @@ impl Load {
 
     /// Waits for receipts of flights that are published from now on.
     pub(crate) async fn goes_on(&self) -> Result<()> {
-        let (deadline, before) = (Instant::now() + STEP_MAX, self.producer.published().events);
+        let deadline = Instant::now() + STEP_MAX;
+        let before = self.producer.published().events;
         while self.producer.published().events < before + MORE {
             ensure!(!self.publishing.is_finished(), "publishing has ended");
             ensure!(Instant::now() < deadline, "no receipts: {:?}", self.producer.waits_for());
@@ -97,8 +98,10 @@ impl Load {
 }
 
 async fn publish(producer: Producer, rows: Vec<Row>, going: Arc<AtomicBool>, gap_ms: Arc<AtomicU64>) -> Result<usize> {
-    let (mut given, mut due) = (0, tokio::time::Instant::now());
-    let (mut receipts, mut since) = (0, Instant::now());
+    let mut given = 0;
+    let mut due = tokio::time::Instant::now();
+    let mut receipts = 0;
+    let mut since = Instant::now();
     for row in rows {
         if !going.load(Ordering::Relaxed) {
             break;

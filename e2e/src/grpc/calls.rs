@@ -120,7 +120,8 @@ pub(crate) fn check_instance_killed(calls: &[Call], noted: &Noted, killed_ms: u6
     report.check(unnoted <= UNNOTED_MAX, || format!("{unnoted} calls failed that the dead instance had not noted"));
     let after = calls.iter().filter(|call| call.at_ms > killed_ms && call.status == "OK").count();
     report.check(after > 100, || format!("only {after} calls were answered after the kill"));
-    let (outcomes, longest_ms) = (outcomes(calls), longest(calls));
+    let outcomes = outcomes(calls);
+    let longest_ms = longest(calls);
     report.figure("instance_killed", json!({"outcomes": outcomes, "unnoted": unnoted, "longest_ms": longest_ms}));
 }
 

@@ -90,8 +90,8 @@ const NODES_ALONE: &str = "from:
 
 fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
     let following = json!({"config": {"kubernetes": {"services": true, "namespaces": "shop, bank"}}});
-    let (namespace, nobody) =
-        (format!("{NODES_ALONE}        - podSelector: {{}}\n"), format!("{NODES_ALONE}    - ports:\n"));
+    let namespace = format!("{NODES_ALONE}        - podSelector: {{}}\n");
+    let nobody = format!("{NODES_ALONE}    - ports:\n");
     let extras = json!({
         "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy.example"}],
         "extraVolumes": [{"name": "roots", "secret": {"secretName": "roots"}}],
@@ -206,7 +206,8 @@ fn takes_what_is_right(render: Render<'_>, python: &Python, report: &mut Report)
     let mut objects = 0;
     for (values, wanted) in taken {
         let output = render(&values)?;
-        let (text, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        let said = String::from_utf8_lossy(&output.stderr);
         report.check(output.status.success(), || format!("{values} is refused: {said}"));
         for part in wanted {
             report.check(text.contains(part), || format!("{values} leads to no `{part}`"));

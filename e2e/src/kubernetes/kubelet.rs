@@ -76,7 +76,8 @@ impl Machines {
     /// Runs what the API wants, for ever.
     pub(super) async fn run(self: Arc<Machines>) -> Result<()> {
         volumes::announce(&self).await?;
-        let (mut pods, mut doors) = (BTreeMap::new(), Doors::default());
+        let mut pods = BTreeMap::new();
+        let mut doors = Doors::default();
         let mut beat: Option<Instant> = None;
         loop {
             if beat.is_none_or(|beat| beat.elapsed() > BEAT_EVERY) {
@@ -136,7 +137,8 @@ impl Machines {
             }
             let (doom, told) = watch::channel(left);
             known.insert(id.to_owned(), doom);
-            let (machines, life) = (self.clone(), Pod::new(self.clone(), pod, told).live());
+            let machines = self.clone();
+            let life = Pod::new(self.clone(), pod, told).live();
             self.lives.lock().await.spawn(async move {
                 if let Err(error) = life.await {
                     machines.note(format!("{error:#}"));

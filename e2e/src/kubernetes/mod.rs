@@ -191,12 +191,14 @@ async fn check(plane: &Plane, machines: &Machines, python: &Python, args: &Args,
 
 /// Notes how long a step takes, and how long nothing could be published meanwhile.
 async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<Output = Result<()>>) -> Result<()> {
-    let (name, began) = (format!("{step:?}").to_lowercase(), Instant::now());
+    let name = format!("{step:?}").to_lowercase();
+    let began = Instant::now();
     load.gap_ms();
     taken.await.with_context(|| name.clone())?;
     load.goes_on().await.with_context(|| name.clone())?;
     report.figure(&format!("{name}_s"), seconds(began));
-    let (gap, gap_ms) = (format!("{name}_gap_ms"), load.gap_ms() as f64);
+    let gap = format!("{name}_gap_ms");
+    let gap_ms = load.gap_ms() as f64;
     match step.is_quiet() {
         true => report.aim(&gap, gap_ms, GAP_MS_MAX),
         false => report.figure(&gap, gap_ms),

@@ -101,7 +101,8 @@ impl Network {
     pub(super) async fn add(&self) -> Result<(String, Ipv4Addr)> {
         let number = self.pods.fetch_add(1, Ordering::Relaxed);
         let [high, low] = number.to_be_bytes();
-        let (name, address) = (format!("pod-{number}"), Ipv4Addr::new(10, 98, high + 1, low));
+        let name = format!("pod-{number}");
+        let address = Ipv4Addr::new(10, 98, high + 1, low);
         ip(&format!("netns add {name}")).await?;
         ip(&format!("link add {name} type veth peer name eth0 netns {name}")).await?;
         ip(&format!("link set {name} master pods up")).await?;

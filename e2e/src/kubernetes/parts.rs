@@ -63,7 +63,8 @@ fn helm_in(cache: &Path) -> PathBuf {
 /// # Errors
 /// There is Go, and it cannot build it.
 pub(crate) fn helm(python: &Python) -> Result<Option<PathBuf>> {
-    let (cache, folders) = (cache()?, std::env::var_os("PATH").unwrap_or_default());
+    let cache = cache()?;
+    let folders = std::env::var_os("PATH").unwrap_or_default();
     let theirs =
         |name: &str| std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.exists());
     let kept = helm_in(&cache);

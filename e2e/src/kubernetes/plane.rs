@@ -54,8 +54,10 @@ impl Plane {
         let tokens = plane.path("tokens.csv");
         // In memory: the disk is for the nodes.
         plane.run("etcd", &parts.etcd, &["--data-dir=/run/etcd", "--log-level=warn"])?;
-        let (cert, key) = (plane.path("server.pem"), plane.path("server.key"));
-        let (private, public) = (plane.path("accounts.key"), plane.path("accounts.pub"));
+        let cert = plane.path("server.pem");
+        let key = plane.path("server.key");
+        let private = plane.path("accounts.key");
+        let public = plane.path("accounts.pub");
         let api_server = [
             "--etcd-servers=http://127.0.0.1:2379",
             "--secure-port=6443",
@@ -74,8 +76,8 @@ impl Plane {
         let kubeconfig = format!("--kubeconfig={}", plane.kubeconfig.display());
         let of_both = [kubeconfig.as_str(), "--leader-elect=false", "--bind-address=127.0.0.1"];
         // Pods are told whom to trust at the API server's address.
-        let (controllers, root) =
-            (format!("--controllers={CONTROLLERS}"), format!("--root-ca-file={}", plane.path("ca.pem")));
+        let controllers = format!("--controllers={CONTROLLERS}");
+        let root = format!("--root-ca-file={}", plane.path("ca.pem"));
         plane.run("kube-controller-manager", &parts.controllers, &[&of_both[..], &[&controllers, &root]].concat())?;
         plane.run("kube-scheduler", &parts.scheduler, &of_both)?;
         Ok(plane)

@@ -30,7 +30,9 @@ struct Probe {
 /// Tells what changes, until nobody listens.
 pub(super) async fn run(container: Value, address: IpAddr, found: mpsc::Sender<Found>) -> Result<()> {
     let probe = |key: &str| Probe::new(&container, key, address);
-    let (startup, liveness, readiness) = (probe("startupProbe")?, probe("livenessProbe")?, probe("readinessProbe")?);
+    let startup = probe("startupProbe")?;
+    let liveness = probe("livenessProbe")?;
+    let readiness = probe("readinessProbe")?;
     if let Some(startup) = startup {
         let mut failures = 0;
         while !startup.passes().await {
@@ -44,7 +46,8 @@ pub(super) async fn run(container: Value, address: IpAddr, found: mpsc::Sender<F
     found.send(Found::Started).await?;
     let ready = async {
         let Some(readiness) = readiness else { return Ok(found.send(Found::Ready(true)).await?) };
-        let (mut ready, mut failures) = (false, 0);
+        let mut ready = false;
+        let mut failures = 0;
         loop {
             failures = if readiness.passes().await { 0 } else { failures + 1 };
             let now = if ready { failures < readiness.failures_max } else { failures == 0 };

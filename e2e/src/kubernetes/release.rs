@@ -28,7 +28,8 @@ pub(super) struct Release<'a> {
 impl<'a> Release<'a> {
     /// Installs the chart with so many nodes, and waits until all are ready.
     pub(super) async fn install(plane: &'a Plane, machines: &'a Machines, replicas: usize) -> Result<Release<'a>> {
-        let (chart, address) = (chart::folder()?.display().to_string(), format!("{NAME}.{NAMESPACE}.svc:7400"));
+        let chart = chart::folder()?.display().to_string();
+        let address = format!("{NAME}.{NAMESPACE}.svc:7400");
         let release = Release { plane, machines, chart, address };
         release.install_as(NAME, &values(replicas)).await?;
         Ok(release)
@@ -37,7 +38,8 @@ impl<'a> Release<'a> {
     async fn install_as(&self, name: &str, values: &Value) -> Result<()> {
         let file = self.machines.folder.join(format!("{name}.json"));
         std::fs::write(&file, values.to_string())?;
-        let (file, wait) = (file.display().to_string(), format!("{}s", CHANGE_MAX.as_secs()));
+        let file = file.display().to_string();
+        let wait = format!("{}s", CHANGE_MAX.as_secs());
         let common = ["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", &wait];
         self.plane.helm(&[&["install", name, &self.chart, "--values", &file], &common[..]].concat()).await.map(drop)
     }
@@ -201,7 +203,8 @@ impl<'a> Release<'a> {
             let client = Client::builder().servers([&self.address]).timeout(Duration::from_secs(2)).connect().await?;
             let told = client.cluster().status().await?;
             ensure!(told.healthy, "{}", told.problems.join("; "));
-            let (alive, total) = (told.members_alive as usize, told.members_total as usize);
+            let alive = told.members_alive as usize;
+            let total = told.members_total as usize;
             ensure!(alive == replicas && total == replicas, "{alive} of {total} members live, {replicas} are wanted");
             Ok(())
         })

@@ -25,7 +25,8 @@ pub(super) async fn follow(machines: &Machines, doors: &mut Doors) -> Result<()>
     let slices = machines.api.list("/apis/discovery.k8s.io/v1/endpointslices").await?;
     let mut names = String::new();
     for service in &services {
-        let (metadata, spec) = (&service["metadata"], &service["spec"]);
+        let metadata = &service["metadata"];
+        let spec = &service["spec"];
         let name = metadata["name"].as_str().context("a Service has a name")?;
         let namespace = metadata["namespace"].as_str().context("a Service has a namespace")?;
         let domain = format!("{name}.{namespace}.svc");

@@ -32,7 +32,8 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, place: &mut Place) -
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no Secret {secret}"))?;
             fs::create_dir_all(&folder)?;
             for item in volume["secret"]["items"].as_array().context("a Secret's items are named")? {
-                let (key, file) = (item["key"].as_str().unwrap_or_default(), item["path"].as_str().unwrap_or_default());
+                let key = item["key"].as_str().unwrap_or_default();
+                let file = item["path"].as_str().unwrap_or_default();
                 let data = found["data"][key].as_str().with_context(|| format!("{secret} has no {key}"))?;
                 let mode = volume["secret"]["defaultMode"].as_u64().and_then(|mode| u32::try_from(mode).ok());
                 put(&folder.join(file), &STANDARD.decode(data)?, mode.unwrap_or(0o644), group)?;
@@ -114,7 +115,8 @@ pub(super) async fn announce(machines: &Machines) -> Result<()> {
 /// Gives each claim that waits a folder of its own, and takes back those whose claims are gone.
 pub(super) async fn provide(machines: &Machines) -> Result<()> {
     for claim in machines.api.list("/api/v1/persistentvolumeclaims").await? {
-        let (metadata, spec) = (&claim["metadata"], &claim["spec"]);
+        let metadata = &claim["metadata"];
+        let spec = &claim["spec"];
         if claim["status"]["phase"] != "Pending" || spec["storageClassName"] != CLASS {
             continue;
         }

@@ -26,7 +26,8 @@ pub(super) fn metrics(text: &str) -> BTreeSet<&str> {
 
 /// The queries of all dashboards, as Grafana sends them.
 pub(super) fn queries() -> Result<Vec<String>> {
-    let (mut queries, mut rest) = (Vec::new(), Vec::new());
+    let mut queries = Vec::new();
+    let mut rest = Vec::new();
     for file in BOARDS {
         rest.push(serde_json::from_str(&read(file)?).with_context(|| format!("read {file}"))?);
     }

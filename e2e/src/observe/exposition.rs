@@ -21,7 +21,9 @@ pub(super) struct Sample {
 pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
     let (lines, rest) = page.split_once("# EOF\n").context("the page does not end with # EOF")?;
     ensure!(rest.is_empty(), "something follows # EOF");
-    let (mut samples, mut kinds, mut series) = (Vec::<Sample>::new(), BTreeMap::new(), BTreeSet::new());
+    let mut samples = Vec::<Sample>::new();
+    let mut kinds = BTreeMap::new();
+    let mut series = BTreeSet::new();
     let mut family = ("", "");
     for line in lines.lines() {
         if let Some(told) = line.strip_prefix("# TYPE ") {

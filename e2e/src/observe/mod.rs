@@ -70,7 +70,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         }
         weft(&["--server", &nodes[0], "topic", "create", "orders", "--partitions", "1"])?;
         weft(&["--server", &nodes[0], "handler", "bind", "orders", "billing", &format!("{BILLING}/Handle")])?;
-        let (targets, rules) = (cluster.admin_addresses(), asked::read(asked::RULES)?);
+        let targets = cluster.admin_addresses();
+        let rules = asked::read(asked::RULES)?;
         // A call that fails, for the panels that show such. Prometheus sees it from the first, so it is no rate of failures.
         let mut greeter = GreeterClient::connect(format!("http://{}", nodes[2])).await?;
         greeter.count_down(CountDownRequest::default()).await.err().context("the instance counts down")?;
@@ -188,7 +189,8 @@ fn values<'a>(
 
 /// One picture, and an archive.
 fn commands(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let (node, admin) = (&cluster.addresses()[0], cluster.admin_addresses().join(","));
+    let node = &cluster.addresses()[0];
+    let admin = cluster.admin_addresses().join(",");
     let shown = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s", "--admin-listen", &admin])?;
     let picture: serde_json::Value = serde_json::from_str(&shown).context("a picture in JSON")?;
     report.check(picture["topics"][0]["events"] == 1, || format!("weft top shows other events: {shown}"));
@@ -244,7 +246,8 @@ fn firing(prometheus: Option<&Prometheus>) -> Result<Vec<String>> {
 }
 
 async fn a_dead_node_is_seen(cluster: &mut Cluster, prometheus: Option<&Prometheus>) -> Result<()> {
-    let (nodes, admin) = (cluster.addresses(), cluster.admin_addresses()[..2].join(","));
+    let nodes = cluster.addresses();
+    let admin = cluster.admin_addresses()[..2].join(",");
     let fault = || weft(&["--server", &nodes[0], "check", "--admin-listen", &admin]).err().map(|it| it.to_string());
     let wanted = ["WeftNodeAway", "WeftShardsUnderreplicated", "WeftNoFurtherFailure"].map(str::to_owned);
     // A node that had no turn for a moment was held for silent, and rightly so. Other alerts look back for minutes.

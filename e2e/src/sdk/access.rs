@@ -48,7 +48,8 @@ pub(super) async fn revoked_token(suite: &Suite, admin: &DriverClient<'_>) -> Re
 pub(super) async fn rotated_token(suite: &Suite, admin: &DriverClient<'_>) -> Result<()> {
     let topic = admin.create_topic(json!({ "partitions": 1 })).await?;
     admin.call("create_group", json!({ "topic": topic, "group": "g" })).await?;
-    let (old, new) = (issue_token(suite, topic)?, issue_token(suite, topic)?);
+    let old = issue_token(suite, topic)?;
+    let new = issue_token(suite, topic)?;
     let file = NamedTempFile::new()?;
     std::fs::write(&file, &old.token)?;
 

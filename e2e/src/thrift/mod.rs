@@ -60,7 +60,8 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn check(python: &Python, folder: &Path, spoil: &str, cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let (nodes, doors) = (cluster.addresses(), cluster.thrift_addresses());
+    let nodes = cluster.addresses();
+    let doors = cluster.thrift_addresses();
     let mut servers = Vec::new();
     for (service, speaks) in SERVERS {
         let server = python.start("thrift_server.py", service, folder, spoil, speaks)?;
@@ -127,7 +128,8 @@ fn name_of(service: &str) -> String {
 
 /// Registers a server until it passes its health check, which can time out on a busy machine.
 fn register(node: &str, service: &str, address: &str) -> Result<()> {
-    let (service, began) = (name_of(service), Instant::now());
+    let service = name_of(service);
+    let began = Instant::now();
     loop {
         match weft(&["--server", node, "service", "register", &service, "--address", address]) {
             Ok(said) if said.contains("it is healthy") => return Ok(()),

@@ -22,7 +22,8 @@ pub(super) async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<
     for (step, shown, known) in [("begin", 1, 2), ("renew", 2, 2), ("finish", 2, 1)] {
         let said: Value = serde_json::from_str(&weft(&["--json", "ca", "rotate", step, "--dir", folder])?)?;
         let wanted = format!("{{authority={}}} {shown}", said["authority"]);
-        let (nodes, since) = (cluster.names().len(), Instant::now());
+        let nodes = cluster.names().len();
+        let since = Instant::now();
         (0..nodes).try_for_each(|node| cluster.signal(node, Signal::HUP))?;
         loop {
             let lines = series(cluster, "weft_link_authority").await?;

@@ -88,7 +88,8 @@ async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<S
     };
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
     let mut answers = events.subscribe(stream::iter([open]).chain(stream::pending())).await?.into_inner();
-    let (mut ids, mut bytes) = (BTreeSet::new(), 0);
+    let mut ids = BTreeSet::new();
+    let mut bytes = 0;
     while let Some(answer) = tokio::time::timeout(TIMEOUT, answers.message()).await.context("it ends")?? {
         match answer.frame {
             Some(subscribe_response::Frame::Packed(frame)) => {

@@ -46,7 +46,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     let seen = Seen::default();
     let replying = tokio::spawn(reply(responder.clone(), seen.clone(), how));
     until("somebody replies", async || asker.groups().describe(TOPIC, "pricing").await.is_ok()).await?;
-    let (progress, began) = (Arc::new(Progress::default()), Instant::now());
+    let progress = Arc::new(Progress::default());
+    let began = Instant::now();
     for number in 0..100 {
         ask(&asker, number, &progress).await?;
     }
@@ -55,7 +56,8 @@ pub(super) async fn check(cluster: &mut Cluster, how: Option<Break>) -> Result<V
     correlated(&asker).await?;
 
     let askers = (0..ASKERS).map(|first| {
-        let (asker, progress) = (asker.clone(), progress.clone());
+        let asker = asker.clone();
+        let progress = progress.clone();
         tokio::spawn(async move {
             for number in (100 + first..REQUESTS).step_by(ASKERS) {
                 ask(&asker, number, &progress).await?;

@@ -137,7 +137,8 @@ async fn expiring(cluster: &mut Cluster, client: &Client, how: Option<Break>) ->
 /// Publishes what is delayed, and cancels some of it: their numbers.
 async fn delay(client: &Client) -> Result<Vec<usize>> {
     let producer = client.producer(TOPIC).linger(Duration::from_millis(1)).open().await?;
-    let (now, step) = (wall_ms() + FIRST.as_millis() as i64, SPREAD.as_millis() as usize);
+    let now = wall_ms() + FIRST.as_millis() as i64;
+    let step = SPREAD.as_millis() as usize;
     let mut receipts = Vec::new();
     for number in 0..EVENTS {
         let deliver_at_ms = now + (number * 7_919 % step) as i64;
@@ -196,7 +197,8 @@ async fn observe(client: &Client, topic: &str) -> Result<Vec<(Event, i64)>> {
     let mut observer = client.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
     let mut stored = Vec::new();
     while let Some(batch) = observer.next_batch().await? {
-        let (log_time, count) = (batch.batch.header().log_time_ms, batch.batch.count());
+        let log_time = batch.batch.header().log_time_ms;
+        let count = batch.batch.count();
         for index in 0..count {
             stored.push((batch.batch.decode(index)?, log_time));
         }

@@ -32,7 +32,8 @@ pub(super) fn retry_after(error: &Error) -> Duration {
 /// The trailers `weft-code`, `weft-retry`, `weft-limit`, `weft-limit-max` and `weft-retry-after-ms` repeat these values for clients
 /// that do not decode details.
 pub fn status(error: Error) -> Status {
-    let (row, after) = (row_of(error.code()), retry_after(&error));
+    let row = row_of(error.code());
+    let after = retry_after(&error);
     let retry = match error.retry() {
         Retry::Unspecified => row.retry,
         retry => retry,

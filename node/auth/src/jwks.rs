@@ -147,7 +147,8 @@ fn number(text: &str) -> Option<Vec<u8>> {
 
 /// A point of a curve whose coordinates have so many bytes, as it is written without compression.
 fn point(jwk: &Jwk, bytes: usize) -> Option<Vec<u8>> {
-    let (x, y) = (decoded(&jwk.x)?, decoded(&jwk.y)?);
+    let x = decoded(&jwk.x)?;
+    let y = decoded(&jwk.y)?;
     (x.len() == bytes && y.len() == bytes).then(|| [&[4], &*x, &*y].concat())
 }
 

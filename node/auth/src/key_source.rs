@@ -35,7 +35,8 @@ pub(super) async fn read(host: &Arc<dyn Host>, config: &JwtConfig) -> Result<Byt
         let got = timeout(TIMEOUT, get(host, &url, config)).await;
         return got.map_err(|_| format!("no response within {TIMEOUT:?}"))?;
     }
-    let (disk, file) = (host.disk(), PathBuf::from(&config.jwks));
+    let disk = host.disk();
+    let file = PathBuf::from(&config.jwks);
     host.run_blocking(move || file_text(&*disk, &file, BYTES_MAX as u64)).await
 }
 

@@ -335,7 +335,8 @@ mod tests {
         use super::jwt::tests::{Issuer, claims, config};
         let host = weft_host::testing::TestHost::new(weft_host::testing::MemoryDisk::default(), 1);
         let exp = weft_host::Host::wall(&*host).0 / 1_000 + 100;
-        let (issuer, provider) = (Issuer::new(1), IdentityProvider::new(host, config(), Arc::new(|_| {})));
+        let issuer = Issuer::new(1);
+        let provider = IdentityProvider::new(host, config(), Arc::new(|_| {}));
         provider.believe(issuer.keys(), tokio::time::Instant::now());
         let own = Token::write(1, &[7; 32]);
         let access = Authenticator::of_alice(&own).with(Some(Arc::new(provider)), AuditLog::default());

@@ -213,7 +213,8 @@ impl IdentityProvider {
             let message = "the token cannot be verified: this node cannot load the issuer's keys (access.jwt.jwks)";
             error(ErrorCode::NotReady, message)
         })?;
-        let (hash, now): ([u8; 32], _) = (Sha256::digest(token.as_bytes()).into(), self.host.wall());
+        let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
+        let now = self.host.wall();
         let is_good = |caller: &&Caller| matches!(&caller.proof, Proof::Claims(claims) if claims.until > now);
         if let Some(caller) = known.callers.lock().get(&hash).filter(is_good) {
             return Ok(caller.clone());

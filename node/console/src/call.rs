@@ -53,8 +53,10 @@ pub(crate) async fn make(backend: &dyn Backend, call: &Call<'_>) -> (Answer, Dur
 }
 
 fn request(call: &Call<'_>) -> Request<Full<Bytes>> {
-    let (service, method) = (encoded(call.grpc_service), encoded(call.method));
-    let (seconds, namespace) = (call.timeout.as_secs(), encoded(call.namespace));
+    let service = encoded(call.grpc_service);
+    let method = encoded(call.method);
+    let seconds = call.timeout.as_secs();
+    let namespace = encoded(call.namespace);
     let namespace = if namespace.is_empty() { namespace } else { format!("&namespace={namespace}") };
     let place = format!("/v1/call/{service}/{method}?timeout={seconds}s{namespace}");
     // Answers of a stream come one by one, so that those before its end are there, whatever it is.
@@ -70,7 +72,8 @@ fn failed(code: &str, why: &str) -> Answer {
 async fn read(response: Response<Reply>, until: Instant) -> Answer {
     let (head, mut body) = response.into_parts();
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned());
-    let (mut bytes, mut end) = (Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut end = None;
     while bytes.len() <= ANSWER_BYTES_MAX {
         match timeout_at(until, body.frame()).await {
             Ok(Some(Ok(frame))) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
@@ -98,7 +101,8 @@ async fn read(response: Response<Reply>, until: Instant) -> Answer {
 
 /// The messages of a stream that are whole, and how it failed.
 fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
-    let (mut messages, mut failure) = (Vec::new(), None);
+    let mut messages = Vec::new();
+    let mut failure = None;
     let (whole, _) = text.rsplit_once("\n\n").unwrap_or_default();
     for event in whole.split("\n\n") {
         let field =

@@ -57,7 +57,8 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
     /// The drawing, and how much has no room in it. `label`: what screen readers call it.
     pub(crate) fn draw(&self, label: &str) -> Markup {
         let rows = self.columns.iter().map(|column| column.len().min(EACH_MAX)).max().unwrap_or(0);
-        let (width, height) = ((COLUMNS - 1) * STEP.0 + WIDTH + 2, TOP + rows * STEP.1);
+        let width = (COLUMNS - 1) * STEP.0 + WIDTH + 2;
+        let height = TOP + rows * STEP.1;
         let left_out: usize = self.columns.iter().map(|column| column.len().saturating_sub(EACH_MAX)).sum();
         html! {
             div.scroll role="region" aria-label=(label) tabindex="0" {
@@ -101,7 +102,10 @@ fn drawn(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
 
 /// From the right side of one box to the left side of another.
 fn curve(from: (usize, usize), to: (usize, usize)) -> String {
-    let (x1, y1, x2, y2) = (from.0 + WIDTH, from.1 + HEIGHT / 2, to.0, to.1 + HEIGHT / 2);
+    let x1 = from.0 + WIDTH;
+    let y1 = from.1 + HEIGHT / 2;
+    let x2 = to.0;
+    let y2 = to.1 + HEIGHT / 2;
     let middle = x1.midpoint(x2);
     format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}")
 }

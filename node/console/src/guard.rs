@@ -23,8 +23,9 @@ pub(crate) fn host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusa
 
 /// Refuses a form that another site's page sends. All browsers say where a POST comes from; what does not say it is none.
 pub(crate) fn origin(headers: &HeaderMap) -> Result<(), Refusal> {
-    let (site, origin, host) =
-        (text(headers, "sec-fetch-site"), text(headers, ORIGIN.as_str()), text(headers, HOST.as_str()));
+    let site = text(headers, "sec-fetch-site");
+    let origin = text(headers, ORIGIN.as_str());
+    let host = text(headers, HOST.as_str());
     let own = ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host));
     let is_own = match (site.is_empty(), origin.is_empty()) {
         (true, true) => false,

@@ -94,7 +94,9 @@ fn changes(
     place: StreamPermit,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
     stream::unfold((String::new(), place), move |(last, place)| {
-        let (console, query, closing) = (console.clone(), query.clone(), closing.clone());
+        let console = console.clone();
+        let query = query.clone();
+        let closing = closing.clone();
         async move {
             tokio::select! {
                 biased;

@@ -69,7 +69,8 @@ pub(crate) fn bars(title: &str, bars: &[(String, f64)], limit: Option<f64>, show
     let greatest = bars.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let top = greatest.min(smallest * 5.0).max(limit.filter(|limit| *limit <= smallest * 20.0).unwrap_or(0.0) * 1.1);
     let height = |value: f64| (value / top * HEIGHT).clamp(0.0, HEIGHT);
-    let (width, floor) = (bars.len() * BAR, HEIGHT + 18.0);
+    let width = bars.len() * BAR;
+    let floor = HEIGHT + 18.0;
     html! {
         svg.histogram width=(width) height="160" role="img" aria-label=(title) {
             @for (at, (name, value)) in bars.iter().enumerate() {

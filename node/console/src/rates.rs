@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn a_rate_is_of_the_time_since_the_last_looks() {
-        let (rates, start) = (Rates::default(), Instant::now());
+        let rates = Rates::default();
+        let start = Instant::now();
         let look = |at: u64, value: f64| rates.of("a".into(), value, start + Duration::from_millis(at));
         assert_eq!(look(0, 100.0), None);
         assert_eq!(look(1_000, 200.0), None, "too soon");

@@ -52,7 +52,8 @@ pub(crate) fn counted(number: u64, one: &str) -> String {
 
 /// Bytes in the unit that suits them.
 pub(crate) fn bytes(bytes: u64) -> String {
-    let (mut value, mut unit) = (bytes as f64, "B");
+    let mut value = bytes as f64;
+    let mut unit = "B";
     for next in ["KiB", "MiB", "GiB", "TiB"] {
         if value < 1024.0 {
             break;
@@ -104,7 +105,8 @@ pub(crate) fn time(ms: i64) -> Markup {
 /// How long ago something was, or how far ahead it is, with the exact time behind it.
 pub(crate) fn ago(ms: i64, now_ms: i64) -> Markup {
     let span = (now_ms - ms) / 1_000;
-    let (seconds, ahead) = (span.unsigned_abs(), span < 0);
+    let seconds = span.unsigned_abs();
+    let ahead = span < 0;
     let round = match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),
@@ -150,8 +152,10 @@ pub(crate) fn data(bytes: &[u8]) -> (&'static str, String) {
 
 /// JSON with a line for each member. Its order and its numbers stay as they were published.
 fn indented(json: &str) -> String {
-    let (mut shown, mut depth, mut in_text, mut escaped) =
-        (String::with_capacity(json.len() * 2), 0_usize, false, false);
+    let mut shown = String::with_capacity(json.len() * 2);
+    let mut depth = 0_usize;
+    let mut in_text = false;
+    let mut escaped = false;
     let mut letters = json.chars().peekable();
     while let Some(letter) = letters.next() {
         if in_text {

@@ -234,7 +234,8 @@ async fn parked_events_are_retried_or_dropped() {
 
 #[tokio::test]
 async fn a_form_calls_a_method_and_shows_what_came_of_it() {
-    let (fake, get) = (used(false), "/services/shop.Cart/call/shop.Cart/Get?namespace=eu");
+    let fake = used(false);
+    let get = "/services/shop.Cart/call/shop.Cart/Get?namespace=eu";
     let got = post(&fake, get, "timeout=5&message=%7B%22id%22%3A%0D%0A%22c7%22%7D").await;
     assert_eq!(got.status, StatusCode::OK, "{}", got.body);
     assert_eq!(*fake.changes.lock(), ["/v1/call/shop.Cart/Get?timeout=5s&namespace=eu {\"id\":\n\"c7\"}"]);

@@ -106,13 +106,15 @@ impl AuditPublisher {
 
     /// Publishes events, and leaves those that are to be tried again.
     async fn publish(&self, events: &mut Vec<Event>) -> Result<(), Error> {
-        let (topic, ack) = (self.topic.clone(), Ack::Committed.into());
+        let topic = self.topic.clone();
+        let ack = Ack::Committed.into();
         let request = PublishRequest { topic, ack, events: events.clone(), ..PublishRequest::default() };
         let answered = match self.sessions.publish(self.caller.clone(), request, None).await {
             Err(refusal) if refusal.code() == ErrorCode::UnknownTopic => return self.create().await,
             answered => answered?,
         };
-        let (mut failed, mut last) = (Vec::new(), None);
+        let mut failed = Vec::new();
+        let mut last = None;
         for (event, answer) in std::mem::take(events).into_iter().zip(answered.results) {
             match answer.result {
                 // A topic of somebody's own may have a schema, or take only small events: those are lost for it.
@@ -131,7 +133,8 @@ impl AuditPublisher {
     }
 
     async fn create(&self) -> Result<(), Error> {
-        let (name, event_bytes_max) = (self.topic.clone(), EVENT_BYTES_MAX);
+        let name = self.topic.clone();
+        let event_bytes_max = EVENT_BYTES_MAX;
         let create = CreateTopic { name, event_bytes_max, partitions: 1, beyond_quota: true, ..CreateTopic::default() };
         match self.store.change(&self.caller, Command::CreateTopic(create)).await {
             // Another node was faster.
@@ -164,8 +167,10 @@ mod tests {
 
     /// Publishes two notes to a topic; how many of them are there, and how many were refused.
     async fn published(node: &TestNode, topic: &str) -> (u64, u64) {
-        let (registry, host) = (node.registry.clone(), node.host.clone());
-        let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+        let registry = node.registry.clone();
+        let host = node.host.clone();
+        let config = EventsConfig::default();
+        let stop = CancellationToken::new();
         let sessions = SessionManager::new(
             node.forward.clone(),
             registry.clone(),
@@ -176,7 +181,8 @@ mod tests {
             AuditLog::default(),
         );
         let store = MetadataStore::new(Arc::new(registry.clone()), registry.view());
-        let (published, refused) = (Counter::default(), Counter::default());
+        let published = Counter::default();
+        let refused = Counter::default();
         let publisher = AuditPublisher {
             sessions,
             store,

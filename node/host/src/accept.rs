@@ -153,7 +153,8 @@ impl Permits {
         if taken.connections < connections_max && taken.handshakes.len() < handshakes_max as usize {
             taken.connections += 1;
             taken.given += 1;
-            let (number, displaced) = (taken.given, CancellationToken::new());
+            let number = taken.given;
+            let displaced = CancellationToken::new();
             taken.handshakes.insert(number, Handshake { since: now, displaced: displaced.clone() });
             self.metrics.open.inc();
             self.metrics.handshakes.inc();
@@ -270,7 +271,8 @@ mod tests {
     async fn a_full_listener_waits_and_a_refusal_is_tried_again() {
         let refused = || Err(io::Error::other("too many open files"));
         let script = Script([refused(), Ok(()), Ok(()), Ok(())].into());
-        let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
+        let metrics = AcceptMetrics::default();
+        let stop = CancellationToken::new();
         let room = ConnectionLimits { connections_max: 2, handshakes_max: 2 };
         let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop.clone());
         let (_, first) = acceptor.next().await.expect("one after the refusal");
@@ -337,7 +339,8 @@ mod tests {
             ConnectionLimits { connections_max: 3, handshakes_max: 9 },
         ] {
             let script = Script((0..4).map(|_| Ok(())).collect());
-            let (metrics, stop) = (AcceptMetrics::default(), CancellationToken::new());
+            let metrics = AcceptMetrics::default();
+            let stop = CancellationToken::new();
             let mut acceptor = Acceptor::new("test", Box::new(script), room, metrics.clone(), stop);
             let (_, served) = acceptor.next().await.expect("there is room");
             served.settle();

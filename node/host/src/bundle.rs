@@ -28,7 +28,9 @@ impl Bundle {
 
     /// Runs `main` and what it adds. What is left when it ends goes on in one of `tasks`.
     pub async fn beside<T>(&self, mut main: Pin<&mut impl Future<Output = T>>, tasks: &Tasks) -> T {
-        let (mut all, mut of_main, mut running) = (Subtask::default(), Subtask::default(), Unordered::default());
+        let mut all = Subtask::default();
+        let mut of_main = Subtask::default();
+        let mut running = Unordered::default();
         let mut round = |cx: &mut Context<'_>| {
             // First, so that `main` finds all that they have for it. What a task may do in one turn is too little for all of them.
             while let Poll::Ready(Some(())) = unconstrained(running.next()).poll_unpin(cx) {}
@@ -61,14 +63,16 @@ mod tests {
 
     #[tokio::test]
     async fn work_and_who_began_it_wake_each_other_within_their_task() {
-        let (tasks, bundle) = (Tasks::new(TestHost::new(MemoryDisk::default(), 1)), Bundle::default());
+        let tasks = Tasks::new(TestHost::new(MemoryDisk::default(), 1));
+        let bundle = Bundle::default();
         let (from_outside, outside) = oneshot::channel();
         let main = pin!(async {
             let (answer, answered) = oneshot::channel();
             bundle.spawn(async move { answer.send(outside.await).expect("it waits") });
             answered.await
         });
-        let (task, mut all) = (Arc::new(Task::default()), pin!(bundle.beside(main, &tasks)));
+        let task = Arc::new(Task::default());
+        let mut all = pin!(bundle.beside(main, &tasks));
         assert_eq!((task.poll(|cx| all.as_mut().poll(cx)), task.woken()), (Poll::Pending, 0));
         from_outside.send(7).expect("it waits");
         assert_eq!(task.woken(), 1);
@@ -78,8 +82,10 @@ mod tests {
 
     #[tokio::test]
     async fn work_outlives_who_began_it() {
-        let (tasks, bundle) = (Tasks::new(TestHost::new(MemoryDisk::default(), 1)), Bundle::default());
-        let ((go, gone), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let tasks = Tasks::new(TestHost::new(MemoryDisk::default(), 1));
+        let bundle = Bundle::default();
+        let (go, gone) = oneshot::channel();
+        let (end, ended) = oneshot::channel();
         let main = pin!(async { bundle.spawn(async move { end.send(gone.await).expect("it waits") }) });
         bundle.beside(main, &tasks).await;
         assert_eq!(tasks.count(), 1);

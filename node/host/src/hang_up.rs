@@ -37,7 +37,8 @@ mod tests {
         let host = Production::new(Arc::new(MemoryDisk::default()));
         let mut listener = host.listen(([127, 0, 0, 1], 0).into()).await.expect("a port");
         let (near, far) = tokio::join!(host.connect(listener.local_addr()), listener.accept());
-        let (mut near, mut far) = (near.expect("connected").io, far.expect("accepted").io);
+        let mut near = near.expect("connected").io;
+        let mut far = far.expect("accepted").io;
         near.write_all(b"nobody reads this").await.expect("sent");
         far.write_all(b"the last words").await.expect("sent");
         let client = async {

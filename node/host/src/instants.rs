@@ -27,7 +27,8 @@ pub fn interval(every: Duration) -> Interval {
 }
 
 fn began() -> Instant {
-    let (mut all, here) = (BEGAN.lock(), Handle::current().id());
+    let mut all = BEGAN.lock();
+    let here = Handle::current().id();
     let known = all.iter().find(|(runtime, _)| *runtime == here).map(|(_, began)| *began);
     known.unwrap_or_else(|| {
         let now = Instant::now();

@@ -56,7 +56,8 @@ impl Subtask {
     /// Polls `work` if it is due: at first, after it was woken, and after it was ready.
     pub fn poll<T>(&mut self, cx: &mut Context<'_>, mut work: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         self.state.task.register(cx.waker());
-        let (flags, mut own) = (&self.state.flags, Context::from_waker(&self.waker));
+        let flags = &self.state.flags;
+        let mut own = Context::from_waker(&self.waker);
         let mut rounds = 0;
         while flags.fetch_and(DUE, Ordering::AcqRel) & DUE != 0 {
             if rounds == ROUNDS_MAX {
@@ -145,7 +146,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_subtask_is_polled_when_it_is_woken_and_again_at_once_if_by_itself() {
-        let (task, mut subtask, mut waker) = (Arc::new(Task::default()), Subtask::default(), None);
+        let task = Arc::new(Task::default());
+        let mut subtask = Subtask::default();
+        let mut waker = None;
         let mut polls = |wakes_itself: usize| {
             let mut polls = 0;
             let work = |cx: &mut Context<'_>| {
@@ -172,7 +175,8 @@ pub(crate) mod tests {
 
     #[test]
     fn futures_that_wait_do_not_wake_their_task() {
-        let (task, mut futures) = (Arc::new(Task::default()), Unordered::default());
+        let task = Arc::new(Task::default());
+        let mut futures = Unordered::default();
         let next = |futures: &mut Unordered<oneshot::Receiver<u8>>| task.poll(|cx| futures.poll_next_unpin(cx));
         let mut senders = Vec::new();
         for _ in 0..2 {

@@ -31,7 +31,8 @@ pub struct Tasks {
 impl Tasks {
     /// An empty set of tasks on `host`.
     pub fn new(host: Arc<dyn Host>) -> Self {
-        let (stop, stops) = (CancellationToken::new(), Arc::default());
+        let stop = CancellationToken::new();
+        let stops = Arc::default();
         Tasks {
             host,
             workers: Workers::default(),
@@ -56,7 +57,8 @@ impl Tasks {
 
     /// Does work in which a library spawns tasks of its own: they run on these workers, too.
     pub async fn adopt<T>(&self, work: impl Future<Output = T>) -> T {
-        let (runtime, mut work) = (self.host.runtime(self.workers), pin!(work));
+        let runtime = self.host.runtime(self.workers);
+        let mut work = pin!(work);
         poll_fn(|cx| {
             let _there = runtime.enter();
             work.as_mut().poll(cx)
@@ -71,14 +73,16 @@ impl Tasks {
 
     /// The same, on these workers.
     pub fn spawn_on(&self, workers: Workers, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (stopped, stops) = (self.stop.clone().cancelled_owned(), self.stops.clone());
+        let stopped = self.stop.clone().cancelled_owned();
+        let stops = self.stops.clone();
         let task = UntilStop { task, stopped, stops, waits: false }.instrument(tracing::debug_span!("task", name));
         self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
     }
 
     /// Spawns a task without which the node cannot go on: if it ends before `stop`, the node stops.
     pub fn spawn_vital(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (stop, failed) = (self.stop.clone(), self.failed.clone());
+        let stop = self.stop.clone();
+        let failed = self.failed.clone();
         self.spawn(name, async move {
             let guard = failed.drop_guard();
             task.await;

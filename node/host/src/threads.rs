@@ -124,7 +124,8 @@ mod tests {
         for workers in [1, 3].repeat(100) {
             let runtime = runtime("weft-some", workers).expect("there are threads");
             let name = || std::thread::current().name().map(str::to_owned);
-            let (worker, blocking) = (runtime.spawn(async move { name() }), runtime.spawn_blocking(name));
+            let worker = runtime.spawn(async move { name() });
+            let blocking = runtime.spawn_blocking(name);
             assert_eq!(runtime.block_on(worker).expect("it ends").as_deref(), Some("weft-some"));
             assert_eq!(runtime.block_on(blocking).expect("it ends").as_deref(), Some("weft-blocking"));
         }
@@ -146,7 +147,8 @@ mod tests {
             let tasks = Tasks::new(Arc::new(host.expect("there are threads")));
             let mut threads = Vec::new();
             for workers in [0, 1, 2, 4].map(Workers::Lane).into_iter().chain([Workers::Core, Workers::Clients]) {
-                let (tasks, (tell, told)) = (tasks.on(workers), tokio::sync::oneshot::channel());
+                let tasks = tasks.on(workers);
+                let (tell, told) = tokio::sync::oneshot::channel();
                 tasks.spawn("ours", async move { tell.send(std::thread::current().id()).expect("it is awaited") });
                 let theirs = tasks.adopt(async { tokio::spawn(async { std::thread::current().id() }).await }).await;
                 threads.push(told.await.expect("it runs"));

@@ -35,7 +35,8 @@ pub(super) async fn bind_both(
 }
 
 pub(super) fn report(config: &LinkConfig, granted: SocketBuffers, metrics: &Metrics) {
-    let (receive, send) = (granted.receive_bytes, granted.send_bytes);
+    let receive = granted.receive_bytes;
+    let send = granted.send_bytes;
     metrics.socket_receive_bytes.set(receive as i64);
     metrics.socket_send_bytes.set(send as i64);
     metrics.mtu_bytes.set(config.mtu.into());

@@ -12,7 +12,8 @@ impl Links {
     /// Takes other credentials, for the links that come, whenever there are good ones in these files, which are read at
     /// once when `look` says so. Never ends.
     pub async fn watch_certificate(self, files: TlsConfig, look: Arc<Notify>) {
-        let (host, used) = (self.inner.host.clone(), self.inner.certificate.lock().clone());
+        let host = self.inner.host.clone();
+        let used = self.inner.certificate.lock().clone();
         let metrics = self.inner.metrics.certificate.clone();
         let cert = files.cert.clone();
         let load = move |disk: &dyn Disk| weft_tls::load(disk, &files);

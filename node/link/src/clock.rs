@@ -72,7 +72,9 @@ impl Links {
     /// `voters` is asked only when some peer's clock is far from this node's.
     pub fn log_time(&self, previous: Millis, voters: impl FnOnce() -> Vec<NodeId>) -> Millis {
         let inner = &self.inner;
-        let (now, mine, tolerance) = (inner.clock.origin.elapsed(), inner.host.wall(), inner.config.clock_tolerance);
+        let now = inner.clock.origin.elapsed();
+        let mine = inner.host.wall();
+        let tolerance = inner.config.clock_tolerance;
         if inner.clock.clocks.lock().agree(now, mine, tolerance) {
             return mine.max(previous);
         }

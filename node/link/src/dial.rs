@@ -61,7 +61,8 @@ pub(super) async fn keep(inner: Arc<Inner>, slot: Arc<Slot>) {
     if inner.me.id > slot.id && !slot.is_on_demand() {
         pause(&slot, COURTESY).await;
     }
-    let (mut failures, mut name) = (0, None);
+    let mut failures = 0;
+    let mut name = None;
     while !slot.forgotten.is_cancelled() {
         // Before the look at the link: who begins to wait after it finds one, or is seen in the next turn.
         let is_wanted = slot.wanted.swap(false, Ordering::AcqRel);

@@ -249,7 +249,9 @@ mod tests {
             cuts in prop::collection::vec(1usize..30, 1..200),
         ) {
             let bytes = Bytes::from(encode(&frames));
-            let (mut decoder, mut found, mut at) = (Decoder::new(50), Vec::new(), 0);
+            let mut decoder = Decoder::new(50);
+            let mut found = Vec::new();
+            let mut at = 0;
             for cut in cuts.iter().cycle() {
                 if at == bytes.len() { break; }
                 let end = (at + cut).min(bytes.len());

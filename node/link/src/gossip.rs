@@ -60,7 +60,8 @@ impl Inner {
             }
             return;
         }
-        let (inner, link) = (self.clone(), link.clone());
+        let inner = self.clone();
+        let link = link.clone();
         self.tasks.spawn("link gossip", async move {
             let sending = async {
                 let mut stream = link.connection.open_uni().await.ok()?;

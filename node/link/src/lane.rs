@@ -165,7 +165,9 @@ impl LaneClient {
             number
         };
         let pending = Pending { lane: self.clone(), number, claim: claim.clone(), answer, window: None };
-        let (parts, claim, queued) = (parts.clone(), Some(claim), Some(Queued::new(&self.queue_bytes, bytes)));
+        let parts = parts.clone();
+        let claim = Some(claim);
+        let queued = Some(Queued::new(&self.queue_bytes, bytes));
         let out = Outgoing { number, flags: 0, parts, bytes, claim, _room: Some(room), _queued: queued };
         // Each permit is at least `cost_min`, so there is a place for whoever holds one.
         self.queue.try_send(out).map_err(drop)?;
@@ -174,7 +176,8 @@ impl LaneClient {
 
     /// Tells the peer that nobody waits for an answer any more.
     fn cancel(&self, number: u64, window: OwnedSemaphorePermit) {
-        let (parts, room) = (Parts::new(), Some(window));
+        let parts = Parts::new();
+        let room = Some(window);
         let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _room: room, _queued: None };
         // There is a place for whoever holds a permit, unless the lane has ended.
         let _ = self.queue.try_send(out);
@@ -271,7 +274,8 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, receive: quinn
             Ok(None) | Err(Broken::Lost) => break None,
             Err(Broken::Rules(reason)) => break Some(reason),
         };
-        let (number, flags) = (frame.get_u64(), frame.get_u8());
+        let number = frame.get_u64();
+        let flags = frame.get_u8();
         let answered = client.waiting().answers.remove(&number);
         if let Some(answered) = answered {
             let refused = flags & FLAG_REFUSED != 0;
@@ -361,14 +365,16 @@ pub(super) async fn serve(
             Err(Broken::Rules(reason)) => break reason,
         };
         let cost = frame.len().clamp(ANSWERING_BYTES_MAX / ANSWERING_MAX, ANSWERING_BYTES_MAX) as u32;
-        let (number, flags) = (frame.get_u64(), frame.get_u8());
+        let number = frame.get_u64();
+        let flags = frame.get_u8();
         // Only calls are cancelled.
         if flags & FLAG_CANCEL != 0 {
             continue;
         }
         let Ok(room) = room.clone().acquire_many_owned(cost).await else { return };
         let answer = door.request(from, lane, frame);
-        let (answers, activity) = (answers.clone(), link.activity.clone());
+        let answers = answers.clone();
+        let activity = link.activity.clone();
         let answering = async move {
             let answered = answer.await;
             // The link may be gone: then nobody waits for this answer.

@@ -121,7 +121,9 @@ impl Metrics {
         );
         let queued = self.queue_bytes.clone();
         registry.register("weft_link_queue_bytes", "Bytes of requests queued for peers", queued);
-        let (not_sent, lost, late) = (&self.requests_not_sent, &self.requests_lost, &self.requests_late);
+        let not_sent = &self.requests_not_sent;
+        let lost = &self.requests_lost;
+        let late = &self.requests_late;
         registry.register(
             "weft_link_requests_not_sent",
             "Number of peer requests that failed before any byte was sent",
@@ -167,7 +169,8 @@ impl Metrics {
             "Number of TCP liveness connections rejected",
             self.tripwires_refused.clone(),
         );
-        let (receive, send) = (&self.socket_receive_bytes, &self.socket_send_bytes);
+        let receive = &self.socket_receive_bytes;
+        let send = &self.socket_send_bytes;
         registry.register(
             "weft_link_socket_receive_bytes",
             "Bytes of UDP receive buffer granted by the kernel",

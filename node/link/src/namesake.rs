@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn refusals_that_go_on_are_told_apart_from_those_of_a_restart() {
-        let (namesake, start) = (Namesake::new(), Instant::now());
+        let namesake = Namesake::new();
+        let start = Instant::now();
         for (second, sure) in [(0, false), (1, false), (3, false), (6, false), (26, false), (34, false), (36, true)] {
             namesake.refused_at(start + Duration::from_secs(second), "another answers");
             assert_eq!(namesake.stays().now_or_never().is_some(), sure, "after {second} s");

@@ -370,7 +370,8 @@ impl Inner {
     /// # Errors
     /// The peer must be refused, for the reason given.
     pub(super) async fn register(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Refusal> {
-        let (id, generation) = (link.peer.id, link.peer.generation);
+        let id = link.peer.id;
+        let generation = link.peer.generation;
         // The name first: a copy under another name must not make the start of the real node an old one.
         self.check_name(&link)?;
         self.admit(&link.peer).await?;
@@ -414,7 +415,8 @@ impl Inner {
 
     /// Two nodes with one name, or one folder: the one that is here and answers stays.
     fn check_name(&self, link: &Link) -> Result<(), Refusal> {
-        let (name, id) = (&link.peer.name, link.peer.id);
+        let name = &link.peer.name;
+        let id = link.peer.id;
         if *name == self.me.name {
             let reason = format!("its name `{name}` is this node's own: two nodes have one name");
             return Err(Refusal::Namesake(reason));

@@ -138,7 +138,8 @@ impl Watch {
     fn new(inner: &Inner, link: &Link) -> Self {
         let now = Instant::now();
         inner.metrics.rtt_seconds.get_or_create(&link.label()).set(link.connection.rtt().as_secs_f64());
-        let (ping_after, suspect_after) = (inner.config.ping_after, inner.config.suspect_after);
+        let ping_after = inner.config.ping_after;
+        let suspect_after = inner.config.suspect_after;
         let retired = link.retired.load(Ordering::Acquire);
         let liveness = Liveness::new(now.into_std(), ping_after, suspect_after, retired);
         let mut backlog = ReadBacklog::default();
@@ -169,7 +170,8 @@ impl Watch {
         let now = Instant::now();
         let stats = link.connection.stats();
         let retired = link.retired.load(Ordering::Acquire);
-        let (datagrams, rtt) = (stats.udp_rx.datagrams, stats.path.rtt);
+        let datagrams = stats.udp_rx.datagrams;
+        let rtt = stats.path.rtt;
         let carried = stats.udp_rx.bytes + stats.udp_tx.bytes;
         let fresh = carried - std::mem::replace(&mut self.carried, carried);
         // A large request runs here once all of it has come, and an answer is under way when it has run: closing would lose them.
@@ -236,7 +238,8 @@ impl Watch {
     }
 
     fn count_stats(&mut self, inner: &Inner, link: &Link, stats: &ConnectionStats) {
-        let (label, metrics) = (link.label(), &inner.metrics);
+        let label = link.label();
+        let metrics = &inner.metrics;
         let now = Counted {
             sent_bytes: stats.udp_tx.bytes,
             received_bytes: stats.udp_rx.bytes,
@@ -302,7 +305,8 @@ pub(super) fn own_stream(
     send: SendStream,
     receive: RecvStream,
 ) -> LinkStream {
-    let (node, frame_bytes_max) = (link.peer.id, lane.frame_bytes_max());
+    let node = link.peer.id;
+    let frame_bytes_max = lane.frame_bytes_max();
     LinkStream {
         send: FrameSender {
             to: node,

@@ -147,7 +147,8 @@ async fn node(ca: &Authority, id: u64, name: &str) -> Node {
 
 async fn pair() -> (Node, Node) {
     let ca = authority();
-    let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let b = node(&ca, 2, "n2").await;
     let peer = a.links.dial(b.at()).await.expect("n2 answers");
     assert_eq!((peer.id, peer.name.as_str(), peer.peer_address), (b.id(), "n2", b.at()));
     b.until(a.id(), 1, Verdict::Up).await;
@@ -227,7 +228,8 @@ async fn requests_are_answered_both_ways_on_one_link() {
 #[tokio::test]
 async fn a_peer_that_is_learned_is_dialled() {
     let ca = authority();
-    let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let b = node(&ca, 2, "n2").await;
     a.links.learn(b.id(), b.at());
     b.links.learn(a.id(), a.at());
     assert_eq!(a.ask(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
@@ -238,7 +240,8 @@ async fn a_peer_that_is_learned_is_dialled() {
 async fn both_dial_at_once_and_nothing_is_lost() {
     for _ in 0..5 {
         let ca = authority();
-        let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+        let a = node(&ca, 1, "n1").await;
+        let b = node(&ca, 2, "n2").await;
         a.links.learn(b.id(), b.at());
         b.links.learn(a.id(), a.at());
         let dials = async { tokio::join!(a.links.dial(b.at()), b.links.dial(a.at())) };
@@ -251,16 +254,20 @@ async fn both_dial_at_once_and_nothing_is_lost() {
         let ((one, two), ()) = tokio::join!(dials, asks);
         assert!(one.is_ok() && two.is_ok(), "{one:?} {two:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let (one, two) = (a.links.inner.link_at(b.at()), b.links.inner.link_at(a.at()));
-        let (one, two) = (one.expect("a link"), two.expect("a link"));
+        let one = a.links.inner.link_at(b.at());
+        let two = b.links.inner.link_at(a.at());
+        let one = one.expect("a link");
+        let two = two.expect("a link");
         assert_ne!(one.dialled, two.dialled, "both ends use the same link");
     }
 }
 
 #[tokio::test]
 async fn a_foreign_ca_is_refused_by_both() {
-    let (ours, theirs) = (authority(), authority());
-    let (a, b) = (node(&ours, 1, "n1").await, node(&theirs, 2, "n2").await);
+    let ours = authority();
+    let theirs = authority();
+    let a = node(&ours, 1, "n1").await;
+    let b = node(&theirs, 2, "n2").await;
     let error = a.links.dial(b.at()).await.expect_err("refused");
     assert!(
         matches!(&error, LinkError::Refused(_, reason)
@@ -280,8 +287,10 @@ async fn a_foreign_ca_is_refused_by_both() {
 
 #[tokio::test]
 async fn a_new_certificate_is_used_for_the_links_that_come() {
-    let (old, new) = (authority(), authority());
-    let (a, b) = (node(&old, 1, "n1").await, node(&new, 2, "n2").await);
+    let old = authority();
+    let new = authority();
+    let a = node(&old, 1, "n1").await;
+    let b = node(&new, 2, "n2").await;
     a.links.dial(b.at()).await.expect_err("of another CA");
     assert_eq!(a.links.renew(credentials(&new, "n3")).expect_err("of another name").matches("`n3`").count(), 1);
     assert_eq!(a.links.renew(credentials(&new, "n1")), Ok(()));
@@ -311,8 +320,11 @@ async fn a_certificate_that_has_expired_is_told() {
 
 #[tokio::test]
 async fn a_peer_without_a_link_is_told_with_the_reason() {
-    let (ours, theirs) = (authority(), authority());
-    let (a, b, c) = (node(&ours, 1, "n1").await, node(&theirs, 2, "n2").await, node(&ours, 3, "n3").await);
+    let ours = authority();
+    let theirs = authority();
+    let a = node(&ours, 1, "n1").await;
+    let b = node(&theirs, 2, "n2").await;
+    let c = node(&ours, 3, "n3").await;
     a.links.learn(b.id(), b.at());
     a.links.learn(c.id(), c.at());
     let missing = async {
@@ -447,7 +459,8 @@ async fn requests_arrive_in_the_order_of_their_polls() {
         fn gossip(&self, _from: SocketAddr, _packet: Bytes) {}
     }
     let ca = authority();
-    let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let b = node(&ca, 2, "n2").await;
     let (sender, mut order) = mpsc::unbounded_channel();
     b.links.serve(Arc::new(Order(sender)));
     a.links.learn(b.id(), b.at());
@@ -510,7 +523,8 @@ async fn streams_end_in_order_or_are_lost() {
 #[tokio::test]
 async fn gossip_of_any_size_arrives() {
     let ca = authority();
-    let (a, mut b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let mut b = node(&ca, 2, "n2").await;
     for bytes in [1, 1_150, 40_000] {
         let packet = Bytes::from(vec![5; bytes]);
         a.links.gossip(b.at(), packet.clone());
@@ -593,7 +607,8 @@ async fn a_forgotten_peer_is_gone() {
 #[tokio::test]
 async fn hostile_bytes_close_a_stream_and_nothing_else() {
     let ca = authority();
-    let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let b = node(&ca, 2, "n2").await;
     b.links.dial(a.at()).await.expect("n1 answers");
     let hostile = Raw::connect(&ca, "n3", me(3, "n3", 1), a.at()).await;
     assert!(hostile.accepted().await);
@@ -625,7 +640,8 @@ async fn hostile_bytes_close_a_stream_and_nothing_else() {
 #[tokio::test]
 async fn scanners_are_survived() {
     let ca = authority();
-    let (a, b) = (node(&ca, 1, "n1").await, node(&ca, 2, "n2").await);
+    let a = node(&ca, 1, "n1").await;
+    let b = node(&ca, 2, "n2").await;
     let udp = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     let mut held = Vec::new();
     for n in 0..200u8 {

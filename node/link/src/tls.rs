@@ -50,7 +50,8 @@ pub(super) fn settings(
     me: &Me,
     credentials: Credentials,
 ) -> io::Result<Settings> {
-    let (time, provider) = (Arc::new(Clock(host.clone())), weft_tls::provider());
+    let time = Arc::new(Clock(host.clone()));
+    let provider = weft_tls::provider();
     if credentials.name != me.name {
         let name = &credentials.name;
         return Err(bad(format!("the certificate names the node `{name}`, but this node's name is `{}`", me.name)));

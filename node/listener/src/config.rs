@@ -163,7 +163,8 @@ impl ApiConfig {
             ("message_bytes_max", self.message_bytes_max, (9 << 20)..=(1 << 30)),
         ] {
             if !range.contains(&value.as_u64()) {
-                let (least, most) = (ByteSize(*range.start()), ByteSize(*range.end()));
+                let least = ByteSize(*range.start());
+                let most = ByteSize(*range.end());
                 return Err(format!("api.{key} is {value}, but must be {least} to {most}"));
             }
         }

@@ -39,7 +39,8 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let remote = peer.remote;
     debug_assert_eq!(first.bytes(), PREFACE);
     let wire = MeteredIo::new(Box::new(AuthorityListIo::new(io))).after(first.bytes()).of_http2_client();
-    let (stats, mut outbox) = (wire.stats(), wire.outbox());
+    let stats = wire.stats();
+    let mut outbox = wire.outbox();
     let handshake = builder(&listener.config, &share).handshake::<_, Bytes>(wire);
     let connection = match tokio::time::timeout(listener.config.handshake_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
@@ -133,7 +134,11 @@ impl<'a> Served<'a> {
         let health = ConnectionHealth::new(&limits(&listener.config), Instant::now().into_std());
         let mut look = tokio::time::interval(health.period());
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (turn, resets, leaving, window_due, short) = (YieldOnce::default(), 0, false, false, false);
+        let turn = YieldOnce::default();
+        let resets = 0;
+        let leaving = false;
+        let window_due = false;
+        let short = false;
         Served {
             listener,
             connection,
@@ -282,7 +287,8 @@ impl<'a> Served<'a> {
 
     /// A larger window, if the connection needs one for speed and the budget has it.
     fn grow(&mut self) {
-        let (read, window) = (self.stats.read_bytes(), self.share.window());
+        let read = self.stats.read_bytes();
+        let window = self.share.window();
         if !self.share.can_grow() || !self.health.wants_window(Instant::now().into_std(), read, window) {
             return;
         }

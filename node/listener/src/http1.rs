@@ -49,15 +49,19 @@ pub(super) async fn serve(listener: &Arc<Inner>, client: Client, share: Share, s
     let _grant = share.without_window();
     let dropped = CancellationToken::new();
     let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
-    let (stats, mut outbox) = (wire.stats(), wire.outbox());
+    let stats = wire.stats();
+    let mut outbox = wire.outbox();
     let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let buffer_bytes_max = header_bytes_max.max(BUFFER_BYTES_MIN);
     let talk = Arc::new(Talk::new(buffer_bytes_max));
-    let (served, talked) = (listener.clone(), talk.clone());
+    let served = listener.clone();
+    let talked = talk.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         // Must happen before hyper reads again, so it cannot wait for the future's first poll.
         let changes = talked.normalizer.lock().head_parsed(http_body::Body::size_hint(request.body()).exact());
-        let (listener, talk, peer) = (served.clone(), talked.clone(), peer.clone());
+        let listener = served.clone();
+        let talk = talked.clone();
+        let peer = peer.clone();
         async move { Ok::<_, Infallible>(talk.answer(&listener, request, changes, peer).await) }
     });
     let io = ClientIo::new(wire, talk.clone(), listener.config.idle_timeout);

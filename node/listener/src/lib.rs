@@ -205,7 +205,8 @@ impl ClientListener {
     }
 
     async fn converse(&self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
-        let (listener, remote) = (&self.inner, connection.remote);
+        let listener = &self.inner;
+        let remote = connection.remote;
         // Without room for them it is served all the same: the next one is refused.
         let records = listener.budget.take(RECORDS_BYTES);
         let greeting = place.handshake(listener.config.handshake_timeout, greet(connection, listener.tls.as_deref()));
@@ -232,7 +233,8 @@ impl ClientListener {
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.refuse_tls(client).await,
             Protocol::Unknown => {
-                let (mut io, first) = (client.io, client.first);
+                let mut io = client.io;
+                let first = client.first;
                 tracing::debug!(%remote, ?first, "a client uses neither HTTP/2 nor HTTP/1.1");
                 listener.metrics.refused(Refusal::Protocol);
                 hang_up(&mut io).await;

@@ -210,7 +210,9 @@ enum Awaits {
 
 impl Entries {
     fn new(rules: &'static [Rule]) -> Entries {
-        let (fields, ends, awaits) = (Vec::new(), Vec::new(), Awaits::Key);
+        let fields = Vec::new();
+        let ends = Vec::new();
+        let awaits = Awaits::Key;
         assert!(rules.len() <= RULES_MAX, "each rule has a count");
         Entries { rules, counts: [0; RULES_MAX], fields, ends, at: 0, skip: 0, number: 0, number_bits: 0, awaits }
     }

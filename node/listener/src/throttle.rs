@@ -31,7 +31,8 @@ mod tests {
 
     #[test]
     fn refusals_are_spread_over_all_connections_and_none_waits_for_long() {
-        let (refusals, now) = (Refusals::default(), Instant::now());
+        let refusals = Refusals::default();
+        let now = Instant::now();
         assert_eq!(refusals.next(now), now + INTERVAL);
         assert_eq!(refusals.next(now), now + INTERVAL * 2);
         let last = (0..5_000).map(|_| refusals.next(now)).last();

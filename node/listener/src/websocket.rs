@@ -96,9 +96,11 @@ async fn serve(
     peer: Peer,
 ) -> Result<(), BodySendError> {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
-    let (served, timeout) = (listener.clone(), listener.config.stream_write_timeout);
+    let served = listener.clone();
+    let timeout = listener.config.stream_write_timeout;
     let service = service_fn(move |request: Request<Incoming>| {
-        let (listener, peer) = (served.clone(), peer.clone());
+        let listener = served.clone();
+        let peer = peer.clone();
         async move { Ok::<_, Infallible>(http_requests::answer(&listener, request, &peer).await) }
     });
     let server = hyper::server::conn::http1::Builder::new()

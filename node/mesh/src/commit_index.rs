@@ -76,10 +76,13 @@ mod tests {
 
     #[tokio::test]
     async fn many_calls_ask_together_and_none_takes_an_older_answer() {
-        let (asked, answers) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
-        let (count, permits) = (asked.clone(), answers.clone());
+        let asked = Arc::new(AtomicU64::new(0));
+        let answers = Arc::new(Semaphore::new(0));
+        let count = asked.clone();
+        let permits = answers.clone();
         let news = News::new(Arc::new(move || {
-            let (number, permits) = (count.fetch_add(1, Ordering::Relaxed) + 1, permits.clone());
+            let number = count.fetch_add(1, Ordering::Relaxed) + 1;
+            let permits = permits.clone();
             Box::pin(async move {
                 permits.acquire().await.expect("it stays open").forget();
                 Ok(number)

@@ -56,7 +56,9 @@ impl ConcurrencyLimit {
         match timeout(config.room_timeout, self.places.clone().acquire_owned()).await {
             Ok(place) => Ok(place.expect("nobody closes this semaphore")),
             Err(_) => {
-                let (max, limit, waited) = (self.max, self.limit, config.room_timeout);
+                let max = self.max;
+                let limit = self.limit;
+                let waited = config.room_timeout;
                 let message = format!(
                     "{endpoint} is at its limit of concurrent calls ({limit} is {max}), and none finished within {waited:?} \
                      (calls.room_timeout)"

@@ -195,7 +195,8 @@ pub(super) fn failed(failure: CallFailure) -> CallError {
 /// # Errors
 /// The peer broke the rules: one sentence.
 pub(super) fn request_of<H: Head>(head: &mut CallHead) -> Result<H, String> {
-    let (path, authority) = (std::mem::take(&mut head.path), std::mem::take(&mut head.authority));
+    let path = std::mem::take(&mut head.path);
+    let authority = std::mem::take(&mut head.authority);
     read(Fields { path, authority, headers: std::mem::take(&mut head.headers), ..Fields::default() })
 }
 

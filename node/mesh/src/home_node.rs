@@ -61,7 +61,8 @@ impl<P: Protocol> CallProxy<P> {
     pub fn serve_whole(&self, from: NodeId, mut head: CallHead) -> BoxFuture<'static, Result<Parts, String>> {
         let calls = self.clone();
         Box::pin(Stage::Call.of(async move {
-            let (body, id) = (std::mem::take(&mut head.body), head.call);
+            let body = std::mem::take(&mut head.body);
+            let id = head.call;
             let call = match calls.accept(head).await {
                 Ok(accepted) => accepted,
                 Err(failure) => return Ok(answer_of(failure)),

@@ -192,7 +192,8 @@ impl<P: Protocol> CallProxy<P> {
 
 async fn pass_whole<P: Protocol>(whole: CallWhole, client: &mut impl CallClient<P>) -> Result<(), CallError> {
     let head = frames::response_of(whole.status, whole.headers).map_err(|reason| unreadable(&reason))?;
-    let (no_data, no_trailers) = (whole.data.is_empty(), whole.trailers.is_empty());
+    let no_data = whole.data.is_empty();
+    let no_trailers = whole.trailers.is_empty();
     let trailers = frames::trailers_of(whole.trailers).map_err(|reason| unreadable(&reason))?;
     client.head(head, no_data && no_trailers).await?;
     if !no_data {

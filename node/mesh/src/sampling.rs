@@ -72,7 +72,8 @@ impl CallRouter {
 
     /// Records that an instance is avoided for `calls.instance_backoff`.
     pub(super) fn note_unreachable(&self, call: &CallSpec<'_>, member: &Member, why: &str) {
-        let (address, backoff) = (&member.instance.address, self.shared.config.instance_backoff);
+        let address = &member.instance.address;
+        let backoff = self.shared.config.instance_backoff;
         let text = format!("sends no calls to {address} for {backoff:?}: {why}");
         self.note(&self.view.borrow().clone(), call, text);
     }

@@ -63,7 +63,8 @@ fn code(answer: Result<String, CallError>) -> ErrorCode {
 #[tokio::test]
 async fn calls_go_round_and_past_instances_that_do_not_answer() {
     let (net, node) = world(&[1, 2, 3]).await;
-    let (one, two) = (serve(&net, 1), serve(&net, 2));
+    let one = serve(&net, 1);
+    let two = serve(&net, 2);
     for _ in 0..30 {
         assert!(call(&node, "Echo", false, "x").await.expect("answered").ends_with(" x"));
     }
@@ -78,7 +79,8 @@ async fn calls_go_round_and_past_instances_that_do_not_answer() {
 #[tokio::test]
 async fn what_may_have_run_is_made_again_only_if_it_may() {
     let (net, node) = world(&[1, 2]).await;
-    let (one, two) = (serve(&net, 1), serve(&net, 2));
+    let one = serve(&net, 1);
+    let two = serve(&net, 2);
     assert_eq!(code(call(&node, "Vanish", false, "x").await), ErrorCode::OutcomeUnknown);
     assert_eq!(one.lock().len() + two.lock().len(), 1);
     assert_eq!(code(call(&node, "Vanish", true, "x").await), ErrorCode::OutcomeUnknown);
@@ -88,7 +90,8 @@ async fn what_may_have_run_is_made_again_only_if_it_may() {
 #[tokio::test]
 async fn a_few_calls_are_noted_with_where_they_went_and_why() {
     let (net, node) = world(&[1, 2]).await;
-    let (_one, _two) = (serve(&net, 1), serve(&net, 2));
+    let _one = serve(&net, 1);
+    let _two = serve(&net, 2);
     for _ in 0..50 {
         call(&node, "Echo", false, "x").await.expect("answered");
     }
@@ -96,7 +99,8 @@ async fn a_few_calls_are_noted_with_where_they_went_and_why() {
     let asked = AskDecisions { namespace: "default".into(), service: "echo".into(), ..AskDecisions::default() };
     let noted = node.calls.router.decisions.here(&asked, node.id());
     assert!((2..50).contains(&noted.len()), "{noted:?}");
-    let (sent, failed) = (&noted[0], &noted[noted.len() - 1]);
+    let sent = &noted[0];
+    let failed = &noted[noted.len() - 1];
     assert!(
         sent.method == "Echo" && sent.text.ends_with("via n1: selected from 2 instances by round robin"),
         "{sent:?}"

@@ -154,9 +154,11 @@ impl RaftLogStorage<TypeConfig> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().map(|entry| entry_to_log(&entry)).collect();
-        let (acked, replica, last) = (self.acked.clone(), self.log.replica(), entries.last().map(|entry| entry.at));
-        let (unwritten, bytes) =
-            (self.unwritten.clone(), entries.iter().map(|entry| entry.payload.len()).sum::<usize>());
+        let acked = self.acked.clone();
+        let replica = self.log.replica();
+        let last = entries.last().map(|entry| entry.at);
+        let unwritten = self.unwritten.clone();
+        let bytes = entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
         unwritten.change(|before| before + bytes);
         let done = move |result: io::Result<()>| {
             unwritten.change(|before| before - bytes);

@@ -209,7 +209,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let mut machine = self.0.machine.lock().await;
-        let (mut answers, mut last) = (Vec::new(), None);
+        let mut answers = Vec::new();
+        let mut last = None;
         let mut term = *self.0.term.borrow();
         while let Some((entry, responder)) = entries.try_next().await? {
             let at = position(&entry.log_id);

@@ -233,10 +233,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
         let appends = Commits::new(input, self.network.commit_linger);
-        let (client, timeout) = (&*self, option.soft_ttl());
+        let client = &*self;
+        let timeout = option.soft_ttl();
         let send = move |append: Append| {
             let timeout = if append.entries.is_empty() { timeout } else { ENTRIES_TIMEOUT };
-            let (log, term) = (&client.network.log, append.vote.leader_id.term);
+            let log = &client.network.log;
+            let term = append.vote.leader_id.term;
             // After a later vote, another leader may have replaced the entries.
             let is_current = move || log.state().vote.is_some_and(|vote| vote.term == term);
             let term_at = move |index| log.term_at(index).filter(|_| is_current());

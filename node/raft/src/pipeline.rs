@@ -18,8 +18,10 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
     // Each append that has no answer yet holds one.
     let unanswered = Arc::new(());
     let sent = appends.map(move |append| {
-        let (prev, last) = (append.prev_log_id, append.entries.last().map(|entry| entry.log_id));
-        let (follows, held) = (Arc::strong_count(&unanswered) > 1, unanswered.clone());
+        let prev = append.prev_log_id;
+        let last = append.entries.last().map(|entry| entry.log_id);
+        let follows = Arc::strong_count(&unanswered) > 1;
+        let held = unanswered.clone();
         let answer = send(append);
         async move {
             let response = answer.await?;

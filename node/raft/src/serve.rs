@@ -133,7 +133,8 @@ fn check_disk_space(groups: &RaftGroups, group: &RaftReplica, append: &Append) -
 /// # Errors
 /// It is so.
 fn has_what_it_acked(groups: &RaftGroups, group: &RaftReplica, term: u64, acked: u64) -> Result<(), String> {
-    let (id, log) = (group.id(), group.inner.log.state());
+    let id = group.id();
+    let log = group.inner.log.state();
     let last = log.last.map(|last| last.index);
     if last >= Some(acked) || log.vote.is_some_and(|vote| vote.term > term) {
         return Ok(());

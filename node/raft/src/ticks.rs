@@ -33,7 +33,8 @@ mod tests {
     #[tokio::test]
     async fn ticks_fall_together_and_never_early() {
         for (wait, every) in [(1, 100), (20, 100), (50, 100), (299, 100), (300, 500), (406, 500), (5_000, 500)] {
-            let (wait, every) = (ms(wait), ms(every));
+            let wait = ms(wait);
+            let every = ms(every);
             let before = Instant::now();
             let end = sleep(wait).deadline();
             assert!(end >= before + wait && end < Instant::now() + wait + every, "{wait:?}");

@@ -63,10 +63,13 @@ impl Drop for FollowerGuard<'_> {
 }
 
 async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: LinkStream) {
-    let (mut states, mut view) = (registry.states(), registry.view());
-    let (mut next, mut told) = (request.from_index, Bytes::new());
+    let mut states = registry.states();
+    let mut view = registry.view();
+    let mut next = request.from_index;
+    let mut told = Bytes::new();
     loop {
-        let (state, now) = (states.borrow_and_update().clone(), view.borrow_and_update().clone());
+        let state = states.borrow_and_update().clone();
+        let now = view.borrow_and_update().clone();
         let (mut frames, after) = registry.inner.answers.lock().since(next, &state);
         next = after;
         if frames.is_empty() && request.edge {
@@ -99,7 +102,8 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
 /// removed while its node was down. On an edge node, it also updates `owners`.
 pub async fn follow(registry: RegistryHandle, owners: ShardOwners) {
     let is_edge = registry.inner.links.me().edge;
-    let (mut failed, mut turn) = (false, 0);
+    let mut failed = false;
+    let mut turn = 0;
     loop {
         unled(&registry).await;
         let chosen = if is_edge { edge::source(&registry.view().borrow(), turn) } else { None };
@@ -176,7 +180,8 @@ async fn unled(registry: &RegistryHandle) {
 ///
 /// A replica whose seat is taken knows its leader on, and is told nothing more, not even that it is out of the group.
 async fn until_led(registry: &RegistryHandle, wanted: bool) {
-    let (mut group, mut states) = (registry.inner.group.subscribe(), registry.states());
+    let mut group = registry.inner.group.subscribe();
+    let mut states = registry.states();
     loop {
         let replica = group.borrow_and_update().clone();
         let known = states.borrow_and_update().node(registry.inner.me).map(|node| node.registry_replica_id);

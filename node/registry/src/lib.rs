@@ -168,7 +168,8 @@ impl RegistryHandle {
 
     /// Waits until this node has the registry and its current start is recorded there. It may then serve clients.
     pub async fn ready(&self) {
-        let (me, generation) = (self.inner.me, self.inner.generation);
+        let me = self.inner.me;
+        let generation = self.inner.generation;
         let known =
             |state: &Arc<State>| state.node(me).is_some_and(|it| it.generation >= generation.0 && is_present(it));
         let mut view = self.view();

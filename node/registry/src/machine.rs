@@ -119,7 +119,8 @@ impl StateMachine for RegistryReplica {
     fn apply(&mut self, at: LogPosition, command: Bytes) -> io::Result<RegistryOutcome> {
         let entry = RegistryEntry::decode(command).map_err(invalid)?;
         // What comes next may be unknown here, and this copy would become another one than the others have.
-        let (level, known) = (self.kept.with(|inner| inner.state.level()), self.registry.feature_level_max());
+        let level = self.kept.with(|inner| inner.state.level());
+        let known = self.registry.feature_level_max();
         if level > known {
             return Err(io::Error::other(super::outgrown(level, known)));
         }

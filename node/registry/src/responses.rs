@@ -148,7 +148,8 @@ mod tests {
         let newest = state(1);
         let view = Arc::new(ClusterView::empty(weft_cluster::ids::NodeId(1)));
         for next in [0, 1] {
-            let (one, other) = (answers.since(next, &newest).0, answers.since(next, &newest).0);
+            let one = answers.since(next, &newest).0;
+            let other = answers.since(next, &newest).0;
             assert_eq!(one[0].as_ptr(), other[0].as_ptr());
         }
         assert_eq!(answers.news(&view).as_ptr(), answers.news(&view).as_ptr());

@@ -286,7 +286,8 @@ pub(super) struct Probed {
 
 /// Asks all seeds and members who they are.
 pub(super) async fn probe(context: &Arc<Context>) -> Probed {
-    let (mut addresses, mut problem) = (Vec::<SocketAddr>::new(), None);
+    let mut addresses = Vec::<SocketAddr>::new();
+    let mut problem = None;
     for seed in &context.seeds {
         match context.host.resolve(seed).await {
             Ok(resolved) => addresses.extend(resolved.into_iter().take(ADDRESSES_MAX)),
@@ -402,7 +403,9 @@ async fn resume(context: &Arc<Context>) -> io::Result<()> {
             nodes: nodes.clone(),
         };
         let told = nodes.iter().filter(|node| node.id != context.me.0).map(|node| {
-            let (to, name, request) = (NodeId(node.id), node.name.clone(), Request::Found(found.clone()));
+            let to = NodeId(node.id);
+            let name = node.name.clone();
+            let request = Request::Found(found.clone());
             async move {
                 if let Err(refused) = context.ask(to, request, ANSWER_TIMEOUT).await {
                     grumble(since, &format!("{name} has not joined the bootstrap yet"), &refused.message);

@@ -58,9 +58,11 @@ pub(super) struct Context {
 impl Context {
     /// No replica runs yet.
     pub(super) fn new(parts: ReplicaParts) -> Context {
-        let (me, generation) = (NodeId(parts.me.id), Generation(parts.me.generation));
+        let me = NodeId(parts.me.id);
+        let generation = Generation(parts.me.generation);
         let is_new = parts.storage.identity().cluster.is_none();
-        let (enforces, audit_topic) = (parts.enforces_access, parts.audit_topic);
+        let enforces = parts.enforces_access;
+        let audit_topic = parts.audit_topic;
         let registry = RegistryHandle::new(parts.links.clone(), me, generation, is_new, enforces, audit_topic);
         let machines = NodeMachines::new(registry.clone(), parts.storage.clone(), parts.config.clone());
         let machines = Arc::new(machines);

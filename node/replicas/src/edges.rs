@@ -25,7 +25,8 @@ const ALONE_MAX: Duration = Duration::from_secs(2);
 
 /// Has links with edge nodes, and all those of an edge node, opened when they are used: at the addresses in the registry.
 pub(super) fn locate(context: &Context) {
-    let (states, is_edge) = (context.registry.states(), context.links.me().edge);
+    let states = context.registry.states();
+    let is_edge = context.links.me().edge;
     context.links.open_on_demand(Arc::new(move |node: NodeId| {
         let state = states.borrow();
         let record = state.node(node).filter(|node| is_present(node) && (is_edge || !gossips(node)))?;
@@ -52,7 +53,8 @@ pub(super) async fn watch_over(context: Arc<Context>) {
             changed = view.changed() => if changed.is_err() { return },
             _ = look.tick() => {}
         }
-        let (now, followers) = (view.borrow_and_update().clone(), context.registry.followers());
+        let now = view.borrow_and_update().clone();
+        let followers = context.registry.followers();
         for lost in missed.gone(Instant::now().into_std(), &now, &followers, context.registry.acting()) {
             let names: Vec<String> = lost.nodes.iter().map(|node| now.name_of(NodeId(*node))).collect();
             tracing::info!(names = names.join(", "), "edge nodes are down");
@@ -67,7 +69,8 @@ pub(super) async fn watch_over(context: Arc<Context>) {
 /// Has the record of this edge node say whom it follows, for as long as it has one. While it follows nobody, others are looked for
 /// at the seeds: those that it knows may have new addresses.
 pub(super) async fn stay_known(context: &Arc<Context>) {
-    let (mut states, mut source) = (context.registry.states(), context.registry.source());
+    let mut states = context.registry.states();
+    let mut source = context.registry.source();
     loop {
         let told = states.borrow_and_update().node(context.me).map(|record| NodeId(record.follows));
         let (_, since) = *source.borrow_and_update();

@@ -95,8 +95,8 @@ fn lost(context: &Arc<Context>, node: NodeId, generation: Generation) {
     context.decisions.of_node(node, format!("starts elections in the Raft groups that {name} led ({groups})"));
     for peer in context.links.peers() {
         if peer.id != node && !peer.edge {
-            let (context, request) =
-                (context.clone(), Request::Dead(DeadNotice { node: node.0, generation: generation.0 }));
+            let context = context.clone();
+            let request = Request::Dead(DeadNotice { node: node.0, generation: generation.0 });
             context.tasks.clone().spawn("dead notice", async move {
                 // A peer that misses it has its own detector.
                 let _ = context.ask(peer.id, request, NOTICE_TIMEOUT).await;
@@ -160,7 +160,8 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
             node,
         });
         let survivors: Vec<Survivor> = survivors.collect();
-        let (answered, voters) = (survivors.len(), group.voters().len());
+        let answered = survivors.len();
+        let voters = group.voters().len();
         let asked =
             Input::Asked { group: group.id(), survivors, voters: group.members().voters, took, roll: rng.roll() };
         let mut stands = Vec::new();
@@ -180,7 +181,8 @@ async fn round(context: &Arc<Context>, groups: &[RaftReplica], elections: &mut E
 async fn ask_voters(context: &Arc<Context>, groups: &[RaftReplica]) -> BTreeMap<RaftGroup, Vec<(LogEnd, NodeId)>> {
     let mut wanted: BTreeMap<NodeId, LogEnds> = BTreeMap::new();
     for group in groups {
-        let (id, term) = (group.id().0, group.not_leading_up_to());
+        let id = group.id().0;
+        let term = group.not_leading_up_to();
         let nodes: BTreeSet<NodeId> = group.voters().into_values().collect();
         for node in nodes.into_iter().filter(|node| *node != context.me) {
             let ask = wanted.entry(node).or_default();
@@ -222,6 +224,7 @@ pub(super) fn log_ends(context: &Context, from: NodeId, request: &LogEnds) -> Lo
 
 fn log_end(group: &RaftReplica) -> LogEnd {
     let LogPosition { term, index } = group.last().unwrap_or_default();
-    let (voter, led) = (group.votes(), !group.is_leaderless());
+    let voter = group.votes();
+    let led = !group.is_leaderless();
     LogEnd { group: group.id().0, term, index, replica_id: group.replica().0, voter, led }
 }

@@ -180,7 +180,8 @@ impl ReplicaManager {
         let registry = context.registry.clone();
         context.tell_starts(&registry.state());
         edges::locate(&context);
-        let (members, owners) = (context.members.clone(), context.owners.subscribe());
+        let members = context.members.clone();
+        let owners = context.owners.subscribe();
         let composed = weft_registry::compose(registry.clone(), context.host.clone(), members, owners);
         context.tasks.spawn("registry view", composed);
         (ReplicaManager { context, recovered: Arc::new(Mutex::new(rest)) }, registry)
@@ -247,7 +248,8 @@ impl ReplicaManager {
 
     /// Returns whether this node was removed from its cluster after all its replicas had moved, so that its data is no longer needed.
     pub fn are_elsewhere(&self) -> bool {
-        let (state, me) = (self.context.registry.state(), self.context.me);
+        let state = self.context.registry.state();
+        let me = self.context.me;
         let here = |row: &ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == me.0);
         state.is_superseded(me) && !state.shards().any(here)
     }

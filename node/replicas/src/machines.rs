@@ -45,7 +45,8 @@ impl Machines for NodeMachines {
         checkpoint: Option<(LogPosition, Bytes)>,
     ) -> io::Result<(Box<dyn AnyMachine>, Started)> {
         let Some(shard) = id.shard() else {
-            let (registry, storage) = (self.registry.clone(), self.storage.clone());
+            let registry = self.registry.clone();
+            let storage = self.storage.clone();
             let (replica, kept) = RegistryReplica::recover(registry.clone(), storage.clone(), checkpoint)?;
             let started: Started = Box::new(move |group| {
                 kept.started(group.clone());

@@ -101,7 +101,8 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Memory) 
 /// The registry is asked first, and replaces one replica of a group at a time: two that each count on the other must not both go.
 async fn fence(context: &Arc<Context>, state: &State, view: &ClusterView, memory: &mut Memory) {
     for group in context.groups.all() {
-        let (id, now) = (group.id(), Instant::now());
+        let id = group.id();
+        let now = Instant::now();
         let Some(reason) = context.storage.damage(id) else { continue };
         let Some(given) = replica_on(state, id, context.me) else { continue };
         let is_settled = state.is_settled(id);
@@ -224,7 +225,8 @@ fn change(context: &Arc<Context>, state: &Arc<State>, memory: &Memory) {
         if !memory.busy.lock().insert(id) {
             continue;
         }
-        let (context, busy) = (context.clone(), memory.busy.clone());
+        let context = context.clone();
+        let busy = memory.busy.clone();
         context.tasks.clone().spawn("replica move", async move {
             if let Err(error) = step(&context, &group, &wanted, told).await {
                 tracing::warn!(group = %id, %error, "a step of a replica move failed; retrying");
@@ -317,7 +319,8 @@ fn plan_alone(context: &Arc<Context>, memory: &Memory, mark: RaftGroup, of: &'st
         }
         _ => {}
     }
-    let (context, busy) = (context.clone(), memory.busy.clone());
+    let context = context.clone();
+    let busy = memory.busy.clone();
     context.tasks.clone().spawn("plan", async move {
         propose(&context, plan).await;
         busy.lock().remove(&mark);

@@ -49,7 +49,8 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let identity = storage.identity();
     let cluster = identity.cluster.ok_or_else(|| invalid("this data directory is empty and belongs to no cluster"))?;
     let mut registry = None;
-    let (mut survivors, mut damaged) = (Vec::new(), Vec::new());
+    let mut survivors = Vec::new();
+    let mut damaged = Vec::new();
     for found in recovered {
         if let Some(reason) = &found.fenced {
             damaged.push(format!("{}: {reason}", name_of(found.group)));
@@ -78,13 +79,16 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
         .await?;
         // One that nothing has come to yet has nothing to go on with.
         if let Some(last) = log.state().last.filter(|_| !members.replicas.is_empty()) {
-            let (group, replica, node) = (found.group, log.replica(), identity.node);
+            let group = found.group;
+            let replica = log.replica();
+            let node = identity.node;
             survivors.push(Survivor { group, replica, node, last, members });
             registry = registry.or(state);
         }
     }
     let names = registry.iter().flat_map(State::nodes).map(|node| (NodeId(node.id), node.name.clone())).collect();
-    let (node, generation) = (identity.node, identity.generation);
+    let node = identity.node;
+    let generation = identity.generation;
     Ok((Survey { cluster, node, generation, survivors, damaged, names }, registry))
 }
 

@@ -171,7 +171,9 @@ impl Cluster {
         let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(MemoryDisk::default())));
         let ca = Arc::new(Authority::create(&*host, "test").unwrap());
         let config = RaftConfig { bootstrap_expect: expect, shards: 4, entries_kept: 4, ..RaftConfig::default() };
-        let (members, machines, nodes) = (watch::Sender::default(), Vec::new(), Vec::new());
+        let members = watch::Sender::default();
+        let machines = Vec::new();
+        let nodes = Vec::new();
         Cluster { ca, members, machines, nodes, config }
     }
 
@@ -190,8 +192,10 @@ impl Cluster {
         let seeds: Vec<String> = seeds.map(|at| at.to_string()).collect();
         let issued = self.ca.issue(&*host, &machine.name, &[], &[]).unwrap();
         let credentials = weft_tls::credentials(&self.ca.issued().cert_pem, &issued).unwrap();
-        let (name, address) = (machine.name.clone(), machine.address);
-        let (members, config) = (self.members.clone(), self.config.clone());
+        let name = machine.name.clone();
+        let address = machine.address;
+        let members = self.members.clone();
+        let config = self.config.clone();
         let runtime = runtime();
         let node = runtime.block_on(async move {
             let tasks = Tasks::new(host.clone());

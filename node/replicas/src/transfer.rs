@@ -55,7 +55,8 @@ fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Vot
 pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView, successions: &mut Successions) {
     let now = Instant::now().into_std();
     successions.begin(now);
-    let (full, drains) = (context.storage.full(), state.drains(context.me));
+    let full = context.storage.full();
+    let drains = state.drains(context.me);
     let gives_up = full || drains;
     let why = match (full, drains) {
         (true, _) => "this node's disk is full",

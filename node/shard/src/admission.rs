@@ -133,7 +133,8 @@ fn check(
     let too_large_for_release_1 =
         batch.record_bytes_max() > topic.event_bytes_max && view.registry.has_release_1_node();
     if too_large_for_release_1 || !batch.fits(topic.event_bytes_max) {
-        let (bytes, max) = (batch.record_bytes_max(), topic.event_bytes_max);
+        let bytes = batch.record_bytes_max();
+        let max = topic.event_bytes_max;
         let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
         let index = batch.envelopes().position(|envelope| envelope.len == bytes).unwrap_or_default();
         return Err(caused_by(index as u32, over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message)));

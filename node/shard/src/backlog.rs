@@ -35,7 +35,8 @@ struct Measured {
 
 impl Measured {
     fn waiting(self) -> Waiting {
-        let (shards, consumers) = (Vec::from_iter(self.shards.into_values()), self.consumers.try_into());
+        let shards = Vec::from_iter(self.shards.into_values());
+        let consumers = self.consumers.try_into();
         Waiting::of_flow(&flow::report("", &shards, 0, consumers.unwrap_or(u32::MAX), 0))
     }
 }
@@ -46,7 +47,8 @@ impl ShardManager {
         let replicas: Vec<_> = self.replicas().values().filter(|replica| replica.acting().is_ok()).cloned().collect();
         let known = std::mem::take(&mut *self.inner.stamps.lock());
         let now = self.inner.shared.host.wall();
-        let (mut stamps, mut reads) = (Stamps::new(), 0);
+        let mut stamps = Stamps::new();
+        let mut reads = 0;
         let mut groups = BTreeMap::<(TopicId, GroupId), Waiting>::new();
         let mut measured = BTreeMap::<(TopicId, GroupId), Measured>::new();
         for replica in replicas {
@@ -83,7 +85,8 @@ impl ShardManager {
 fn places(replica: &ShardReplica) -> Vec<GroupPartition> {
     let state = replica.state();
     let of_partition = |(id, partition): (PartitionId, &weft_cluster::shard::Partition)| {
-        let (start, end) = (partition.start().0, partition.end().0);
+        let start = partition.start().0;
+        let end = partition.end().0;
         let place = |(group, state): (GroupId, &weft_cluster::shard::Group)| {
             let next = state.cursor.acked_below().max(start);
             let lag = end.saturating_sub(next).saturating_sub(state.cursor.acked_above());

@@ -83,7 +83,9 @@ fn wanted(replica: &ShardReplica, id: PartitionId) -> Option<(Compaction, u64)> 
 
 /// Reads what is new since the last step, up to where it has enough keys.
 async fn gather(replica: &Arc<ShardReplica>, id: PartitionId, wanted: &Compaction) -> io::Result<Newest> {
-    let (mut newest, mut next, below) = (Newest::new(wanted.tombstones_below), wanted.rewritten, wanted.below);
+    let mut newest = Newest::new(wanted.tombstones_below);
+    let mut next = wanted.rewritten;
+    let below = wanted.below;
     while next < below {
         let batches = replica.segments.read(id, next, READ_BYTES_MAX).await?;
         let bytes: usize = batches.iter().map(Bytes::len).sum();

@@ -65,15 +65,18 @@ impl ShardConfig {
             return Err(format!("shards.proposal_bytes_max is {proposal}; use up to 8 MiB, so that it fits a frame"));
         }
         if self.queue_bytes_max < self.shard_queue_bytes_max {
-            let (all, one) = (self.queue_bytes_max, self.shard_queue_bytes_max);
+            let all = self.queue_bytes_max;
+            let one = self.shard_queue_bytes_max;
             return Err(format!("shards.queue_bytes_max is {all}; use at least shards.shard_queue_bytes_max ({one})"));
         }
         if self.retention_interval < RETENTION_INTERVAL_MIN {
-            let (interval, min) = (self.retention_interval, RETENTION_INTERVAL_MIN);
+            let interval = self.retention_interval;
+            let min = RETENTION_INTERVAL_MIN;
             return Err(format!("shards.retention_interval is {interval:?}; use at least {min:?}"));
         }
         if self.compaction_bytes_per_second < COMPACTION_BYTES_MIN {
-            let (bytes, min) = (self.compaction_bytes_per_second, COMPACTION_BYTES_MIN);
+            let bytes = self.compaction_bytes_per_second;
+            let min = COMPACTION_BYTES_MIN;
             return Err(format!("shards.compaction_bytes_per_second is {bytes}; use at least {min}"));
         }
         if self.key_index_bytes_max < KEY_INDEX_BYTES_MIN {

@@ -104,7 +104,8 @@ pub(super) async fn serve(
     responses: &Sender<DeliverResponse>,
 ) -> Result<(), Error> {
     let notify = Arc::new(Notify::new());
-    let (principal, address) = (caller.principal.to_string(), open.address.clone());
+    let principal = caller.principal.to_string();
+    let address = open.address.clone();
     let name = open.name.clone();
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, name };
     let mut cursors = cursors(&replica, &open, &notify, &member)?;

@@ -54,7 +54,8 @@ impl ShardManager {
 fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> Result<AwaitHandledAnswer, Error> {
     let registry = replica.shared.view().registry.clone();
     let state = replica.state();
-    let (mut answer, mut bytes) = (AwaitHandledAnswer::default(), 0);
+    let mut answer = AwaitHandledAnswer::default();
+    let mut bytes = 0;
     while answer.count < asked.count && bytes < ANSWER_BYTES {
         let event = answer.count;
         let outcomes = match state.shard.awaited().outcomes(id, asked.first.saturating_add(u64::from(event))) {
@@ -66,7 +67,8 @@ fn look(replica: &Arc<ShardReplica>, id: PartitionId, asked: &AwaitHandled) -> R
         };
         for (group, outcome) in outcomes {
             let name = registry.group_by_id(*group).map_or_else(String::new, |group| group.name.clone());
-            let (result, reason) = (outcome.result.clone(), outcome.reason.clone());
+            let result = outcome.result.clone();
+            let reason = outcome.reason.clone();
             let handled = Handled { event, group: name, outcome: outcome.how.into(), result, reason };
             bytes += handled.encoded_len();
             answer.handled.push(handled);

@@ -292,7 +292,8 @@ impl ShardManager {
     pub async fn settle(&self, caller: &Caller, settle: Settle) -> Result<u64, v1::Error> {
         let id = PartitionId { topic: TopicId(settle.topic), index: settle.partition };
         let replica = self.replica_of(id)?;
-        let (group, settlement) = (settle.group, settle.settlement());
+        let group = settle.group;
+        let settlement = settle.settlement();
         tracing::info!(%caller, partition = %id, group, ?settlement, "settling events of a consumer group");
         dispatch::settle(&replica, id, settle).await
     }

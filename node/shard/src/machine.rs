@@ -62,7 +62,8 @@ impl Machine {
         for append in &outcome.appends {
             // Nobody reads a bucket live.
             if let AppendResult::Delayed { stored, .. } = append {
-                let (header, body) = (stored.header.clone(), stored.body.clone());
+                let header = stored.header.clone();
+                let body = stored.body.clone();
                 self.replica.segments.append(stored.partition, stored.base_offset, header, body)?;
             }
         }
@@ -71,12 +72,14 @@ impl Machine {
             _ => None,
         });
         for stored in stored.chain(&outcome.timed) {
-            let (partition, base) = (stored.partition, stored.base_offset);
+            let partition = stored.partition;
+            let base = stored.base_offset;
             let end = base.0 + u64::from(stored.count);
             let append = if stored.begins_segment { Segments::begin } else { Segments::append };
             append(&self.replica.segments, partition, base, stored.header.clone(), stored.body.clone())?;
             if self.replica.has_readers(partition) {
-                let (header, body) = (stored.header.clone(), stored.body.clone());
+                let header = stored.header.clone();
+                let body = stored.body.clone();
                 self.replica.shared.cache.push(partition, base.0, end, header, body);
             }
             let before = self.ends.insert(partition, Offset(end));
@@ -107,7 +110,8 @@ impl Received {
         at: LogPosition,
         manifest: Manifest,
     ) -> io::Result<Received> {
-        let (shard, group) = (replica.shard, RaftGroup::of(replica.shard));
+        let shard = replica.shard;
+        let group = RaftGroup::of(replica.shard);
         let manifest = SnapshotManifest::decode(manifest.bytes)
             .map_err(|error| invalid(format!("cannot decode the manifest of shard {shard} from {from}: {error}")))?;
         let state = decode(shard, manifest.state.clone())?;

@@ -42,7 +42,9 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
     let (Some(group), Some(leadership)) = (replica.group().cloned(), replica.leaderships()) else { return };
     let view = replica.shared.view.clone();
     let held = Held::new(replica.shared.metrics.held.clone());
-    let (settled, topics, under_way) = (None, Topics::default(), UnderWay::default());
+    let settled = None;
+    let topics = Topics::default();
+    let under_way = UnderWay::default();
     let mut owner = Owner { replica, group, leadership, view, settled, held, topics, under_way };
     while owner.turn().await {}
 }
@@ -151,7 +153,8 @@ impl Owner {
     }
 
     async fn ended(&mut self, round: Round, proposed: Proposed) -> bool {
-        let (refused, works) = (proposed.is_err(), round.works.len());
+        let refused = proposed.is_err();
+        let works = round.works.len();
         if !refused && round.settings < SETTINGS_MAX {
             self.settled = Some((round.epoch, round.registry.clone()));
         }
@@ -223,7 +226,8 @@ impl Owner {
                 Work::KafkaGroups(write) => entry.kafka_groups.extend_from_slice(&write.commands),
             }
         }
-        let (registry, topics) = (view.registry.clone(), self.topics.clone());
+        let registry = view.registry.clone();
+        let topics = self.topics.clone();
         let round = Round { epoch, works, settings, registry, topics };
         if !round.is_empty() {
             entry.handled_told = std::mem::take(&mut *self.replica.told.lock());
@@ -234,7 +238,8 @@ impl Owner {
     /// Leadership is lost while rounds are under way: the next leader commits them, or they never are. Whoever waits is told
     /// what becomes of them, if this replica hears of that in time. Nothing else waits for it.
     fn leave_open(&mut self) {
-        let (replica, view) = (self.replica.clone(), self.view.clone());
+        let replica = self.replica.clone();
+        let view = self.view.clone();
         let mut open = std::mem::take(&mut self.under_way);
         self.replica.shared.tasks.spawn("open proposals", async move {
             let deadline = Instant::now() + OUTCOME_TIMEOUT;
@@ -320,7 +325,8 @@ impl Round {
             return self.works.into_iter().for_each(|work| work.refuse(&error));
         };
         let witnesses = Witnesses::new(view, &committed.fsynced);
-        let (mut appends, mut acks) = (outcome.appends.into_iter(), outcome.acks.into_iter());
+        let mut appends = outcome.appends.into_iter();
+        let mut acks = outcome.acks.into_iter();
         let mut restores = outcome.restores.into_iter();
         let mut kafka_groups = outcome.kafka_groups.into_iter();
         let metrics = &replica.shared.metrics;
@@ -466,7 +472,8 @@ impl OutboxProgress {
 
 impl Timed {
     fn add_to(&self, entry: &mut ShardEntry) {
-        let (all, more) = (entry.timed.get_or_insert_default(), self.commands.clone());
+        let all = entry.timed.get_or_insert_default();
+        let more = self.commands.clone();
         all.cancel_tickets.extend(more.cancel_tickets);
         all.fires.extend(more.fires);
         all.ticks.extend(more.ticks);

@@ -493,7 +493,8 @@ mod tests {
     #[test]
     fn shards_take_turns_at_the_nodes_room_and_the_large_are_not_starved() {
         let node = NodeRoom::new(100);
-        let (one, two) = (Queue::new(node.clone(), 100), Queue::new(node.clone(), 100));
+        let one = Queue::new(node.clone(), 100);
+        let two = Queue::new(node.clone(), 100);
         assert!(one.enter(append(90)).is_none());
         let large = two.enter(append(50)).expect("no room");
         let behind = one.enter(append(5)).expect("the other shard came first");
@@ -506,7 +507,8 @@ mod tests {
     #[test]
     fn who_gives_up_makes_way() {
         let node = NodeRoom::new(100);
-        let (one, two) = (Queue::new(node.clone(), 60), Queue::new(node.clone(), 60));
+        let one = Queue::new(node.clone(), 60);
+        let two = Queue::new(node.clone(), 60);
         assert!(one.enter(append(60)).is_none());
         let large = two.enter(append(60)).expect("no room");
         let small = one.enter(append(10)).expect("the shard has no room");

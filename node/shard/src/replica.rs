@@ -187,7 +187,8 @@ impl ShardReplica {
     /// Publishes what the whole state holds: after a start or a snapshot.
     pub(super) fn reload(&self) {
         let ends: Vec<_> = {
-            let (state, tails) = (self.state(), self.tails());
+            let state = self.state();
+            let tails = self.tails();
             let ends = state.shard.partitions().map(|(id, partition)| (id, partition.end()));
             // What never held anything, and was never read, has no tail: there may be hundreds of thousands of them.
             ends.filter(|(id, end)| *end > Offset(0) || tails.contains_key(id)).collect()
@@ -262,7 +263,8 @@ impl ShardReplica {
 
     /// A group counts what has gone as handled, so nothing else may be missing between what was read.
     pub(super) fn check_gaps(&self, partition: PartitionId, from: u64, batches: &[Bytes]) -> io::Result<()> {
-        let (mut next, mut gap) = (from, None);
+        let mut next = from;
+        let mut gap = None;
         for batch in batches {
             let header = Header::read(batch).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             if next < header.base_offset {
@@ -284,7 +286,8 @@ impl ShardReplica {
     /// The offset of the first batch from `start` on that was stored at log time `since` or later; the end if there is none.
     /// Log time never runs backwards within a shard, so halves are looked at.
     pub(super) async fn seek(self: &Arc<Self>, partition: PartitionId, start: u64, since: Millis) -> io::Result<u64> {
-        let (mut low, mut high) = (start, self.end(partition));
+        let mut low = start;
+        let mut high = self.end(partition);
         while low < high {
             let middle = low + (high - low) / 2;
             let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else { break };

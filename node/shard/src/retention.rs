@@ -25,7 +25,8 @@ type Ages = BTreeMap<(PartitionId, Offset), Millis>;
 
 /// Looks at all partitions whose topics let events go, until the replica is gone.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
-    let (mut ages, mut looks) = (Ages::new(), interval(replica.shared.config.retention_interval));
+    let mut ages = Ages::new();
+    let mut looks = interval(replica.shared.config.retention_interval);
     loop {
         looks.tick().await;
         if replica.acting().is_err() {
@@ -53,7 +54,8 @@ async fn look(replica: &Arc<ShardReplica>, ages: &mut Ages) -> Vec<TrimPartition
         return Vec::new();
     }
     let now = replica.log_time(log_time);
-    let (mut trims, mut known) = (Vec::new(), Ages::new());
+    let mut trims = Vec::new();
+    let mut known = Ages::new();
     for (id, retention) in limited {
         let mut segments = replica.segments.held(id);
         if let Err(error) = date(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {

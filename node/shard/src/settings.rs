@@ -117,7 +117,8 @@ mod tests {
     /// A registry that has given out ids up to 9, with one shard. Each of these topics has two partitions.
     fn with_topics(ids: RangeInclusive<u32>) -> registry::State {
         let topic = |id| {
-            let (namespace, name) = ("default".into(), format!("t{id}"));
+            let namespace = "default".into();
+            let name = format!("t{id}");
             TopicRecord { id, namespace, name, partitions: 2, ..TopicRecord::default() }
         };
         let topics = ids.map(topic).collect();
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn only_topics_that_have_changed_are_looked_at() {
-        let (before, now) = (with_topics(1..=3), with_topics(2..=4));
+        let before = with_topics(1..=3);
+        let now = with_topics(2..=4);
         let put = |entry: &ShardEntry| entry.put_partitions.iter().map(|put| put.topic).collect::<Vec<_>>();
         let mut shard = State::default();
         let first = lacking(&before, None, &shard);
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn what_an_earlier_owner_knew_goes_though_this_one_has_never_seen_it() {
-        let (ahead, now) = (with_topics(1..=4), with_topics(1..=3));
+        let ahead = with_topics(1..=4);
+        let now = with_topics(1..=3);
         let behind = RegistryState { next_topic_id: 4, ..now.to_proto() };
         let behind = registry::State::from_proto(behind).expect("a good state");
         let mut shard = State::default();

@@ -116,7 +116,8 @@ impl TopicMetrics {
     /// The counters of a topic.
     fn topic(&self, registry: &State, id: TopicId) -> Stored {
         let labels = registry.topic_by_id(id).map(|topic| {
-            let (namespace, topic) = (topic.namespace.clone(), topic.name.clone());
+            let namespace = topic.namespace.clone();
+            let topic = topic.name.clone();
             self.topics.place(TopicLabels { namespace, topic })
         });
         // One that is not known any more is not worth a place.
@@ -128,7 +129,9 @@ impl TopicMetrics {
     fn group(&self, registry: &State, topic: TopicId, group: GroupId) -> GroupLabels {
         let names = registry.topic_by_id(topic).zip(registry.group_by_id(group));
         let labels = names.map(|(topic, group)| {
-            let (namespace, topic, group) = (topic.namespace.clone(), topic.name.clone(), group.name.clone());
+            let namespace = topic.namespace.clone();
+            let topic = topic.name.clone();
+            let group = group.name.clone();
             self.groups.place(GroupLabels { namespace, topic, group })
         });
         labels.unwrap_or_default()
@@ -167,7 +170,8 @@ impl TopicMetrics {
             "Number of events dead-lettered, by consumer group",
             self.parked.clone(),
         );
-        let (topics, groups) = (self.topics.left_out(), self.groups.left_out());
+        let topics = self.topics.left_out();
+        let groups = self.groups.left_out();
         registry.register(
             "weft_shard_topics_left_out",
             "Number of topics labelled `other` because of telemetry.label_sets_max",
@@ -264,7 +268,8 @@ mod tests {
     #[test]
     fn the_flow_of_a_group_is_on_the_page() {
         let page = |stored| {
-            let (worked_us, response_us) = (5_000_000, 7_500_000);
+            let worked_us = 5_000_000;
+            let response_us = 7_500_000;
             let counts = FlowCounts {
                 over_ms: 10_000,
                 stored,
@@ -275,7 +280,9 @@ mod tests {
                 ..Default::default()
             };
             let waiting = Waiting::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
-            let (named, mut registry, mut page) = (TopicMetrics::new(1), Registry::default(), String::new());
+            let named = TopicMetrics::new(1);
+            let mut registry = Registry::default();
+            let mut page = String::new();
             named.waiting.lock().insert(GroupLabels::default(), waiting);
             named.register(&mut registry);
             prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");

@@ -86,8 +86,9 @@ impl AdminListener {
         console: Option<Console>,
         config: AdminConfig,
     ) -> AdminListener {
-        let (process, accept_metrics, secure) =
-            (ProcessMetrics::default(), AcceptMetrics::default(), Secure::default());
+        let process = ProcessMetrics::default();
+        let accept_metrics = AcceptMetrics::default();
+        let secure = Secure::default();
         let cluster = weft_telemetry::ClusterMetrics::default();
         metrics.register(|registry| {
             process.register(registry);
@@ -131,7 +132,8 @@ impl AdminListener {
     }
 
     async fn converse(self, connection: Connection, place: &ConnectionPermit, stop: CancellationToken) {
-        let (remote, config) = (connection.remote, self.config.clone());
+        let remote = connection.remote;
+        let config = self.config.clone();
         let opened = tokio::select! {
             biased;
             opened = place.handshake(config.headers_timeout, self.secure.open(connection)) => opened,
@@ -149,7 +151,8 @@ impl AdminListener {
         let closing = stop.child_token();
         let of_pages = closing.clone();
         let service = service_fn(move |request| {
-            let (admin, closing) = (self.clone(), of_pages.clone());
+            let admin = self.clone();
+            let closing = of_pages.clone();
             async move { Ok::<_, Infallible>(admin.answer(request, (remote, is_encrypted), closing).await) }
         });
         let serving = http1::Builder::new()

@@ -50,7 +50,8 @@ fn links(view: &ClusterView, replicas: &dyn LocalReplicas) -> Result<String, Str
     let missing = replicas.missing_links().into_iter().filter(|(node, _)| counts(*node));
     let missing: Vec<String> = missing.map(|(node, why)| format!("{}: {why}", view.name_of(node))).collect();
     if missing.len() * 2 > others {
-        let (lost, why) = (missing.len(), missing.join("; "));
+        let lost = missing.len();
+        let why = missing.join("; ");
         return Err(format!("this node has no link with {lost} of {others} other nodes that are alive: {why}"));
     }
     Ok(missing.iter().map(|missing| format!("without a link with {missing}\n")).collect())

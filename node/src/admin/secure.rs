@@ -79,7 +79,8 @@ impl Secure {
         let read = Bytes::copy_from_slice(&[first]);
         match (begins_tls(first), &self.tls) {
             (true, Some((tls, tasks))) => {
-                let (tls, (mut done, made)) = (tls.clone(), oneshot::channel());
+                let tls = tls.clone();
+                let (mut done, made) = oneshot::channel();
                 // It is the work of a client: others wait for what runs here.
                 tasks.spawn("admin handshake", async move {
                     tokio::select! {

@@ -71,7 +71,8 @@ impl Config {
 
     /// Reports expired port certificates. They do not prevent startup, because a node has other work than serving clients.
     pub fn tls_expired(&self, host: &dyn Host) -> Vec<String> {
-        let (disk, now) = (host.disk(), host.wall());
+        let disk = host.disk();
+        let now = host.wall();
         let is_over = |files: &ServerTlsConfig| {
             weft_tls::load_server(&*disk, files).is_ok_and(|loaded| loaded.certificate().until < now)
         };

@@ -116,7 +116,8 @@ impl Backend for ConsoleBackend {
     }
 
     fn decisions<'a>(&'a self, namespace: &'a str, about: &'a str) -> Answer<'a, v1::ListDecisionsResponse> {
-        let (about, namespace) = (about.to_owned(), namespace.to_owned());
+        let about = about.to_owned();
+        let namespace = namespace.to_owned();
         let request = v1::ListDecisionsRequest { about, namespace, since_ms: 0 };
         Box::pin(async move { self.cluster.explain(&self.caller, &request).await })
     }
@@ -212,7 +213,9 @@ impl Backend for ConsoleBackend {
     }
 
     fn group<'a>(&'a self, namespace: &'a str, topic: &'a str, group: &'a str) -> Answer<'a, v1::GroupDescription> {
-        let (topic, namespace, group) = (topic.to_owned(), namespace.to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = namespace.to_owned();
+        let group = group.to_owned();
         let request = v1::DescribeGroupRequest { topic, namespace, group };
         Box::pin(async { self.topics.describe_group(&self.caller, request).await })
     }

@@ -51,7 +51,8 @@ async fn answer(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -> 
         }
         Request::ReadIndex(_) => Response::ReadIndex(ReadIndexAnswer { index: replicas.read_index().await? }),
         Request::Transfer(transfer) => {
-            let (group, to) = (RaftGroup(transfer.group), NodeId(transfer.to));
+            let group = RaftGroup(transfer.group);
+            let to = NodeId(transfer.to);
             let epoch = replicas.transfer_here(&Caller::from_wire(transfer.caller), group, to).await?;
             Response::Transfer(TransferAnswer { epoch: epoch.0 })
         }

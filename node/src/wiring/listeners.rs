@@ -53,14 +53,17 @@ pub(super) fn open(
     let console = config.admin.console.then(|| open_console(context, peers, planes, &api, &state));
 
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);
-    let (json, admin_told) = (weft_frontend_http::calling(state.clone()), api.admin_told.clone());
+    let json = weft_frontend_http::calling(state.clone());
+    let admin_told = api.admin_told.clone();
     let frontend = client_listener(context, planes, &api, routes, state, tls.api);
     frontend.serve(addresses.client, stopping.listeners.clone());
     let thrift = thrift_listener(context, planes, api, json, tls.thrift);
     for (listener, service) in addresses.thrift {
         thrift.serve(listener, service, stopping.listeners.clone());
     }
-    let (view, replicas, draining) = (peers.view.clone(), Arc::new(peers.replicas.clone()), stopping.draining.clone());
+    let view = peers.view.clone();
+    let replicas = Arc::new(peers.replicas.clone());
+    let draining = stopping.draining.clone();
     let admin =
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
     let admin = admin.ready_after(admin_told).behind(tls.admin, reload.clone(), tasks.for_clients());
@@ -75,7 +78,8 @@ fn own_services(context: NodeContext<'_>, peers: &Peers, planes: &Planes, api: &
     let events = EventsServer::new(EventsService::new(planes.sessions.clone(), tasks.for_clients()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(message_bytes_max);
-    let (view, stop) = (&peers.view, &stopping.listeners);
+    let view = &peers.view;
+    let stop = &stopping.listeners;
     let health = HealthService::new(view.clone(), stopping.draining.clone(), stop.clone());
     let reflection = ReflectionService::new(view.clone(), asking(planes.calls.grpc.clone()), stop.clone());
     let (reflection, reflection_alpha) = reflection.services();
@@ -183,7 +187,8 @@ fn client_listener(
     tls: Option<Arc<ServerTls>>,
 ) -> weft_listener::ClientListener {
     let NodeContext { config, tasks, reload, metrics, .. } = context;
-    let (proxy, memory) = (GrpcProxy::new(planes.calls.grpc.clone()), state.memory.clone());
+    let proxy = GrpcProxy::new(planes.calls.grpc.clone());
+    let memory = state.memory.clone();
     let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
         let serving = proxy.clone().serve(request, respond, caller);
         Box::pin(serving)
@@ -216,7 +221,8 @@ fn thrift_listener(
         json,
         tasks: tasks.for_clients(),
     };
-    let (calls, serves) = (planes.calls.thrift.clone(), (Some(backends), api.access));
+    let calls = planes.calls.thrift.clone();
+    let serves = (Some(backends), api.access);
     let frontend =
         weft_frontend_thrift::ThriftListener::new(name, calls, serves, config.thrift.clone(), tls, tasks.for_clients());
     frontend.watch_certificate(reload.clone());

@@ -50,15 +50,18 @@ impl Local {
     pub(super) async fn open(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks) -> Result<Local> {
         let open = config.open_doors();
         ensure!(open.is_empty(), "{}", open.join("; "));
-        let (disk, files) = (host.disk(), config.tls.clone());
+        let disk = host.disk();
+        let files = config.tls.clone();
         let credentials = host.run_blocking(move || weft_tls::load(&*disk, &files)).await?;
         let name = node_name(config, &credentials.name)?;
-        let (of_ports, reads) = (config.clone(), host.clone());
+        let of_ports = config.clone();
+        let reads = host.clone();
         let tls = host.run_blocking(move || PortsTls::open(&reads, &of_ports)).await?;
         for port in config.bare_ports() {
             tracing::warn!("{port}");
         }
-        let (disk, file) = (host.disk(), config.access.admin_token_file.clone());
+        let disk = host.disk();
+        let file = config.access.admin_token_file.clone();
         let admin_token = host.run_blocking(move || read_admin_token(&*disk, &file)).await;
         let admin_token = admin_token.map_err(anyhow::Error::msg)?;
         let addresses = Addresses::open(config, &**host).await?;
@@ -75,7 +78,8 @@ impl Local {
         // Who still holds replicas from another time has all links, until it is started without them.
         let is_apart = record.edge && recovered.is_empty();
         let hello = hello(&record, &identity, addresses.peer_address, is_apart);
-        let (me, ports) = (Me { record, hello, credentials }, Ports { addresses, tls });
+        let me = Me { record, hello, credentials };
+        let ports = Ports { addresses, tls };
         Ok(Local { me, ports, admin_token, storage, recovered })
     }
 }

@@ -44,7 +44,8 @@ struct NodeContext<'a> {
 /// What keeps it from starting: the data folder, a certificate, an address in use.
 pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, reload: &Arc<Notify>) -> Result<Node> {
     let Local { me, ports, admin_token, storage, recovered } = Local::open(config, host, tasks).await?;
-    let (name, stopping) = (me.record.name.clone(), Stopping::default());
+    let name = me.record.name.clone();
+    let stopping = Stopping::default();
     let metrics = MetricsRegistry::new(&name);
     metrics.register(|registry| storage.metrics().register(registry));
     let context = NodeContext { config, host, tasks, reload, stopping: &stopping, name: &name, metrics: &metrics };
@@ -56,6 +57,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let api = Api::new(context, &peers, &planes, callers, admin_token);
     let (frontend, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
-    let (Peers { links, gossip, replicas, .. }, Planes { instances, .. }) = (peers, planes);
+    let Peers { links, gossip, replicas, .. } = peers;
+    let Planes { instances, .. } = planes;
     Ok(Node { tasks: tasks.clone(), storage, links, gossip, replicas, instances, frontend, thrift, kafka, stopping })
 }

@@ -56,7 +56,8 @@ impl Peers {
         let seeds = config.node.seeds.clone();
         // Edge nodes take no part in gossip: the node that each follows tells it of the others.
         let met_at = if links.me().edge { Vec::new() } else { seeds.clone() };
-        let (full, of_gossip) = (storage.full_watch(), config.gossip.clone());
+        let full = storage.full_watch();
+        let of_gossip = config.gossip.clone();
         let gossip = Gossip::start(host.clone(), of_gossip, links.clone(), met_at, full, tasks);
         let (replicas, registry) = ReplicaManager::open(weft_replicas::ReplicaParts {
             host: host.clone(),

@@ -67,11 +67,13 @@ impl Planes {
         let dialer = open_dialer(context).await?;
         let instances = start_instances(context, peers, dialer.clone(), listening)?;
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
-        let (of_forward, for_clients) = (config.forward.clone(), tasks.for_clients());
+        let of_forward = config.forward.clone();
+        let for_clients = tasks.for_clients();
         let forward =
             Forwarder::new(shards.clone(), links.clone(), view.clone(), of_forward, host.clone(), for_clients.clone());
         let inboxes = ReplyInboxes::default();
-        let (of_events, stop) = (config.events.clone(), context.stopping.listeners.clone());
+        let of_events = config.events.clone();
+        let stop = context.stopping.listeners.clone();
         let sessions = SessionManager::new(
             forward.clone(),
             registry.clone(),
@@ -114,12 +116,16 @@ impl Planes {
         let NodeContext { config, host, tasks, name, metrics, .. } = context;
         let Planes { shards, calls, handlers, forward, sessions, .. } = self;
         let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
-        let (for_clients, caller) = (tasks.for_clients(), Caller::node(name));
+        let for_clients = tasks.for_clients();
+        let caller = Caller::node(name);
         let webhooks =
             WebhookClient::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
         let replies = sessions.clone();
-        let (grpc, thrift, tracer) = (calls.grpc.clone(), calls.thrift.clone(), shards.tracer().clone());
-        let (ask, formats) = (webhooks.asking(), sessions.clone());
+        let grpc = calls.grpc.clone();
+        let thrift = calls.thrift.clone();
+        let tracer = shards.tracer().clone();
+        let ask = webhooks.asking();
+        let formats = sessions.clone();
         let invoke = handlers::through(grpc, thrift, webhooks, caller, tracer);
         let parts = handlers::HandlerParts {
             host: host.clone(),
@@ -193,7 +199,9 @@ fn start_instances(
     listening: Vec<SocketAddr>,
 ) -> Result<InstanceManager> {
     let NodeContext { config, host, tasks, .. } = context;
-    let (registry, links, of_instances) = (peers.registry.clone(), peers.links.clone(), config.instances.clone());
+    let registry = peers.registry.clone();
+    let links = peers.links.clone();
+    let of_instances = config.instances.clone();
     let instances =
         InstanceManager::start(host.clone(), tasks.clone(), registry, links, dialer, listening, of_instances);
     for service in &config.services {
@@ -205,7 +213,8 @@ fn start_instances(
         let counted = crate::kubernetes::Metrics::default();
         context.metrics.register(|registry| counted.register(registry));
         if config.kubernetes.services {
-            let (instances, registry) = (instances.clone(), peers.registry.clone());
+            let instances = instances.clone();
+            let registry = peers.registry.clone();
             let following = crate::kubernetes::follow(instances, registry, config.kubernetes.clone(), counted);
             tasks.spawn("services of Kubernetes", following);
         }

@@ -159,7 +159,8 @@ async fn sync_segments(inner: &Arc<Inner>, captures: &[Capture]) -> io::Result<(
     }
     let taken = dirty.clone();
     let sync = |(segment, is_read): (Arc<Segment>, bool)| {
-        let (host, files) = (Arc::clone(&inner.host), Arc::clone(&inner.files));
+        let host = Arc::clone(&inner.host);
+        let files = Arc::clone(&inner.files);
         let sync = if is_read { Segment::sync } else { Segment::sync_and_evict };
         async move { host.run_blocking(move || sync(&segment, &files)).await }
     };
@@ -184,7 +185,8 @@ async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
     let used = inner.journal.slots.used();
     let mut left: u64 = used.iter().map(|(_, bytes)| bytes).sum();
     let limit = inner.config.checkpoint_bytes.0.saturating_mul(2);
-    let (mut freed, mut cutoff) = (0, 0);
+    let mut freed = 0;
+    let mut cutoff = 0;
     for pair in used.windows(2) {
         if left <= limit {
             break;

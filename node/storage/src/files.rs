@@ -34,8 +34,11 @@ struct Cache {
 
 impl Files {
     pub(super) fn new(disk: Arc<dyn Disk>, config: &StorageConfig, space: Arc<Space>) -> Files {
-        let (segment_bytes, open_max) = (config.segment_bytes.0, config.files_open_max.max(1) as usize);
-        let (open_count, cache, discarded) = (Gauge::default(), Mutex::default(), Mutex::default());
+        let segment_bytes = config.segment_bytes.0;
+        let open_max = config.files_open_max.max(1) as usize;
+        let open_count = Gauge::default();
+        let cache = Mutex::default();
+        let discarded = Mutex::default();
         Files { disk, segment_bytes, space, open_max, open_count, cache, discarded }
     }
 

@@ -251,7 +251,8 @@ pub(super) fn decode(file: &[u8], start: u64) -> Found {
     if u32_at(header, 44) != crc || u32_at(header, 0) != MAGIC || u64_at(header, 24) != lsn {
         return Found::Rotten { lsn, groups: None, bytes: None };
     }
-    let (count, body_bytes) = (u32_at(header, 8) as usize, u64_at(header, 16));
+    let count = u32_at(header, 8) as usize;
+    let body_bytes = u64_at(header, 16);
     let bytes = match body_bytes < FRAME_BYTES_MAX && count as u64 * (RECORD_BYTES as u64) < FRAME_BYTES_MAX {
         true => frame_bytes(count, body_bytes as usize),
         false => u64::MAX,
@@ -275,9 +276,11 @@ pub(super) fn decode(file: &[u8], start: u64) -> Found {
         records: Vec::with_capacity(count),
         payloads: Vec::new(),
     };
-    let (mut at, mut intact) = (HEADER_BYTES + count * RECORD_BYTES, true);
+    let mut at = HEADER_BYTES + count * RECORD_BYTES;
+    let mut intact = true;
     for entry in directory.chunks_exact(RECORD_BYTES) {
-        let (length, crc) = (u32_at(entry, 0), u32_at(entry, 4));
+        let length = u32_at(entry, 0);
+        let crc = u32_at(entry, 4);
         let end = at + length as usize;
         let (Some(kind), true) = (Kind::of(entry[8]), end <= whole.len()) else {
             return Found::Rotten { lsn, groups: None, bytes: Some(bytes) };

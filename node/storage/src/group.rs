@@ -251,7 +251,8 @@ impl StoredReplica {
             let from = log.end();
             for (index, (record, _)) in (from..).zip(&records) {
                 if record.index != index {
-                    let (at, id) = (record.index, self.id);
+                    let at = record.index;
+                    let id = self.id;
                     let message = format!("group {id}: entry {at} cannot follow a log that ends before {index}");
                     return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
                 }
@@ -323,7 +324,8 @@ impl StoredReplica {
     /// What a read finds in memory; `None`, if it has to begin on the disk.
     pub(super) fn read_cached(&self, range: &Range<u64>, bytes_max: usize) -> io::Result<Option<Vec<LogEntry>>> {
         let log = self.log.lock();
-        let (mut entries, mut room) = (Vec::new(), bytes_max);
+        let mut entries = Vec::new();
+        let mut room = bytes_max;
         for index in range.start.max(log.first())..range.end {
             Self::usable(&log)?;
             let Some(entry) = log.get(index) else { break };

@@ -72,7 +72,8 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
     if let [first, second] = &found[..]
         && first.node != second.node
     {
-        let (path, nodes) = (dir.display(), (first.node, second.node));
+        let path = dir.display();
+        let nodes = (first.node, second.node);
         return Err(envelope::invalid(format!(
             "{path}/{FILE} belongs to data directory {}, but {path}/{COPY} to {}: files of two nodes are mixed; restore the correct \
              file, or start as a new node with an empty data directory",

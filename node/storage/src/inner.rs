@@ -68,7 +68,10 @@ impl Inner {
         let disk = host.disk();
         let space = Arc::new(Space::new(&config));
         let work = {
-            let (host, disk, dir, config) = (Arc::clone(&host), Arc::clone(&disk), dir.clone(), config.clone());
+            let host = Arc::clone(&host);
+            let disk = Arc::clone(&disk);
+            let dir = dir.clone();
+            let config = config.clone();
             let space = Arc::clone(&space);
             move || {
                 disk.create_dir_all(&dir)?;
@@ -266,7 +269,8 @@ impl Inner {
     }
 
     pub(super) async fn erase(&self) -> io::Result<()> {
-        let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
+        let disk = Arc::clone(&self.disk);
+        let dir = self.dir.clone();
         let work = move || {
             // It was given back, and somebody else may have begun with the folder.
             let _lock = disk.lock(&dir.join("LOCK"))?;

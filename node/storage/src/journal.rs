@@ -73,7 +73,8 @@ fn item_bytes(item: &Item) -> usize {
 impl Journal {
     /// A journal whose next frame has `lsn_next`, after `durable_lsn`.
     pub(super) fn new(slots: Slots, slot_bytes: u64, lsn_next: u64, durable_lsn: u64) -> Journal {
-        let (items, committed) = (Vec::new(), BTreeMap::new());
+        let items = Vec::new();
+        let committed = BTreeMap::new();
         let queue = Queue { items, committed, bytes: 0, lsn_next, durable_lsn, closed: false };
         let target_bytes = FRAME_BYTES_TARGET.min(slot_bytes as usize / 2);
         Journal { slots, queue: Mutex::new(queue), wake: Notify::new(), target_bytes }
@@ -142,7 +143,9 @@ impl Journal {
         if queue.items.is_empty() {
             return None;
         }
-        let (mut records, mut payload_bytes, mut count) = (0, 0, 0);
+        let mut records = 0;
+        let mut payload_bytes = 0;
+        let mut count = 0;
         for item in &queue.items {
             let bytes: usize = item.records.iter().map(|(record, _)| record.bytes as usize).sum();
             let more = frame_bytes(records + item.records.len(), payload_bytes + bytes) as usize;

@@ -362,7 +362,8 @@ impl GroupLog {
         if let Some(entries) = self.group.read_cached(&range, bytes_max)? {
             return Ok(entries);
         }
-        let (group, inner) = (Arc::clone(&self.group), Arc::clone(&self.inner));
+        let group = Arc::clone(&self.group);
+        let inner = Arc::clone(&self.inner);
         self.inner.host.run_blocking(move || group.read(&inner, range, bytes_max)).await
     }
 }

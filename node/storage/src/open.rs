@@ -64,7 +64,9 @@ pub(super) fn open(
     let slots = open_slots(disk, &journal, &loaded)?;
     let files = Arc::new(Files::new(Arc::clone(disk), config, Arc::clone(space)));
     let mut meta_next = loaded.manifest.meta_next.max(1);
-    let (mut groups, mut recovered, mut folders) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+    let mut groups = BTreeMap::new();
+    let mut recovered = Vec::new();
+    let mut folders = BTreeSet::new();
     for (id, found) in std::mem::take(&mut loaded.groups) {
         let group = RaftGroup(id);
         let folder = group_dir(dir, group, found.replica);

@@ -78,7 +78,8 @@ impl Loaded {
     /// Applies the journal's frames in order; damage fences the groups that it concerns.
     fn replay(&mut self) {
         let events = std::mem::take(&mut self.scan.events);
-        let (mut rotten, mut rotten_known) = (0, true);
+        let mut rotten = 0;
+        let mut rotten_known = true;
         let mut last_rotten = 0;
         for (lsn, event) in events {
             match event {

@@ -129,7 +129,8 @@ impl Draft {
     /// Reads a piece, and writes what stays of it. Returns how much was read; `None` at the end.
     fn step(&mut self) -> io::Result<Option<u64>> {
         let Some(segment) = self.old.get(self.place) else { return Ok(None) };
-        let (mut room, mut batches) = (PIECE_BYTES, Vec::new());
+        let mut room = PIECE_BYTES;
+        let mut batches = Vec::new();
         segment.read(&self.files, self.next, &mut room, &mut batches)?;
         if batches.is_empty() {
             self.place += 1;
@@ -168,7 +169,8 @@ impl Draft {
         };
         for part in parts {
             let header = Header::read(&part).map_err(wrong)?;
-            let (head, body) = (part.slice(..HEADER_BYTES), part.slice(HEADER_BYTES..));
+            let head = part.slice(..HEADER_BYTES);
+            let body = part.slice(HEADER_BYTES..);
             self.new.append(Offset(header.base_offset), head, body, &header);
         }
         Ok(())

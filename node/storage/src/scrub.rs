@@ -64,7 +64,8 @@ async fn scrub(
     let mut at = 0;
     loop {
         let verify = {
-            let (group, segment) = (Arc::clone(group), Arc::clone(segment));
+            let group = Arc::clone(group);
+            let segment = Arc::clone(segment);
             move || segment.verify(&group.files, at, PIECE_BYTES)
         };
         let Some(next) = inner.host.run_blocking(verify).await? else { return Ok(()) };

@@ -231,7 +231,8 @@ impl ShardFiles {
     }
 
     pub(super) fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        let (mut out, mut room) = (Vec::new(), bytes_max);
+        let mut out = Vec::new();
+        let mut room = bytes_max;
         for segment in self.reading(partition, from) {
             if !segment.read(self, from, &mut room, &mut out)? {
                 break;
@@ -247,7 +248,8 @@ impl ShardFiles {
         from: Offset,
         bytes_max: usize,
     ) -> io::Result<Vec<Bytes>> {
-        let (mut out, mut room) = (Vec::new(), bytes_max);
+        let mut out = Vec::new();
+        let mut room = bytes_max;
         for segment in self.reading(partition, from) {
             if segment.read_waiting(from, &mut room, &mut out)? != Some(true) {
                 break;

@@ -311,7 +311,8 @@ mod tests {
             ring.at += bytes;
             target.slot
         };
-        let (small, large) = (4 << 10, 4 << 20);
+        let small = 4 << 10;
+        let large = 4 << 20;
         assert_eq!([small, small, large, large].map(|bytes| place(&mut ring, bytes)), [0, 0, 0, 1]);
         ring.slots.extend([(2, slot(true)), (3, slot(false)), (4, slot(false))]);
         assert_eq!(place(&mut ring, small), 1, "one small frame among large ones");
@@ -323,7 +324,8 @@ mod tests {
 
     #[test]
     fn no_frame_waits_for_all_of_a_file_that_is_made_beside_it() {
-        let (file, bytes) = (Dirty::default(), 5 * ZEROS_BYTES + ALIGN_BYTES);
+        let file = Dirty::default();
+        let bytes = 5 * ZEROS_BYTES + ALIGN_BYTES;
         fill(&file, bytes as u64, true).expect("nothing fails");
         assert_eq!(*file.0.lock(), (0, ZEROS_BYTES, bytes));
     }

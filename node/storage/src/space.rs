@@ -163,7 +163,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
 
 /// Looks at free space once and sets the watermark.
 pub(super) async fn look(inner: &Arc<Inner>) {
-    let (disk, dir) = (Arc::clone(&inner.disk), inner.dir.clone());
+    let disk = Arc::clone(&inner.disk);
+    let dir = inner.dir.clone();
     let taken = inner.space.taken.load(Ordering::Relaxed);
     match inner.host.run_blocking(move || disk.free_bytes(&dir)).await {
         Ok(free) => inner.space.looked(free, taken, &inner.metrics),
@@ -177,7 +178,9 @@ async fn ballast(inner: &Arc<Inner>) {
     let work = {
         let inner = Arc::clone(inner);
         move || {
-            let (disk, dir, config) = (&*inner.disk, &inner.dir, &inner.config);
+            let disk = &*inner.disk;
+            let dir = &inner.dir;
+            let config = &inner.config;
             inner.files.sweep();
             let released = release_ballast(disk, dir, config)?;
             if !released {
@@ -209,7 +212,8 @@ pub(super) fn release_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfi
 }
 
 fn make_ballast(disk: &dyn Disk, dir: &Path, config: &StorageConfig) -> io::Result<()> {
-    let (path, bytes) = (dir.join("BALLAST"), config.ballast_bytes.0);
+    let path = dir.join("BALLAST");
+    let bytes = config.ballast_bytes.0;
     let enough = config.free_bytes_min.0.saturating_add(bytes.saturating_mul(2));
     if bytes == 0 || disk.exists(&path) || disk.free_bytes(dir)? < enough {
         return Ok(());

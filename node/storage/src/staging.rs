@@ -38,7 +38,8 @@ pub struct Staging {
 
 impl Staging {
     pub(super) fn start(inner: &Arc<Inner>, group: &Arc<StoredReplica>, wanted: &[SegmentInfo]) -> Staging {
-        let (mut missing, mut kept) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut kept = Vec::new();
         for info in wanted {
             let same = |segment: &Arc<Segment>| {
                 let written = segment.written();
@@ -120,7 +121,8 @@ impl Staging {
         // From here on the files stay, and the switch happens even if this future is dropped.
         this.committed = true;
         let switched = {
-            let (group, inner) = (Arc::clone(&this.group), Arc::clone(&inner));
+            let group = Arc::clone(&this.group);
+            let inner = Arc::clone(&inner);
             move |result: io::Result<()>| {
                 if result.is_ok() {
                     switch_to(&group, &inner, segments, switch.meta);
@@ -203,7 +205,8 @@ fn check(file: &dyn DiskFile, info: &SegmentInfo) -> io::Result<()> {
     if file.len()? != info.bytes {
         return Err(invalid(format!("{} of {} bytes were received", file.len()?, info.bytes)));
     }
-    let (mut at, mut crc) = (0, 0);
+    let mut at = 0;
+    let mut crc = 0;
     while at < info.bytes {
         let piece = file.read_exact_at((info.bytes - at).min(CHECK_BYTES as u64) as usize, at)?;
         crc = crc32c::crc32c_append(crc, &piece);

@@ -163,7 +163,8 @@ impl Checkpointed for Replica {
 
 impl Replica {
     fn set(&self, at: LogPosition, state: &[u8], segments: &Segments) {
-        let (state, extents) = (Bytes::copy_from_slice(state), segments.extents());
+        let state = Bytes::copy_from_slice(state);
+        let extents = segments.extents();
         *self.now.lock() = Some(Frozen { at, state, extents });
     }
 }
@@ -284,7 +285,8 @@ fn frames_are_shared_and_callbacks_come_in_order() {
         let (last, written) = done();
         for round in 0..10u64 {
             for (number, log) in logs.iter().enumerate() {
-                let (order, due) = (Arc::clone(&order), round as usize * 8 + number);
+                let order = Arc::clone(&order);
+                let due = round as usize * 8 + number;
                 let check = move |result: io::Result<()>| {
                     result.unwrap();
                     assert_eq!(order.fetch_add(1, Ordering::Relaxed), due);
@@ -466,7 +468,8 @@ fn events_that_nobody_reads_here_leave_the_page_cache_once_they_are_synced() {
     let disk = MemoryDisk::default();
     live(&disk, &StorageConfig { segment_bytes: ByteSize::mib(8), ..small() }, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
-        let (replica, segments) = (Arc::new(Replica::default()), storage.segments(GROUP));
+        let replica = Arc::new(Replica::default());
+        let segments = storage.segments(GROUP);
         storage.register(GROUP, replica.clone());
         let mut evicted = Vec::new();
         let rounds = [(false, 300_000, false), (true, 100, true), (true, 100, false), (true, 300_000, true)];

@@ -61,7 +61,8 @@ impl Repeats {
 
     /// Begins a second. Returns how many lines were left out in the one before, by cause.
     fn begin(&self) -> Vec<(&'static str, u64)> {
-        let (mut causes, mut told) = (self.lines.lock(), Vec::new());
+        let mut causes = self.lines.lock();
+        let mut told = Vec::new();
         causes.retain(|cause, lines| {
             if lines.left_out > 0 {
                 told.push((*cause, std::mem::take(&mut lines.left_out)));

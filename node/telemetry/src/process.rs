@@ -59,7 +59,8 @@ impl ProcessMetrics {
 
     /// Updates the values from /proc.
     pub async fn sample(&self, host: &dyn Host) {
-        let (disk, process) = (host.disk(), self.clone());
+        let disk = host.disk();
+        let process = self.clone();
         host.run_blocking(move || process.read(&disk)).await;
     }
 

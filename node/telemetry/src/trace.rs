@@ -156,7 +156,8 @@ impl Inner {
     }
 
     fn now_ns(&self) -> u64 {
-        let (wall, now) = (self.host.wall().0, Instant::now());
+        let wall = self.host.wall().0;
+        let now = Instant::now();
         let mut clock = self.clock.lock();
         let since = |clock: &(i64, Instant)| now.saturating_duration_since(clock.1);
         let late = clock.0.saturating_add(since(&clock).as_millis() as i64);

@@ -78,7 +78,8 @@ impl ServerTls {
             Ok(mut io) => {
                 let shown = io.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let Some(shown) = shown else { return Ok((Box::new(io), None)) };
-                let (name, left_ms) = (client_name(shown), end_of(shown).0.saturating_sub(self.host.wall().0));
+                let name = client_name(shown);
+                let left_ms = end_of(shown).0.saturating_sub(self.host.wall().0);
                 // A session that is resumed brings its certificate along, and rustls does not look at it again.
                 let Ok(left_ms @ 1..) = u64::try_from(left_ms) else {
                     hang_up(&mut io).await;
@@ -97,7 +98,9 @@ impl ServerTls {
     /// Looks at the files again and again, at once when `look` says so, and shows what is new and good to the clients that come.
     /// Never ends.
     pub async fn watch(self: Arc<Self>, look: Arc<Notify>, metrics: CertificateMetrics) {
-        let (host, files, used) = (self.host.clone(), self.files.clone(), self.first.clone());
+        let host = self.host.clone();
+        let files = self.files.clone();
+        let used = self.first.clone();
         let load = move |disk: &dyn Disk| load_server(disk, &files);
         let cert: &Path = &self.files.cert;
         watch(host, cert, load, look, used, metrics, |new| self.renew(&new)).await;

@@ -83,8 +83,9 @@ impl PartialEq for Certificate {
 /// Names the file and what is wrong with it.
 pub fn load(disk: &dyn Disk, files: &TlsConfig) -> Result<Credentials, PkiError> {
     let TlsConfig { ca, cert, key } = files;
-    let (ca_pem, cert_pem, key_pem) =
-        (read_pem(disk, ca, HINT)?, read_pem(disk, cert, HINT)?, read_pem(disk, key, HINT)?);
+    let ca_pem = read_pem(disk, ca, HINT)?;
+    let cert_pem = read_pem(disk, cert, HINT)?;
+    let key_pem = read_pem(disk, key, HINT)?;
     build(&ca_pem, &cert_pem, &key_pem).map_err(|(part, reason)| match part {
         Part::Ca => wrong(ca, reason),
         Part::Cert => wrong(cert, reason),
@@ -98,7 +99,8 @@ pub fn load(disk: &dyn Disk, files: &TlsConfig) -> Result<Credentials, PkiError>
 /// Names the file and what is wrong with it.
 pub fn load_server(disk: &dyn Disk, files: &ServerTlsConfig) -> Result<Credentials, PkiError> {
     let ServerTlsConfig { cert, key, client_ca, .. } = files;
-    let (cert_pem, key_pem) = (read_pem(disk, cert, "")?, read_pem(disk, key, "")?);
+    let cert_pem = read_pem(disk, cert, "")?;
+    let key_pem = read_pem(disk, key, "")?;
     let chain = certificates(&cert_pem).map_err(|reason| wrong(cert, reason))?;
     let name = name_of(&chain[0]).unwrap_or_default();
     let key = key_of(&chain, &name, &key_pem).map_err(|reason| wrong(key, reason))?;

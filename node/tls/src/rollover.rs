@@ -35,8 +35,10 @@ impl<'a> Rollover<'a> {
     /// # Errors
     /// The new authority signs already; a file cannot be read or written.
     pub fn begin(&self) -> Result<String, PkiError> {
-        let (disk, believed) = (self.host.disk(), self.believed()?);
-        let (cert, key) = (self.at("next.pem"), self.at("next.key"));
+        let disk = self.host.disk();
+        let believed = self.believed()?;
+        let cert = self.at("next.pem");
+        let key = self.at("next.key");
         if !disk.exists(&cert) {
             if believed.len() > 1 {
                 let why = "contains two CAs, and the new one is already signing: continue with `weft ca rotate renew`";
@@ -71,9 +73,11 @@ impl<'a> Rollover<'a> {
             names.sort();
             names.dedup();
         }
-        let (signs, mut made) = (self.signs()?, Vec::new());
+        let signs = self.signs()?;
+        let mut made = Vec::new();
         for name in names {
-            let (cert, key) = (out.join(format!("{name}.pem")), out.join(format!("{name}.key")));
+            let cert = out.join(format!("{name}.pem"));
+            let key = out.join(format!("{name}.key"));
             let old = if disk.exists(&cert) { Some(chain(&*disk, &cert)?) } else { None };
             if old.as_ref().is_some_and(|old| self.is_of(&signs, old)) && disk.exists(&key) {
                 continue;
@@ -96,7 +100,8 @@ impl<'a> Rollover<'a> {
             let first = "the nodes have no certificates from the new CA yet: issue them with `weft ca rotate renew`";
             return Err(PkiError::Invalid(first.into()));
         }
-        let (signs, mut old) = (self.signs()?, Vec::new());
+        let signs = self.signs()?;
+        let mut old = Vec::new();
         for name in self.certified(out)? {
             if !self.is_of(&signs, &chain(&*disk, &out.join(format!("{name}.pem")))?) {
                 old.push(name);
@@ -116,8 +121,10 @@ impl<'a> Rollover<'a> {
 
     /// Has the next authority sign. What broke off is done again from its beginning: until the end the next one has its own files.
     fn switch(&self) -> Result<(), PkiError> {
-        let (disk, believed) = (self.host.disk(), self.believed()?);
-        let (cert, key) = (self.at("next.pem"), self.at("next.key"));
+        let disk = self.host.disk();
+        let believed = self.believed()?;
+        let cert = self.at("next.pem");
+        let key = self.at("next.key");
         if !disk.exists(&cert) {
             let has_begun = believed.len() > 1;
             let first = "no CA rotation is in progress: start one with `weft ca rotate begin`";
@@ -158,7 +165,8 @@ impl<'a> Rollover<'a> {
 
     /// Whose certificates are in a folder, of all authorities that are believed. What others have signed is none of this one's business.
     fn certified(&self, folder: &Path) -> Result<Vec<String>, PkiError> {
-        let (disk, believed) = (self.host.disk(), self.believed()?.concat());
+        let disk = self.host.disk();
+        let believed = self.believed()?.concat();
         let files = disk.list(folder).map_err(|error| wrong(folder, format!("cannot be listed: {error}")))?;
         let mut names = Vec::new();
         for file in files.iter().filter(|file| file.extension().is_some_and(|it| it == "pem")) {
@@ -193,7 +201,8 @@ fn chain(disk: &dyn Disk, file: &Path) -> Result<Vec<CertificateDer<'static>>, P
 
 /// The DNS names and addresses in a certificate, but for `name`, which new ones have anyway.
 fn reached_by(cert: &CertificateDer<'_>, name: &str) -> (Vec<String>, Vec<IpAddr>) {
-    let (mut dns, mut ips) = (Vec::new(), Vec::new());
+    let mut dns = Vec::new();
+    let mut ips = Vec::new();
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(cert) else { return (dns, ips) };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return (dns, ips) };
     for found in &names.value.general_names {

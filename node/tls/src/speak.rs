@@ -60,7 +60,8 @@ pub fn server(
             builder.with_client_cert_verifier(verifier.build().map_err(text)?)
         }
     };
-    let (chain, key) = (credentials.chain.clone(), credentials.key.clone_key());
+    let chain = credentials.chain.clone();
+    let key = credentials.key.clone_key();
     let mut config = builder.with_single_cert(chain, key).map_err(text)?;
     config.alpn_protocols = owned(alpn);
     Ok(config)

@@ -39,7 +39,8 @@ pub async fn watch(
         let _ = tokio::time::timeout(LOOK_EVERY, told).await;
         // Made before the files are read: what is said meanwhile counts.
         told = look.notified();
-        let (disk, load) = (host.disk(), load.clone());
+        let disk = host.disk();
+        let load = load.clone();
         let loaded = host.run_blocking(move || load(&*disk)).await;
         watch.take(loaded, &renew);
         metrics.refused.set(i64::from(!watch.failed.is_empty()));
@@ -67,7 +68,8 @@ impl Watch {
             return;
         }
         self.warned = Some(now);
-        let (cert, days) = (self.cert.display(), left_ms / DAY_MS);
+        let cert = self.cert.display();
+        let days = left_ms / DAY_MS;
         if left_ms <= 0 {
             tracing::error!(%cert, "the certificate has expired, so new connections fail; replace its files, which are \
              reloaded without a restart (issue node certificates with `weft ca issue`)");
@@ -114,7 +116,8 @@ mod tests {
         let host = Production::new(Arc::new(OsDisk));
         let ca = Authority::create(&host, "c1").unwrap();
         let of = |issued| credentials(&ca.issued().cert_pem, issued).unwrap();
-        let (old, new) = (ca.issue(&host, "n1", &[], &[]).unwrap(), ca.issue(&host, "n1", &[], &[]).unwrap());
+        let old = ca.issue(&host, "n1", &[], &[]).unwrap();
+        let new = ca.issue(&host, "n1", &[], &[]).unwrap();
         let used = of(&old).certificate();
         let mut watch = Watch { cert: "n1.pem".into(), used, warned: None, failed: String::new() };
         let taken = RefCell::new(0);

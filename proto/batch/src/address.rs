@@ -82,7 +82,8 @@ where
     F: Future<Output = io::Result<T>>,
     P: Future<Output = ()>,
 {
-    let (mut rest, mut attempts) = (interleaved(found).into_iter(), FuturesUnordered::new());
+    let mut rest = interleaved(found).into_iter();
+    let mut attempts = FuturesUnordered::new();
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     loop {
         if let Some(at) = rest.next() {
@@ -110,7 +111,8 @@ where
 fn interleaved(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let v6_first = found.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = found.into_iter().partition(|at| at.is_ipv6() == v6_first);
-    let (mut first, mut second) = (first.into_iter(), second.into_iter());
+    let mut first = first.into_iter();
+    let mut second = second.into_iter();
     let mut all = Vec::new();
     loop {
         let before = all.len();

@@ -165,7 +165,8 @@ impl Batch {
     /// `records`: those of `places`, without compression.
     fn part(&self, places: &Range<u32>, records: &[u8]) -> Bytes {
         assert!(places.start < places.end && places.end <= self.count(), "the batch has these events");
-        let (first, end) = (places.start as usize, places.end as usize);
+        let first = places.start as usize;
+        let end = places.end as usize;
         let block = compress(self.header.compression, records);
         let mut part = BytesMut::new();
         part.put_bytes(0, HEADER_BYTES);
@@ -211,7 +212,8 @@ fn check_table(header: &Header, bytes: &[u8]) -> Result<Sizes, BatchError> {
         return Err(BatchError::Length { stated: header.len as usize, have: bytes.len() });
     }
     let (table, records) = bytes[HEADER_BYTES..].split_at(header.table_bytes());
-    let (mut sum, mut largest) = (0u64, 0u32);
+    let mut sum = 0u64;
+    let mut largest = 0u32;
     for row in table.as_chunks::<ENVELOPE_BYTES>().0 {
         let len = Envelope::read(row).len;
         sum += u64::from(len);

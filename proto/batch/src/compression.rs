@@ -112,7 +112,8 @@ mod tests {
                 assert_eq!(packed(compression, &events), packed(Compression::None, &events));
             }
             let many = vec![event("weft"); 1_000];
-            let (small, large) = (packed(compression, &many), packed(Compression::None, &many));
+            let small = packed(compression, &many);
+            let large = packed(Compression::None, &many);
             assert!(small.len() < large.len() - 5_000, "{} of {} bytes", small.len(), large.len());
             assert_eq!(check(&small).unwrap().compression, compression);
         }
@@ -157,7 +158,8 @@ mod tests {
         ) {
             let text = |(word, times): &(u8, usize)| words[usize::from(*word) % words.len()].repeat(*times);
             let events: Vec<Event> = picks.iter().map(|pick| event(text(pick))).collect();
-            let (small, large) = (packed(compression, &events), packed(Compression::None, &events));
+            let small = packed(compression, &events);
+            let large = packed(Compression::None, &events);
             prop_assert!(small.len() <= large.len());
             check(&small).unwrap();
             let batch = Batch::parse(small).unwrap();

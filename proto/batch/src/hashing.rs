@@ -55,7 +55,8 @@ fn murmur2(key: &[u8]) -> u32 {
 /// Jump consistent hash. Source: Lamping and Veach, arXiv:1406.2294.
 fn jump(mut hash: u64, buckets: u32) -> u32 {
     assert!(buckets > 0, "a topic has at least one partition");
-    let (mut bucket, mut next) = (0i64, 0i64);
+    let mut bucket = 0i64;
+    let mut next = 0i64;
     while next < i64::from(buckets) {
         bucket = next;
         hash = hash.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);

@@ -80,7 +80,8 @@ impl Header {
     pub fn read(bytes: &[u8]) -> Result<Header, BatchError> {
         let truncated = BatchError::Truncated { needed: HEADER_BYTES, have: bytes.len() };
         let raw: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(truncated)?;
-        let (stated, computed) = (word(raw, 4), crc32c::crc32c(&raw[8..]));
+        let stated = word(raw, 4);
+        let computed = crc32c::crc32c(&raw[8..]);
         if stated != computed {
             return Err(BatchError::HeaderCrc { stated, computed });
         }
@@ -170,7 +171,8 @@ impl Header {
     }
 
     pub(crate) fn check(&self) -> Result<(), BatchError> {
-        let (len, count) = (self.len as usize, self.count as usize);
+        let len = self.len as usize;
+        let count = self.count as usize;
         if count == 0 {
             return Err(BatchError::Empty);
         }

@@ -96,7 +96,8 @@ impl Packer {
             prost::encoding::int64::encode(TIME_FIELD, &now_ms, &mut self.records);
         }
         let len = u32::try_from(bytes).expect("at most EVENT_BYTES_MAX and the time");
-        let (key_hash, type_hash) = (key_hash(&event.key), type_hash(&event.r#type));
+        let key_hash = key_hash(&event.key);
+        let type_hash = type_hash(&event.r#type);
         let envelope = Envelope { key_hash, time_delta_ms: 0, ttl_s: event.ttl_s, type_hash, len };
         self.rows.push(Row { envelope, time_ms: if fill_time { now_ms } else { event.time_ms } });
         Ok(())

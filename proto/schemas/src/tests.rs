@@ -188,10 +188,13 @@ fn required_fields_and_values_of_enums_stay() {
         Schema::protobuf(&descriptors(&source), "M", Origin::New).expect("it is a schema")
     };
     let follows = |old: &str, new: &str, rule| schema(new).may_follow(&schema(old), rule).is_ok();
-    let (open, closed) = ("enum E { A = 0; B = 1; } optional E e = 1;", "enum E { A = 0; } optional E e = 1;");
+    let open = "enum E { A = 0; B = 1; } optional E e = 1;";
+    let closed = "enum E { A = 0; } optional E e = 1;";
     assert!(follows(closed, open, Compatibility::Full));
     assert!(!follows(open, closed, Compatibility::Backward) && !follows(open, closed, Compatibility::Forward));
-    let (none, required, optional) = ("reserved 1;", "required int32 a = 1;", "optional int32 a = 1;");
+    let none = "reserved 1;";
+    let required = "required int32 a = 1;";
+    let optional = "optional int32 a = 1;";
     assert!(
         follows(required, optional, Compatibility::Backward) && !follows(required, optional, Compatibility::Forward)
     );
@@ -280,7 +283,8 @@ proptest! {
     fn json_that_fits_the_old_version_fits_a_compatible_one(
         old in schemas(), new in schemas(), data in prop::collection::vec(values(), 20)
     ) {
-        let (old, new) = (of_json(&old), of_json(&new));
+        let old = of_json(&old);
+        let new = of_json(&new);
         let compatible = new.may_follow(&old, Compatibility::Backward).is_ok();
         prop_assert_eq!(compatible, old.may_follow(&new, Compatibility::Forward).is_ok(), "one is the other, turned round");
         for data in data.iter().map(|data| data.to_string()).filter(|_| compatible) {
@@ -290,13 +294,15 @@ proptest! {
 
     #[test]
     fn messages_of_the_old_version_are_read_as_they_are_by_a_compatible_one(old in messages(), new in messages()) {
-        let (old, new) = (order(&old), order(&new));
+        let old = order(&old);
+        let new = order(&new);
         if new.may_follow(&old, Compatibility::Backward).is_ok() {
             let written = filled(&message(&old));
             prop_assert_eq!(new.check("", &written.encode_to_vec()), Ok(()));
             let read = DynamicMessage::decode(message(&new), &written.encode_to_vec()[..]).expect("just checked");
             for field in read.descriptor().fields().filter(|field| written.has_field_by_number(field.number())) {
-                let (is, was) = (read.get_field(&field), written.get_field_by_number(field.number()));
+                let is = read.get_field(&field);
+                let was = written.get_field_by_number(field.number());
                 let text = |value: &Field| value.to_string();
                 prop_assert_eq!(text(&is), text(&was.expect("it has one")));
             }

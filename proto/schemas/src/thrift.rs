@@ -90,7 +90,8 @@ impl Thrift {
                 std::str::from_utf8(bytes).map(drop).map_err(|_| fault("it is not UTF-8 text"))
             }
             (Type::Struct(name), Tree::Struct(fields)) => {
-                let (of, mut seen) = (self.of(name)?, BTreeSet::new());
+                let of = self.of(name)?;
+                let mut seen = BTreeSet::new();
                 for (id, value) in fields {
                     let Some(field) = of.fields.get(id) else {
                         return Err(fault(format!("{name} has no field of id {id}")));
@@ -115,7 +116,8 @@ impl Thrift {
         let number = json.as_i64();
         let fits = match (of, json) {
             (Type::Struct(name), Value::Object(members)) => {
-                let (of, mut seen) = (self.of(name)?, BTreeSet::new());
+                let of = self.of(name)?;
+                let mut seen = BTreeSet::new();
                 for (member, value) in members.iter().filter(|(_, value)| !value.is_null()) {
                     let Some((id, field)) = of.named(member) else {
                         return Err(fault(format!("{name} has no field {}", shown(member))));

@@ -38,7 +38,8 @@ pub(crate) fn value<'a>(kind: Kind, cursor: &mut Cursor<'a>) -> Result<Value<'a>
         Kind::Map => {
             let codes: [u8; 2] = cursor.array()?;
             let count = count(cursor)?;
-            let (key, value) = (element(codes[0], count)?, element(codes[1], count)?);
+            let key = element(codes[0], count)?;
+            let value = element(codes[1], count)?;
             cursor.allow("a map", u64::from(count) * (bytes_min(key) + bytes_min(value)))?;
             Value::Map(key, value, count)
         }

@@ -12,7 +12,8 @@ const SHORT_COUNT_MAX: u32 = 15;
 /// The next field's type and id, and its value if that is a bool: its type says it. `None` at the end of the struct.
 pub(crate) fn field(cursor: &mut Cursor<'_>, last_id: i16) -> Result<Option<(Kind, i16, Option<bool>)>, Error> {
     let byte = cursor.u8()?;
-    let (distance, code) = (byte >> 4, byte & 0x0f);
+    let distance = byte >> 4;
+    let code = byte & 0x0f;
     if code == 0 {
         return Ok(None);
     }
@@ -54,7 +55,8 @@ pub(crate) fn value<'a>(kind: Kind, cursor: &mut Cursor<'a>) -> Result<Value<'a>
             0 => Value::Map(Kind::I8, Kind::I8, 0),
             count => {
                 let byte = cursor.u8()?;
-                let (key, value) = (Kind::of_compact(byte >> 4)?, Kind::of_compact(byte & 0x0f)?);
+                let key = Kind::of_compact(byte >> 4)?;
+                let value = Kind::of_compact(byte & 0x0f)?;
                 cursor.allow("a map", u64::from(count) * (bytes_min(key) + bytes_min(value)))?;
                 Value::Map(key, value, count)
             }

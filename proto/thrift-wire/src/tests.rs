@@ -105,7 +105,8 @@ fn every_beginning_of_a_message_needs_more() {
 fn a_message_may_come_byte_by_byte_and_others_behind_it() {
     for seen in captured().iter().filter(|seen| seen.transport != "zlib" && seen.kind.is_some()) {
         let Ok(Opening::Thrift(transport)) = detect(&seen.bytes) else { panic!("{} is known", seen.transport) };
-        let (mut messages, mut buffer) = (Messages::new(transport, Limits::default()), BytesMut::new());
+        let mut messages = Messages::new(transport, Limits::default());
+        let mut buffer = BytesMut::new();
         let mut count = 0;
         for byte in seen.bytes.iter().chain(&seen.bytes) {
             buffer.extend_from_slice(&[*byte]);
@@ -184,7 +185,8 @@ fn http_that_lies_is_refused() {
 
 #[test]
 fn an_answer_without_a_length_ends_with_its_connection() {
-    let (mut messages, mut buffer) = (Messages::new(Transport::Http, Limits::default()), BytesMut::new());
+    let mut messages = Messages::new(Transport::Http, Limits::default());
+    let mut buffer = BytesMut::new();
     buffer.extend_from_slice(b"HTTP/1.0 200 OK\r\nServer: x\r\n\r\nabc");
     assert_eq!(messages.next(&mut buffer), Err(Error::Incomplete));
     let message = messages.closed(&mut buffer).expect("it is whole");
@@ -246,7 +248,8 @@ fn the_same_struct_is_the_same_in_both_protocols() {
             .map(|(_, payload)| Head::split(payload).expect("a head").1)
             .collect()
     };
-    let (binary, compact) = (written("binary"), written("compact"));
+    let binary = written("binary");
+    let compact = written("compact");
     assert_eq!((binary.len(), compact.len()), (5, 5));
     let to = |from, to, body: &Bytes| translate(from, to, body, Limits::default()).expect("it is a struct");
     for (binary, compact) in binary.iter().zip(&compact) {

@@ -222,7 +222,8 @@ mod tests {
             (8, Tree::Map(Kind::I32, Kind::List, vec![(Tree::I32(9), Tree::List(Kind::I8, Vec::new()))])),
             (300, inner),
         ]);
-        let (limits, body) = (Limits::default(), Bytes::from(tree.write(Protocol::Binary)));
+        let limits = Limits::default();
+        let body = Bytes::from(tree.write(Protocol::Binary));
         assert_eq!(Tree::read(Protocol::Binary, &body, limits), Ok(tree.clone()));
         let compact = translate(Protocol::Binary, Protocol::Compact, &body, limits).expect("a whole struct");
         assert_eq!(Tree::read(Protocol::Compact, &compact, limits), Ok(tree.clone()));

@@ -41,7 +41,8 @@ fn fields<'a>(file: &Document, fields: &'a [Field]) -> Vec<(i16, &'a str, String
 
 #[test]
 fn structs_have_the_fields_of_the_file() {
-    let (file, ours) = (idl(), all());
+    let file = idl();
+    let ours = all();
     let mut known = BTreeSet::new();
     for defined in &file.structs {
         // The exception has the fields of a failure, which is the same message.
@@ -56,11 +57,13 @@ fn structs_have_the_fields_of_the_file() {
 
 #[test]
 fn the_service_has_the_methods_of_the_file() {
-    let (file, ours) = (idl(), methods());
+    let file = idl();
+    let ours = methods();
     let services: BTreeMap<&str, _> = file.services.iter().map(|service| (service.name.as_str(), service)).collect();
     let handle = &services["EventHandler"].functions[0];
     assert_eq!((handle.name.as_str(), shown(&file, &handle.result).as_str()), (HANDLE, "HandleResult"));
-    let (event, context) = ((1, "event", "Event".to_owned()), (2, "context", "EventContext".to_owned()));
+    let event = (1, "event", "Event".to_owned());
+    let context = (2, "context", "EventContext".to_owned());
     assert_eq!(fields(&file, &handle.arguments), [event, context]);
     assert_eq!(fields(&file, &handle.throws), [(1, "again", "TryAgain".to_owned())]);
     let weft = services["Weft"];

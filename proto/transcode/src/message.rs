@@ -60,7 +60,8 @@ pub fn read(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Fault
 /// As of `read`; its path begins with the message's place, from 0.
 pub fn read_all(of: &MessageDescriptor, json: &[u8]) -> Result<Vec<DynamicMessage>, Fault> {
     let mut values = serde_json::Deserializer::from_slice(json).into_iter::<IgnoredAny>();
-    let (mut messages, mut start) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut start = 0;
     while let Some(value) = values.next() {
         value.map_err(|error| Fault::new("", format!("invalid JSON: {error}")))?;
         let message = read(of, &json[start..values.byte_offset()]);

@@ -410,7 +410,8 @@ impl Client {
         events: Vec<Event>,
         ack: Ack,
     ) -> Result<Vec<Result<Receipt, Error>>, Error> {
-        let (topic, namespace) = (topic.to_owned(), self.namespace().to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.namespace().to_owned();
         let request = PublishRequest { topic, namespace, ack: ack.into(), events, ..PublishRequest::default() };
         let response = self
             .rpc_once("publish", request, |channel, request| async move {

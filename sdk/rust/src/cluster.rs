@@ -140,7 +140,8 @@ impl Cluster {
     ///
     /// See [`Cluster::drain`].
     pub async fn replace(&self, node: &str, successor: &str) -> Result<(), Error> {
-        let (node, successor) = (node.to_owned(), successor.to_owned());
+        let node = node.to_owned();
+        let successor = successor.to_owned();
         self.ask_drain(DrainNodeRequest { node, successor, undo: false }).await.map(drop)
     }
 

@@ -69,7 +69,8 @@ impl Connector {
     /// The same within TLS.
     pub(crate) fn within(self, tls: Secure) -> Connector {
         let connect = move |address: String| -> Connecting {
-            let (connecting, tls) = ((self.connect)(address.clone()), tls.clone());
+            let connecting = (self.connect)(address.clone());
+            let tls = tls.clone();
             Box::pin(async move { tls.connect(&address, connecting.await?).await })
         };
         Connector { connect: Arc::new(connect), scheme: "https" }
@@ -314,7 +315,8 @@ mod tests {
             let servers: Vec<String> = servers.iter().map(|server| (*server).to_owned()).collect();
             way(&servers, Connector::tcp(), tls).map(|(servers, connector)| (servers.join(","), connector.scheme))
         };
-        let (none, named) = (Tls::default(), Tls::default().ca_file("nowhere.pem"));
+        let none = Tls::default();
+        let named = Tls::default().ca_file("nowhere.pem");
         assert_eq!(scheme(&["a:1", "b:2"], &none).expect("good"), ("a:1,b:2".into(), "http"));
         assert_eq!(scheme(&["https://a:1", "b:2"], &none).expect("good"), ("a:1,b:2".into(), "https"));
         assert_eq!(scheme(&["http://a:1"], &named).expect("no file is read"), ("a:1".into(), "http"));

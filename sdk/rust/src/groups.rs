@@ -67,7 +67,9 @@ impl Groups {
     ///
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn describe(&self, topic: &str, group: &str) -> Result<GroupDescription, Error> {
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
         let request = DescribeGroupRequest { topic, namespace, group };
         self.client
             .rpc("describe a group", request, |channel, request| async move {
@@ -125,8 +127,11 @@ impl Groups {
             StartAt::Now => v1::StartAt::Now,
             _ => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
-        let (start, settings) = (start.into(), Some(settings));
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
+        let start = start.into();
+        let settings = Some(settings);
         let request = CreateGroupRequest { topic, namespace, group, start, settings };
         self.client
             .rpc_once("create a group", request, |channel, request| async move {
@@ -142,7 +147,9 @@ impl Groups {
     /// - `InvalidArgument` if a setting is invalid.
     /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn configure(&self, topic: &str, group: &str, settings: GroupSettings) -> Result<Group, Error> {
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
         let request = ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
         self.client
             .rpc("configure a group", request, |channel, request| async move {
@@ -221,7 +228,9 @@ impl Groups {
                 return Err(Error::invalid("a group can seek only to the start, the end, an offset or a time"));
             }
         };
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
         let request = SeekGroupRequest { topic, namespace, group, partition, to: to.into(), offset, time_ms };
         let response = self
             .client
@@ -267,7 +276,9 @@ impl Groups {
     ///
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn delete(&self, topic: &str, group: &str) -> Result<(), Error> {
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
         let request = DeleteGroupRequest { topic, namespace, group };
         self.client
             .rpc_once("delete a group", request, |channel, request| async move {

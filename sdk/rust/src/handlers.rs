@@ -114,7 +114,9 @@ impl Handlers {
     ///
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn unbind(&self, topic: &str, group: &str) -> Result<(), Error> {
-        let (topic, namespace, group) = (topic.to_owned(), self.client.namespace().to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let namespace = self.client.namespace().to_owned();
+        let group = group.to_owned();
         let request = UnbindHandlerRequest { topic, namespace, group };
         self.client
             .rpc("unbind a handler", request, |channel, request| async move {
@@ -130,7 +132,8 @@ impl Handlers {
     ///
     /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Handler>, Error> {
-        let (namespace, topic) = (self.client.namespace().to_owned(), topic.unwrap_or_default().to_owned());
+        let namespace = self.client.namespace().to_owned();
+        let topic = topic.unwrap_or_default().to_owned();
         let response = self
             .client
             .rpc(

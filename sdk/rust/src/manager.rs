@@ -67,7 +67,9 @@ pub(crate) fn spawn(
     let (publish, link) = watch::channel(Link::Down(None));
     let (failed_send, failed) = mpsc::channel(4);
     let nodes = Nodes { seeds_only, ..Nodes::new(servers) };
-    let (connections, tries, refused) = (0, 0, true);
+    let connections = 0;
+    let tries = 0;
+    let refused = true;
     let manager =
         ConnectionManager { nodes, connector, token, timeout, rng, publish, failed, connections, tries, refused };
     tokio::spawn(manager.run());

@@ -70,7 +70,8 @@ impl Parked {
     pub(crate) async fn read(client: Client, topic: &str, group: &str, filter: &str) -> Result<Parked, Error> {
         let settings = client.groups().describe(topic, group).await?.group.and_then(|group| group.settings);
         let dead_letter_topic = settings.unwrap_or_default().dead_letter_topic().to_owned();
-        let (topic, group) = (topic.to_owned(), group.to_owned());
+        let topic = topic.to_owned();
+        let group = group.to_owned();
         let mut list = Parked { events: Vec::new(), dead_letter_topic, client, topic, group };
         let mut done = match list.cursors().await {
             Ok(cursors) => Some(cursors),

@@ -104,7 +104,8 @@ impl Schedules {
     ///
     /// `NotFound` if the schedule does not exist.
     pub async fn pause(&self, name: &str, paused: bool) -> Result<Schedule, Error> {
-        let (name, namespace) = (name.to_owned(), self.client.namespace().to_owned());
+        let name = name.to_owned();
+        let namespace = self.client.namespace().to_owned();
         let request = PauseScheduleRequest { name, namespace, paused };
         self.client
             .rpc("pause a schedule", request, |channel, request| async move {

@@ -57,7 +57,8 @@ impl Schemas {
         compatibility: Compatibility,
     ) -> Result<Schema, Error> {
         let (topic, namespace) = self.named(topic);
-        let (definition, compatibility) = (Some(definition), compatibility.into());
+        let definition = Some(definition);
+        let compatibility = compatibility.into();
         self.send(SetSchemaRequest { topic, namespace, definition, compatibility, restored: false }).await
     }
 

@@ -100,7 +100,8 @@ impl Services {
     }
 
     async fn describe_with(&self, service: &str, with_descriptors: bool) -> Result<ServiceDescription, Error> {
-        let (service, namespace) = (service.to_owned(), self.client.namespace().to_owned());
+        let service = service.to_owned();
+        let namespace = self.client.namespace().to_owned();
         let request = DescribeServiceRequest { service, namespace, with_descriptors };
         self.client
             .rpc("describe a service", request, |channel, request| async move {

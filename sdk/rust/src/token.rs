@@ -194,7 +194,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let write = |content: &str| std::fs::write(&file, content).expect("the file is writable");
         write("weft_first\n");
-        let (followed, fixed) = (Token::follow(&file).expect("a token"), Token::read(&file).expect("a token"));
+        let followed = Token::follow(&file).expect("a token");
+        let fixed = Token::read(&file).expect("a token");
 
         write("weft_second\n");
         assert_eq!(followed.refreshed(Duration::MAX).text(), "weft_first");

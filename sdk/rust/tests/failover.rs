@@ -76,7 +76,8 @@ async fn late_answers_keep_the_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_is_begun_again_stores_nothing_twice() {
-    let (from, to) = (fake::Log::default(), fake::Log::default());
+    let from = fake::Log::default();
+    let to = fake::Log::default();
     let source = client(&[&Fake::start(from.clone(), Fault::None).await]).await;
     let producer = source.producer(TOPIC).batch_bytes(500).compression(Compression::Lz4).open().await.unwrap();
     for number in 0..500 {

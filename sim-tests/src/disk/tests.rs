@@ -48,7 +48,8 @@ fn synced_bytes_survive_power_loss_and_unsynced_blocks_may_not() {
 #[test]
 fn names_survive_power_loss_only_after_sync_dir() {
     may_block(|| {
-        let (mut lost, mut kept) = (0, 0);
+        let mut lost = 0;
+        let mut kept = 0;
         for seed in 0..16 {
             let (disk, mount) = fresh();
             let file = mount.open(&path("/data/a.tmp"), Open::Create).unwrap();
@@ -59,7 +60,8 @@ fn names_survive_power_loss_only_after_sync_dir() {
             disk.lose_power(&mut rng(seed));
             let mount = disk.mount();
             // A rename is one change: exactly one of the names is there.
-            let (old, new) = (mount.exists(&path("/data/a.tmp")), mount.exists(&path("/data/a")));
+            let old = mount.exists(&path("/data/a.tmp"));
+            let new = mount.exists(&path("/data/a"));
             assert!(old != new);
             if new { kept += 1 } else { lost += 1 }
         }

@@ -6,7 +6,8 @@ use crate::history::{Entry, Place, What};
 
 /// What broke the promise.
 pub fn check(entries: &[Entry]) -> Vec<String> {
-    let (mut acked, mut given_up) = (BTreeSet::<Place>::new(), BTreeSet::<Place>::new());
+    let mut acked = BTreeSet::<Place>::new();
+    let mut given_up = BTreeSet::<Place>::new();
     let mut broken = Vec::new();
     for entry in entries {
         match entry.what {

@@ -24,7 +24,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
                 acked.entry(place).or_insert((entry.at_us, newest));
             }
             What::Delivered { partition, offset, epoch, given, .. } => {
-                let (place, this) = ((*partition, *offset), (*epoch, *given));
+                let place = (*partition, *offset);
+                let this = (*epoch, *given);
                 let newest = delivered.entry(place).or_default();
                 *newest = this.max(*newest);
                 if let Some((at, _)) = acked.get(&place).filter(|(_, newest)| this > *newest) {

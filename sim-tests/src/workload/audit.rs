@@ -25,7 +25,8 @@ pub(super) async fn auditor(shared: Shared, node: usize) {
 
 async fn ask(shared: &Shared, node: &str, client: &Client) -> Result<(), Error> {
     for shard in client.cluster().shards().await? {
-        let (owner, epoch) = (shard.owner, shard.epoch);
+        let owner = shard.owner;
+        let epoch = shard.epoch;
         shared.history.add("auditor", What::Owner { node: node.to_owned(), shard: shard.shard, owner, epoch });
     }
     let before = client.cluster().status().await?;

@@ -66,7 +66,8 @@ pub async fn instance(history: History, name: String) -> Result<()> {
     let listener = turmoil::net::TcpListener::bind((IpAddr::from([0, 0, 0, 0]), PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
-        let (history, name) = (history.clone(), name.clone());
+        let history = history.clone();
+        let name = name.clone();
         tokio::spawn(async move {
             let Ok(mut connection) = h2::server::handshake(stream).await else { return };
             while let Some(Ok((request, respond))) = connection.accept().await {
@@ -84,7 +85,8 @@ async fn serve(
     mut respond: h2::server::SendResponse<Bytes>,
 ) -> Option<()> {
     let number = |header: &str| request.headers().get(header)?.to_str().ok()?.parse::<u64>().ok();
-    let (call, work_ms) = (number(CALL_ID)?, number(WORK_MS).unwrap_or(0));
+    let call = number(CALL_ID)?;
+    let work_ms = number(WORK_MS).unwrap_or(0);
     let body = read(request.into_body()).await.ok()?.0;
     history.add(&name, What::CallRan { call, instance: name.clone() });
     tokio::select! {
@@ -257,7 +259,8 @@ pub async fn note(history: &History, who: &str, caller: &Caller, call: Call) -> 
 
 /// Makes a call, records it and returns its outcome.
 pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: Call) -> Outcome {
-    let (idempotent, work_ms) = (call.idempotent, call.work_ms);
+    let idempotent = call.idempotent;
+    let work_ms = call.work_ms;
     let timeout_ms = call.timeout.map_or(0, |timeout| timeout.as_millis() as u64);
     history.add(who, What::CallInvoke { call: call.id, idempotent, work_ms, timeout_ms });
     let outcome = match caller.call(call).await {

@@ -110,7 +110,9 @@ pub(super) async fn observer(shared: Shared, number: usize) {
             while let Ok(Some(observed)) = observer.next().await {
                 let Ok(event) = observed.event() else { continue };
                 let (id, _, intact) = identify(&event);
-                let (partition, offset, epoch) = (observed.partition, observed.offset, observed.epoch);
+                let partition = observed.partition;
+                let offset = observed.offset;
+                let epoch = observed.epoch;
                 shared.history.add(&who, What::Observed { partition, offset, epoch, id, intact });
             }
         }

@@ -89,7 +89,8 @@ impl Shared {
         let phase = watch::Sender::new(Phase::Found);
         let Plan { seed, group: habits, one_home, producers, gauges, work, picky, thrift, guarded, .. } = *plan;
         let token = guarded.then(|| Token::new(ADMIN_TOKEN).expect("its form is right"));
-        let (next_id, open) = (Arc::default(), Arc::default());
+        let next_id = Arc::default();
+        let open = Arc::default();
         Shared {
             history,
             phase,
@@ -308,7 +309,8 @@ async fn read_final(shared: &Shared) -> Result<()> {
 /// Waits until all that nobody has acked is in the dead-letter topic, and a little longer for what should not come. What is not
 /// there by `PARKED_MAX` never will be, and breaks a promise.
 async fn read_parked(shared: &Shared) {
-    let (mut settled, began) = (false, tokio::time::Instant::now());
+    let mut settled = false;
+    let began = tokio::time::Instant::now();
     let parked = loop {
         let client = shared.connect_surely(1).await;
         match consume::parked(&client).await {

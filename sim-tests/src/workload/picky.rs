@@ -85,7 +85,9 @@ pub(super) async fn publisher(shared: Shared) {
         }
         // What is delayed has no place in the order of its producer.
         invoke(&shared, WHO, id, String::from_utf8_lossy(&event.key).into_owned(), Kind::of(id) != Kind::Delayed);
-        let (sent, shared, client) = (producer.send(event).await, shared.clone(), client.clone());
+        let sent = producer.send(event).await;
+        let shared = shared.clone();
+        let client = client.clone();
         tokio::spawn(async move {
             let outcome = async { sent?.await }.await;
             if let Ok(EventReceipt { partition, ticket: Some(ticket), .. }) = outcome {

@@ -35,7 +35,8 @@ pub(super) async fn idempotent(shared: Shared, number: usize) {
             invoke(&shared, &who, id, key, true);
             match producer.send(event).await {
                 Ok(pending) => {
-                    let (shared, who) = (shared.clone(), who.clone());
+                    let shared = shared.clone();
+                    let who = who.clone();
                     tokio::spawn(
                         async move { answer(&shared, &who, id, pending.await.map(|receipt| of_event(&receipt))) },
                     );

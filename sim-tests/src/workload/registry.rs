@@ -18,7 +18,8 @@ pub(super) async fn writer(shared: Shared, number: usize) {
     while shared.phase() == Phase::Storm {
         // One connection to one node for each call: the SDK's own retries would hide a first try's effect.
         let node = rng.random_range(0..shared.servers.len());
-        let (name, create) = (NAMES[rng.random_range(0..NAMES.len())], rng.random_bool(0.5));
+        let name = NAMES[rng.random_range(0..NAMES.len())];
+        let create = rng.random_bool(0.5);
         if let Ok(client) = shared.connect(node, true, Duration::from_secs(3)).await {
             let call = shared.next_id();
             shared.history.add(&who, What::RegistryInvoke { call, name: name.to_owned(), create });

@@ -97,7 +97,8 @@ async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStre
     let mut reading = Reading::new();
     while let Some(message) = reading.next(&mut stream).await? {
         let (head, body) = Head::split(&message)?;
-        let (call, work_ms) = (number(&body, 0).context("an id")?, number(&body, 1).context("a time")?);
+        let call = number(&body, 0).context("an id")?;
+        let work_ms = number(&body, 1).context("a time")?;
         history.add(&name, What::CallRan { call, instance: name.clone() });
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(work_ms)) => {}
@@ -148,7 +149,8 @@ async fn exchange(io: &mut SimTcp, reading: &mut Reading, call: Call) -> Result<
 
 /// Calls through one node after the other until the storm is over.
 pub(super) async fn caller(shared: Shared) {
-    let (who, mut rng) = ("thrift-caller", shared.rng(45));
+    let who = "thrift-caller";
+    let mut rng = shared.rng(45);
     for turn in 0.. {
         if shared.phase() != Phase::Storm {
             break;
@@ -165,7 +167,8 @@ pub(super) async fn caller(shared: Shared) {
             if shared.phase() != Phase::Storm {
                 break;
             }
-            let (id, is_oneway) = (shared.next_id(), rng.random_bool(0.1));
+            let id = shared.next_id();
+            let is_oneway = rng.random_bool(0.1);
             let work_ms = rng.random_range(0..WORK_MS_MAX);
             let mut next = Call { id, work_ms, is_oneway, give_up: TIMEOUT };
             if !is_oneway && rng.random_bool(0.05) {
@@ -196,7 +199,8 @@ pub(super) async fn register(shared: Shared, instances: Vec<IpAddr>) {
     };
     for (number, instance) in instances.into_iter().enumerate() {
         let client = shared.connect_surely(if shared.one_home { 0 } else { number }).await;
-        let (service, address) = (format!("thrift:{SERVICE}"), format!("{instance}:{PORT}"));
+        let service = format!("thrift:{SERVICE}");
+        let address = format!("{instance}:{PORT}");
         let builder = client.services().instance(&service, &address).thrift(speaks.clone()).ttl(Duration::ZERO);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register a Thrift instance again");

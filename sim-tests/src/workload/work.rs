@@ -36,7 +36,8 @@ pub(super) async fn waiting(shared: Shared, number: usize) {
         invoke(&shared, &who, id, String::from_utf8_lossy(&event.key).into_owned(), true);
         match producer.send(event).await {
             Ok(pending) => {
-                let (shared, who) = (shared.clone(), who.clone());
+                let shared = shared.clone();
+                let who = who.clone();
                 tokio::spawn(async move {
                     let outcome = pending.await;
                     if let Ok(receipt) = &outcome {
@@ -54,7 +55,8 @@ pub(super) async fn waiting(shared: Shared, number: usize) {
 }
 
 fn told(shared: &Shared, who: &str, id: u64, receipt: &EventReceipt) {
-    let (partition, offset) = (receipt.partition, receipt.offset.unwrap_or(u64::MAX));
+    let partition = receipt.partition;
+    let offset = receipt.offset.unwrap_or(u64::MAX);
     if receipt.batch.ack() == Ack::Handled {
         let parked = receipt.handled.iter().any(|handled| handled.outcome() == HandledAs::Parked);
         shared.history.add(who, What::Handled { id, partition, offset, parked });

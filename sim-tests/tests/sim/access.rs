@@ -84,7 +84,8 @@ async fn client(shared: Shared, away: Away) -> turmoil::Result {
     admin.access().set_role(role).await?;
     admin.access().grant("reader", "cart").await?;
     let made = admin.access().create_token("cart", Vec::new(), None).await?;
-    let (token, id) = (Token::new(&made.text)?, made.token.unwrap_or_default().id);
+    let token = Token::new(&made.text)?;
+    let id = made.token.unwrap_or_default().id;
     publish(&admin, "first").await?;
     let (began, mut all_began) = mpsc::channel(3);
     let observers = [0, 1, 2].map(|node| tokio::spawn(observe(shared.clone(), node, token.clone(), began.clone())));

@@ -104,7 +104,8 @@ fn an_instance_that_flaps_is_left_alone_and_found_again() {
     let verdict = run(plan(13, ms(13_000), vec![flap(2_000), flap(6_000)]));
     let killed = noted(&verdict, "Instance").expect("it was noted");
     let calls = calls(&verdict);
-    let (after, back) = (killed + ms(200), killed + away);
+    let after = killed + ms(200);
+    let back = killed + away;
     assert!(answered_by(&calls, "i2", after, back) > 10);
     let refused = |call: &&Call| call.invoked > after && call.invoked < back && call.error.contains("Unreachable");
     assert_eq!(calls.iter().filter(refused).count(), 0, "calls go to the instance that lives");
@@ -113,7 +114,8 @@ fn an_instance_that_flaps_is_left_alone_and_found_again() {
 
 #[test]
 fn calls_over_a_link_that_is_cut_end_and_others_go_on() {
-    let (mut with_deadline, mut answered) = (0, 0);
+    let mut with_deadline = 0;
+    let mut answered = 0;
     for seed in seeds([14, 24, 34]) {
         // Clients reach the node, but no node does.
         let faults = vec![(ms(3_000), Fault::Partition { side: vec![0], clients: false, lasts: ms(4_000) })];

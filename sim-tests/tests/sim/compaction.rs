@@ -57,7 +57,8 @@ fn values(known: &Known) -> BTreeMap<Bytes, u64> {
 async fn read(shared: &Shared, node: usize) -> Known {
     'again: loop {
         let client = shared.connect_surely(node).await;
-        let (mut known, mut next) = (Known::new(), BTreeMap::new());
+        let mut known = Known::new();
+        let mut next = BTreeMap::new();
         let Ok(mut observer) = client.subscriber(TOPIC).start(StartAt::Earliest).until_end().observe().await else {
             sleep(ms(100)).await;
             continue;

@@ -112,7 +112,8 @@ async fn at_rest(shared: &Shared) -> anyhow::Result<()> {
 /// five rests: they have work of their own now and then, and the counters of a link go when its peer is forgotten.
 async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
     let counted = async || {
-        let (mut bytes, mut proposals) = (0, 0);
+        let mut bytes = 0;
+        let mut proposals = 0;
         for node in 0..CORES {
             bytes += shared.gauge(node, "weft_link_sent_bytes_total").await?;
             bytes += shared.gauge(node, "weft_link_received_bytes_total").await?;
@@ -120,7 +121,8 @@ async fn paid(shared: &Shared) -> anyhow::Result<(i64, i64)> {
         }
         anyhow::Ok((bytes, proposals))
     };
-    let (mut before, mut rests) = (counted().await?, [(0, 0); 5]);
+    let mut before = counted().await?;
+    let mut rests = [(0, 0); 5];
     for rest in &mut rests {
         sleep(REST).await;
         let after = counted().await?;
@@ -197,7 +199,8 @@ fn with_edges(edges: usize) -> Plan {
     let mut faults: Vec<(Duration, Fault)> = (0..HOSTS).map(joins).collect();
     faults.extend(DEAD.map(|node| (DEATHS, Fault::Kill { node, away: ms(4_000) })));
     faults.push((DEATHS + ms(100), Fault::Kill { node: 1, away: ms(4_000) }));
-    let (nodes, guests) = (CORES + edges, edges - HOSTS);
+    let nodes = CORES + edges;
+    let guests = edges - HOSTS;
     Plan { nodes, late: edges, edges, guests, gauges: true, ..plan(161, DEATHS, faults) }
 }
 

@@ -103,7 +103,8 @@ async fn client(shared: Shared) -> turmoil::Result {
     producer.flush().await?;
 
     // The newest events are not wanted: the cursors go on over them all the same.
-    let (began, wanted) = (Instant::now(), (0..EVENTS).filter(|number| is_wanted(*number)).collect::<Vec<_>>());
+    let began = Instant::now();
+    let wanted = (0..EVENTS).filter(|number| is_wanted(*number)).collect::<Vec<_>>();
     let all_seen = || seen.iter().all(|seen| seen.lock().expect("nobody panics").len() >= wanted.len());
     while !group_is_done(&client).await || !all_seen() {
         assert!(began.elapsed() < ms(60_000), "the group and the observers come to the end");

@@ -54,7 +54,8 @@ fn until_again(verdict: &Verdict, places: &[Place], from: Duration) -> Duration 
 fn what_a_consumer_that_leaves_has_not_acked_comes_again_at_once() {
     let group = Habits { ack_deadline: ACK_DEADLINE, leaves_per_mille: 30, forgets_per_mille: 60, ..Habits::default() };
     let verdict = sound(Plan { group, ..plan(31, ms(6_000), Vec::new()) });
-    let (mut left, mut given_back) = (0, 0);
+    let mut left = 0;
+    let mut given_back = 0;
     for entry in verdict.history.iter().filter(|entry| matches!(entry.what, What::Left)) {
         let held = held(&verdict, &entry.who, at(entry));
         let waited = until_again(&verdict, &held, at(entry));
@@ -146,7 +147,8 @@ fn a_consumer_that_stands_still_holds_up_its_own_events_only() {
         }
     }
     waits.sort_unstable();
-    let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+    let median = waits[waits.len() / 2];
+    let longest = waits[waits.len() - 1];
     assert!(median < ms(1_000), "{median:?}");
     assert!(longest < 3 * group.ack_deadline, "{longest:?}");
 }

@@ -217,7 +217,8 @@ fn events_that_a_webhook_fails_are_posted_again_by_the_next_owner() {
 
 #[test]
 fn pushed_events_are_all_handled_in_order_under_random_faults() {
-    let (service, webhook) = (Target::Service, Target::Webhook);
+    let service = Target::Service;
+    let webhook = Target::Webhook;
     for (seed, target) in seeds([(1320, service), (1321, webhook), (1322, service), (1323, webhook), (1324, service)]) {
         seeded(seed, move || pushed_through(random(seed), target));
     }

@@ -62,10 +62,12 @@ fn echo(seed: u64) -> trace::Traffic {
         let (server, cert) = server_config();
         let controls = [Control::new("a", seed), Control::new("b", seed + 1)];
         controls.iter().for_each(|control| control.loss_per_mille.store(100, Ordering::Relaxed));
-        let (a, b) = (controls[0].clone(), controls[1].clone());
+        let a = controls[0].clone();
+        let b = controls[1].clone();
         let answering = server.clone();
         sim.host("a", move || {
-            let (host, server) = (SimHost::new(a.clone()), answering.clone());
+            let host = SimHost::new(a.clone());
+            let server = answering.clone();
             async move {
                 let (endpoint, _) = host.quic(any(7401), BUFFERS, endpoint_config(), server).await?;
                 let mut tcp = host.listen(any(7401)).await?;
@@ -123,9 +125,11 @@ fn an_abort_ends_one_node_only() {
         let mut sim = sim(1);
         let control = Control::new("n", 1);
         let lives = Arc::new(AtomicU32::new(0));
-        let (in_host, count) = (control.clone(), lives.clone());
+        let in_host = control.clone();
+        let count = lives.clone();
         sim.host("n", move || {
-            let (host, count) = (SimHost::new(in_host.clone()), count.clone());
+            let host = SimHost::new(in_host.clone());
+            let count = count.clone();
             async move {
                 let life = count.fetch_add(1, Ordering::Relaxed);
                 may_block(|| host.disk().open(Path::new("/x"), Open::Replace)?.write_at(&[1], 0))?;

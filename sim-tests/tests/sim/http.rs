@@ -81,7 +81,9 @@ async fn read(server: &str, last: &mut String, seen: &mut Vec<u64>) -> anyhow::R
 
 /// Goes from node to node, as a browser behind a balancer does.
 async fn observe(servers: Vec<String>) -> anyhow::Result<usize> {
-    let (mut last, mut seen, mut connections) = ("0:0".to_owned(), Vec::new(), 0);
+    let mut last = "0:0".to_owned();
+    let mut seen = Vec::new();
+    let mut connections = 0;
     for server in servers.iter().cycle() {
         if read(server, &mut last, &mut seen).await.is_ok() {
             break;

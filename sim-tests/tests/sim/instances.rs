@@ -142,7 +142,8 @@ fn instances_outlive_their_home_and_flap_and_lease() {
                 open.push(listener.accept().await?);
             }
         });
-        let (nodes, step) = (cluster.client_addresses(), Arc::new(AtomicU32::new(0)));
+        let nodes = cluster.client_addresses();
+        let step = Arc::new(AtomicU32::new(0));
         let told = step.clone();
         cluster.sim.client(CLIENTS, client(nodes, told));
         let mut done = 0;
@@ -176,7 +177,8 @@ async fn register_and_call(nodes: Vec<String>) -> Answer<()> {
     for (number, service) in NEW.into_iter().enumerate() {
         let request =
             RegisterInstanceRequest { service: service.into(), address: address.clone(), ..Default::default() };
-        let (node, others) = (number % nodes.len(), [number + 1, number + 2]);
+        let node = number % nodes.len();
+        let others = [number + 1, number + 2];
         let mut callers = Vec::new();
         for other in others {
             callers.push(loop {

@@ -26,7 +26,8 @@ fn slowly(seed: u64, fault: Fault) -> Verdict {
 
 /// The most that any node had in a queue from a moment on, and how much each has at the end.
 fn queued(verdict: &Verdict, gauge: &str, from: Duration) -> (i64, BTreeMap<String, i64>) {
-    let (mut most, mut last) = (0, BTreeMap::new());
+    let mut most = 0;
+    let mut last = BTreeMap::new();
     for entry in verdict.history.iter().filter(|entry| Duration::from_micros(entry.at_us) >= from) {
         if let What::Gauge { node, name, value } = &entry.what
             && name == gauge

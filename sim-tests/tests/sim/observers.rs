@@ -80,7 +80,8 @@ async fn client(shared: Shared) -> turmoil::Result {
 fn an_observer_to_the_end_comes_to_it_while_a_partition_grows() {
     for seed in seeds([51, 52]) {
         seeded(seed, move || {
-            let (plan, history) = (Plan::calm(seed), History::default());
+            let plan = Plan::calm(seed);
+            let history = History::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
             let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
             cluster.sim.client(CLIENTS, client(shared));

@@ -47,7 +47,8 @@ async fn client(shared: Shared) -> turmoil::Result {
     }
     let replies = client.request_many(TOPIC, event("k", "all"), ms(3_000), RESPONDERS as u32).await?;
     assert_eq!(replies.len(), RESPONDERS, "each replies");
-    let (mut answered, mut lost) = (0, Vec::new());
+    let mut answered = 0;
+    let mut lost = Vec::new();
     let until = Instant::now() + ms(9_000);
     while Instant::now() < until {
         let number = format!("{answered}");
@@ -89,7 +90,8 @@ fn requests_find_all_who_reply_while_owners_die() {
         seeded(seed, move || {
             let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
             let faults = vec![kill(11_000, 1), kill(13_500, 2)];
-            let (plan, history) = (Plan { faults, ..Plan::calm(seed) }, History::default());
+            let plan = Plan { faults, ..Plan::calm(seed) };
+            let history = History::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
             let shared = Shared::new(&plan, cluster.client_addresses(), Vec::new(), history);
             cluster.sim.client(CLIENTS, client(shared));
@@ -117,13 +119,16 @@ async fn persistent(shared: Shared) -> turmoil::Result {
         }
     });
     shared.phase.send_replace(Phase::Storm);
-    let (began, mut answered, mut is_answered) = (Instant::now(), BTreeSet::new(), false);
+    let began = Instant::now();
+    let mut answered = BTreeSet::new();
+    let mut is_answered = false;
     for number in 0u64.. {
         if is_answered && began.elapsed() > ms(20_000) {
             break;
         }
         assert!(began.elapsed() < ms(90_000), "requests are answered again once the faults are over");
-        let (data, ack) = (number.to_string(), if number % 2 == 0 { Ack::Accepted } else { Ack::Committed });
+        let data = number.to_string();
+        let ack = if number % 2 == 0 { Ack::Accepted } else { Ack::Committed };
         let replies = client.request_with(TOPIC, event(data.clone(), data.clone()), ms(800), 1, ack).await;
         is_answered = replies.is_ok();
         match replies {

@@ -116,7 +116,8 @@ async fn client(shared: Shared, kept_bytes: u64) -> turmoil::Result {
 
     let topic = trimmed(&client, kept_bytes).await;
     let expected = topic.partitions.iter().flat_map(|place| {
-        let (start, end) = (place.start_offset.unwrap_or_default(), place.end_offset.unwrap_or_default());
+        let start = place.start_offset.unwrap_or_default();
+        let end = place.end_offset.unwrap_or_default();
         assert!(start > 0 && start < end, "partition {} is held from {start} to {end}", place.partition);
         (start..end).map(|offset| (place.partition, offset))
     });
@@ -147,7 +148,8 @@ fn segments(node: &Control) -> BTreeMap<(String, String), Vec<u8>> {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     for (path, _) in node.disk.files() {
         if path.extension().is_some_and(|end| end == "seg") {
-            let (partition, name) = (text(path.parent().and_then(Path::file_name)), text(path.file_name()));
+            let partition = text(path.parent().and_then(Path::file_name));
+            let name = text(path.file_name());
             let base = name.split('.').next().unwrap_or_default().to_owned();
             let content = node.disk.contents(&path).expect("it was just listed");
             let twice = found.insert((partition, base), content);

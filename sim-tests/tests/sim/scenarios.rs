@@ -329,7 +329,8 @@ fn wall_clocks_that_jump_by_a_year_delay_nothing() {
 fn what_waited_for_a_connection_is_taken_once_and_in_order() {
     let faults = vec![(ms(2_000), Fault::Partition { side: vec![0, 1, 2], clients: true, lasts: ms(4_000) })];
     let verdict = sound(Plan { partitions: 6, producers: 1, ..plan(11, ms(8_000), faults) });
-    let (cut, back) = (noted(&verdict, "Partition").expect("a cut"), noted(&verdict, "pass again").expect("its end"));
+    let cut = noted(&verdict, "Partition").expect("a cut");
+    let back = noted(&verdict, "pass again").expect("its end");
     let mut waited = std::collections::BTreeSet::new();
     let mut answered = 0;
     for entry in verdict.history.iter().filter(|entry| entry.who == "producer-0") {

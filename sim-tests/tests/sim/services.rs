@@ -117,7 +117,9 @@ async fn client(shared: Shared, ran: Ran) -> turmoil::Result {
 fn orders_run_once_and_looks_are_always_answered_while_instances_die() {
     for seed in seeds([201, 202]) {
         seeded(seed, move || {
-            let (plan, history, ran) = (Plan::calm(seed), History::default(), Ran::default());
+            let plan = Plan::calm(seed);
+            let history = History::default();
+            let ran = Ran::default();
             let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
             for shop in SHOPS {
                 let ran = ran.clone();

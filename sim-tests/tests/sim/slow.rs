@@ -84,7 +84,8 @@ fn load(caller: &Arc<Caller>, service: Option<&'static str>) -> JoinSet<()> {
         let caller = caller.clone();
         loaders.spawn(async move {
             loop {
-                let (began, call) = (Instant::now(), Call { service, timeout: Some(TIMEOUT), ..Call::default() });
+                let began = Instant::now();
+                let call = Call { service, timeout: Some(TIMEOUT), ..Call::default() };
                 let outcome = caller.call(call).await;
                 assert!(began.elapsed() < TIMEOUT + LATE_MAX, "{outcome:?} after {:?}", began.elapsed());
             }
@@ -95,7 +96,8 @@ fn load(caller: &Arc<Caller>, service: Option<&'static str>) -> JoinSet<()> {
 
 /// Calls of a service whose instance is well, one after the other for two seconds: none may notice the load.
 async fn goes_on(node: &str, service: Option<&'static str>) -> Answer<()> {
-    let (caller, start) = (Caller::connect(node).await?, Instant::now());
+    let caller = Caller::connect(node).await?;
+    let start = Instant::now();
     while start.elapsed() < ms(2_000) {
         let began = Instant::now();
         let outcome = caller.call(Call { service, ..Call::default() }).await;
@@ -158,7 +160,8 @@ fn peers_that_are_slow_or_mute_hold_up_nobody_else() {
     for seed in seeds([31, 32]) {
         seeded(seed, move || {
             let mut cluster = Cluster::new(&Plan::calm(seed), History::default()).expect("a cluster");
-            let (held, slow) = (Arc::new(Held::default()), Arc::new(AtomicBool::new(false)));
+            let held = Arc::new(Held::default());
+            let slow = Arc::new(AtomicBool::new(false));
             let at_mute = held.clone();
             cluster.sim.host(MUTE, move || mute(at_mute.clone()));
             cluster.sim.client(CLIENTS, client(cluster.client_addresses(), held, slow.clone()));

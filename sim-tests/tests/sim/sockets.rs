@@ -45,7 +45,9 @@ async fn read(mut socket: WebSocketStream<TcpStream>, last: &mut String, seen: &
 }
 
 async fn observe(servers: Vec<String>) -> anyhow::Result<u32> {
-    let (mut last, mut seen, mut sockets) = ("0:0".to_owned(), Vec::new(), 0);
+    let mut last = "0:0".to_owned();
+    let mut seen = Vec::new();
+    let mut sockets = 0;
     for server in servers.iter().cycle() {
         if seen.len() == EVENTS as usize {
             break;

@@ -46,7 +46,8 @@ fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Durati
         }
     }
     let shards = u32::try_from(owners.len()).expect("few");
-    let (mut moved, mut own) = (Duration::ZERO, Duration::ZERO);
+    let mut moved = Duration::ZERO;
+    let mut own = Duration::ZERO;
     for (index, gap) in gaps(verdict, began) {
         let shard = hashing::shard_of(PartitionId { topic: TOPIC, index }, shards);
         let led = owners[&shard.0].1 == successor || unheard.contains(&shard.0);
@@ -61,7 +62,8 @@ fn moved_and_own(verdict: &Verdict, seed: u64, fault: &str) -> (Duration, Durati
 #[ignore = "for `cargo xtask proof`"]
 fn a_successor_that_dies_costs_no_more_than_its_death() {
     // Near the question, and near its first epoch.
-    let (early, late) = (seeds([(91, 10), (92, 25), (96, 5)]), seeds([(93, 50), (97, 35), (98, 80)]));
+    let early = seeds([(91, 10), (92, 25), (96, 5)]);
+    let late = seeds([(93, 50), (97, 35), (98, 80)]);
     let all: Vec<_> = early
         .chain(late)
         .map(|(seed, after_ms)| (seed, moved_and_own(&sound(struck(seed, after_ms, false)), seed, "Kill")))

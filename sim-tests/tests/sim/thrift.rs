@@ -22,7 +22,9 @@ fn a_calm_cluster_answers_thrift_calls_and_tells_instances_when_nobody_waits() {
     // The first come before the service is registered.
     let mut known = calls.iter().skip_while(|call| !call.answered).peekable();
     assert!(known.peek().is_some());
-    let (mut answered, mut oneway, mut given_up) = (0, 0, 0);
+    let mut answered = 0;
+    let mut oneway = 0;
+    let mut given_up = 0;
     for call in known {
         match call.error.as_str() {
             "" => answered += 1,
@@ -57,7 +59,8 @@ fn a_thrift_instance_that_flaps_is_left_alone_and_found_again() {
     let flap = |at| (ms(at), Fault::Instance { instance: 0, away });
     let (verdict, calls) = run(plan(73, ms(27_000), vec![flap(3_000), flap(9_000)]));
     let killed = noted(&verdict, "Instance").expect("it was noted");
-    let (after, back) = (killed + ms(2_000), killed + away);
+    let after = killed + ms(2_000);
+    let back = killed + away;
     let during: Vec<&Call> = calls.iter().filter(|call| call.invoked > after && call.invoked < back).collect();
     assert!(answered_by(&calls, "i2", after, back) > 15, "{during:#?}");
     assert!(!during.iter().any(|call| call.error.contains("UNREACHABLE")), "{during:#?}");

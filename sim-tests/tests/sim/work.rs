@@ -48,8 +48,11 @@ fn events_are_filtered_delayed_expired_and_parked_under_random_faults() {
     let group = Habits { leaves_per_mille: 0, forgets_per_mille: 0, nacks_per_mille: 0, ..Habits::default() };
     for seed in seeds([1340, 1341, 1342, 1343, 1344, 1345, 1346, 1347]) {
         let verdict = sound(Plan { group, picky: true, producers: 0, ..random(seed) });
-        let (mut stored, mut fired) = (BTreeMap::new(), BTreeMap::new());
-        let (mut delivered, mut parked, mut expired) = (BTreeSet::new(), BTreeSet::new(), 0);
+        let mut stored = BTreeMap::new();
+        let mut fired = BTreeMap::new();
+        let mut delivered = BTreeSet::new();
+        let mut parked = BTreeSet::new();
+        let mut expired = 0;
         for entry in &verdict.history {
             match entry.what {
                 What::Final { id, partition, offset, .. } => drop(stored.insert(id, (partition, offset))),
@@ -61,7 +64,9 @@ fn events_are_filtered_delayed_expired_and_parked_under_random_faults() {
             }
         }
         let of = |kind| stored.keys().copied().filter(|id| Kind::of(*id) == kind).collect::<BTreeSet<u64>>();
-        let (unwanted, failing, perishable) = (of(Kind::Unwanted), of(Kind::Failing), of(Kind::Perishable));
+        let unwanted = of(Kind::Unwanted);
+        let failing = of(Kind::Failing);
+        let perishable = of(Kind::Perishable);
         assert!(!unwanted.is_empty() && unwanted.is_disjoint(&delivered), "{seed}: the filter lets through too much");
         assert!(!failing.is_empty() && failing.is_subset(&parked), "{seed}: of {failing:?}, {parked:?} are parked");
         let unseen = perishable.iter().filter(|id| !delivered.contains(id) && !parked.contains(id)).count();

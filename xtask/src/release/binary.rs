@@ -57,7 +57,8 @@ pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     cargo(&arguments)?;
     super::timings::print(began.elapsed());
     let built = target_folder().join(&target).join(PROFILE).join("weft");
-    let (binary, symbols) = (dist.join("weft"), dist.join("weft.debug"));
+    let binary = dist.join("weft");
+    let symbols = dist.join("weft.debug");
     // Whoever sees an address in a trace finds its line with the second file; debuggers find that by themselves.
     run(Command::new("objcopy").arg("--only-keep-debug").arg(&built).arg(&symbols))?;
     let link = format!("--add-gnu-debuglink={}", symbols.display());
@@ -108,7 +109,9 @@ fn is_static(elf: &[u8]) -> Result<bool> {
     if !elf.starts_with(b"\x7fELF\x02\x01") {
         bail!("this is no little-endian 64-bit ELF file");
     }
-    let (table, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
+    let table = number(32, 8)?;
+    let size = number(54, 2)?;
+    let count = number(56, 2)?;
     for index in 0..count {
         if number(table + index * size, 4)? == PT_INTERP as usize {
             return Ok(false);
@@ -128,7 +131,8 @@ pub(super) struct Pages {
 impl Pages {
     /// Asks a binary; the manual is left in `man` of `dist`, the completions in `completions`.
     pub(super) fn of(weft: &Path, dist: &Path) -> Result<Pages> {
-        let (man, completions) = (dist.join("man"), dist.join("completions"));
+        let man = dist.join("man");
+        let completions = dist.join("completions");
         let weft = weft.to_str().context("a plain path")?;
         output(weft, &["man", man.to_str().context("a plain path")?])?;
         let mut manual = Vec::new();

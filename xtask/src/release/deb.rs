@@ -181,7 +181,8 @@ mod tests {
         let mut found = Found::new();
         for entry in archive.entries().expect("an archive") {
             let mut entry = entry.expect("an entry");
-            let (mode, mut bytes) = (entry.header().mode().expect("a mode"), Vec::new());
+            let mode = entry.header().mode().expect("a mode");
+            let mut bytes = Vec::new();
             assert_eq!((entry.header().uid().expect("a user"), entry.header().mtime().expect("a time")), (0, 7));
             entry.read_to_end(&mut bytes).expect("its bytes");
             found.insert(entry.path().expect("a path").to_string_lossy().into_owned(), (mode, bytes));
@@ -202,7 +203,8 @@ mod tests {
         let mut parts = BTreeMap::new();
         let mut archive = ar::Archive::new(&*package);
         while let Some(part) = archive.next_entry() {
-            let (mut part, mut bytes) = (part.expect("a part"), Vec::new());
+            let mut part = part.expect("a part");
+            let mut bytes = Vec::new();
             part.read_to_end(&mut bytes).expect("its bytes");
             parts.insert(String::from_utf8_lossy(part.header().identifier()).into_owned(), bytes);
         }

@@ -28,7 +28,8 @@ pub(crate) fn build(tag: &str) -> Result<String> {
             context.display()
         );
     };
-    let (file, time) = (root().join("deploy/Dockerfile"), build_time()?.to_string());
+    let file = root().join("deploy/Dockerfile");
+    let time = build_time()?.to_string();
     let mut command = Command::new(builder);
     // Of what is built nothing runs while building: it needs no container, and so no rights to start one.
     command.args(["build", "--isolation", "chroot", "--no-cache", "--timestamp", &time, "--tag", tag, "--file"]);

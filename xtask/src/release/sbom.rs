@@ -45,13 +45,15 @@ fn list(metadata: &Value, sums: &BTreeMap<(&str, &str), &str>, time: u64) -> Res
     let find = |id: &str| packages.iter().find(|package| package["id"] == id).context("a package of the graph");
 
     let top = packages.iter().find(|package| package["name"] == TOP).context("the binary's package")?;
-    let (mut found, mut waiting) = (BTreeSet::new(), vec![text(&top["id"])]);
+    let mut found = BTreeSet::new();
+    let mut waiting = vec![text(&top["id"])];
     while let Some(id) = waiting.pop() {
         if found.insert(id.clone()) {
             waiting.extend(needs.get(&id).into_iter().flatten().cloned());
         }
     }
-    let (mut components, mut dependencies) = (Vec::new(), Vec::new());
+    let mut components = Vec::new();
+    let mut dependencies = Vec::new();
     for id in &found {
         let package = find(id)?;
         let needed = needs.get(id).into_iter().flatten();

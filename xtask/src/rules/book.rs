@@ -64,7 +64,8 @@ pub(super) fn links_lead_somewhere(pages: &Pages, is_there: impl Fn(&str) -> boo
 
 /// Where the links of a page lead, with their lines.
 fn links(text: &str) -> Vec<(usize, String)> {
-    let (mut found, mut line) = (Vec::new(), 1);
+    let mut found = Vec::new();
+    let mut line = 1;
     // What stands between backticks is code.
     for (number, part) in prose(text).split('`').enumerate() {
         for (at, opens) in part.match_indices("](").filter(|_| number % 2 == 0) {

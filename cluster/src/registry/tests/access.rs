@@ -29,7 +29,9 @@ fn grant(role: &str, to: &str, undo: bool) -> Command {
 }
 
 fn token(id: &str, principal: &str, secret: u8) -> Command {
-    let (id, principal, secret_sha256) = (id.into(), principal.into(), vec![secret; 32].into());
+    let id = id.into();
+    let principal = principal.into();
+    let secret_sha256 = vec![secret; 32].into();
     Command::PutToken(PutToken { token: Some(TokenRecord { id, principal, secret_sha256, ..TokenRecord::default() }) })
 }
 

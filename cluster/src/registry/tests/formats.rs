@@ -66,7 +66,8 @@ fn commands() -> Vec<Command> {
         registered_ms: 6,
         ..InstanceRecord::default()
     };
-    let (namespace, service) = ("default".to_owned(), "shop".to_owned());
+    let namespace = "default".to_owned();
+    let service = "shop".to_owned();
     let grpc_services = vec!["shop.Cart".to_owned()];
     vec![
         Command::Bootstrap(Bootstrap {
@@ -184,7 +185,8 @@ fn busy() -> Log {
     log.ok(producer("p"));
     log.ok(plan(0, &[(0, &[1, 2, 3])]));
     let instance = InstanceRecord { home: 1, address: "h:80".into(), ..Default::default() };
-    let (namespace, service) = ("default".to_owned(), "shop".to_owned());
+    let namespace = "default".to_owned();
+    let service = "shop".to_owned();
     let grpc_services = vec!["shop".to_owned()];
     log.ok(Command::PutInstance(PutInstance { namespace, service, grpc_services, instance: Some(instance) }));
     log

@@ -22,7 +22,8 @@ fn kept(name: &str, retention: Retention) -> Command {
 }
 
 fn keep(name: &str, retention: Retention) -> Command {
-    let (name, retention) = (name.into(), Some(retention));
+    let name = name.into();
+    let retention = Some(retention);
     Command::ConfigureTopic(ConfigureTopic { name, retention, ..ConfigureTopic::default() })
 }
 
@@ -50,7 +51,8 @@ fn the_largest_event_of_a_topic_may_grow() {
     let max = |log: &Log| log.state.topic("", "a").map_or(0, |topic| topic.event_bytes_max);
     let was = max(&log);
     let resize = |bytes| {
-        let (name, event_bytes_max) = ("a".into(), Some(bytes));
+        let name = "a".into();
+        let event_bytes_max = Some(bytes);
         Command::ConfigureTopic(ConfigureTopic { name, event_bytes_max, ..ConfigureTopic::default() })
     };
     log.ok(resize(8 << 20));
@@ -123,7 +125,9 @@ fn commands_of_work_do_not_change() {
     let commands = [kept("a", all), keep("a", Retention { age_ms: Some(0), ..Retention::default() })];
     let bytes = commands.map(|command| super::super::command(command).encode_to_vec());
     golden("registry-commands-retention", &bytes.concat());
-    let (compacted, compact_after_ms, tombstones_ms) = (Some(true), Some(60_000), Some(3_600_000));
+    let compacted = Some(true);
+    let compact_after_ms = Some(60_000);
+    let tombstones_ms = Some(3_600_000);
     let newest = kept("a", Retention { compacted, compact_after_ms, tombstones_ms, ..Retention::default() });
     golden("registry-commands-compaction", &super::super::command(newest).encode_to_vec());
 }

@@ -135,8 +135,10 @@ proptest! {
         steps in proptest::collection::btree_map(0..40u64, 0..40u64, 1..5),
     ) {
         let whole = log(&batches);
-        let (mut at_once, mut in_steps) = (whole.clone(), whole.clone());
-        let (mut done, mut tombstones_below) = (0, 0);
+        let mut at_once = whole.clone();
+        let mut in_steps = whole.clone();
+        let mut done = 0;
+        let mut tombstones_below = 0;
         for (below, later) in &steps {
             tombstones_below = tombstones_below.max(*later);
             done = compact(&mut in_steps, done, *below, tombstones_below).max(done);

@@ -114,7 +114,8 @@ fn buckets_go_when_nothing_in_them_waits() {
         AppendResult::Delayed { stored, .. } => stored.partition,
         other => panic!("{other:?}"),
     };
-    let (first, second) = (bucket(bench.append(large(5_000))), bucket(bench.append(delayed(1, 5_000, None))));
+    let first = bucket(bench.append(large(5_000)));
+    let second = bucket(bench.append(delayed(1, 5_000, None)));
     assert_ne!(first, second, "the first is full");
     let cancel = |bench: &mut Bench, ticket| {
         let timed = TimedCommands { cancel_tickets: vec![ticket], ..TimedCommands::default() };
@@ -217,7 +218,8 @@ proptest! {
         let mut bench = Bench::new();
         // For each ticket how it ended; the offsets given out.
         let mut model = BTreeMap::<u64, Option<Ended>>::new();
-        let (mut offsets, mut seen) = (0, Vec::new());
+        let mut offsets = 0;
+        let mut seen = Vec::new();
         for act in acts {
             bench.now += 1;
             match act {

@@ -240,7 +240,9 @@ fn a_group_may_go_back_and_ahead() {
 
 #[test]
 fn commands_and_states_of_retention_do_not_change() {
-    let (age_ms, partition_bytes, acked) = (Some(60_000), Some(1 << 20), Some(true));
+    let age_ms = Some(60_000);
+    let partition_bytes = Some(1 << 20);
+    let acked = Some(true);
     let all = Retention { age_ms, partition_bytes, acked, ..Retention::default() };
     let seek = AckCommand { seek: Some(3), ..ack(7, &[]) };
     let entry = ShardEntry { log_time_ms: 5_000, acks: vec![seek], ..limited(all) };

@@ -48,7 +48,8 @@ fn events_are_checked_against_each_limit() {
 #[test]
 fn a_new_topic_gets_the_defaults_and_the_rules() {
     let asked = |name: &str, partitions, event_bytes_max, namespace: &str| {
-        let (name, namespace) = (name.into(), namespace.into());
+        let name = name.into();
+        let namespace = namespace.into();
         create_topic(CreateTopicRequest { name, partitions, event_bytes_max, namespace, ..Default::default() })
     };
     let filled = asked("orders", 0, 0, "").expect("all defaults");

@@ -72,7 +72,8 @@ pub async fn describe(
         return Err(not_found(grpc, metadata, service).await);
     };
     let mut files: BTreeMap<String, FileDescriptorProto> = BTreeMap::new();
-    let (mut asked, mut bytes) = (BTreeSet::new(), 0);
+    let mut asked = BTreeSet::new();
+    let mut bytes = 0;
     while let Some(file) = waiting.pop() {
         for name in &file.dependency {
             if files.contains_key(name) || !asked.insert(name.clone()) {

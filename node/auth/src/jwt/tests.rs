@@ -46,7 +46,8 @@ fn sealed(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> St
 }
 
 pub(crate) fn config() -> JwtConfig {
-    let (issuer, audience) = ("https://id".to_owned(), "weft".to_owned());
+    let issuer = "https://id".to_owned();
+    let audience = "weft".to_owned();
     JwtConfig { jwks: "keys.json".into(), issuer, audience, ..JwtConfig::default() }
 }
 
@@ -109,7 +110,8 @@ fn claims_that_do_not_fit_are_refused_each_for_its_reason() {
 
 #[test]
 fn what_the_provider_has_not_signed_is_refused() {
-    let (issuer, good) = (Issuer::new(1), claims(json!({})));
+    let issuer = Issuer::new(1);
+    let good = claims(json!({}));
     let none = sealed(&json!({"alg": "none"}), &good, |_| Vec::new());
     assert_eq!(fault(&none), Fault::Algorithm);
     // The public key is no secret: it must not do as that of an HMAC.
@@ -120,7 +122,8 @@ fn what_the_provider_has_not_signed_is_refused() {
     assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "kid": "other"}), &good)), Fault::Key);
     assert_eq!(fault(&issuer.signed(&json!({"alg": "EdDSA", "crit": ["b64"]}), &good)), Fault::Form);
     assert_eq!(fault(&Issuer::new(2).token(&good)), Fault::Signature);
-    let (token, admin) = (issuer.token(&good), issuer.token(&claims(json!({"sub": "root"}))));
+    let token = issuer.token(&good);
+    let admin = issuer.token(&claims(json!({"sub": "root"})));
     let (_, signature) = token.rsplit_once('.').expect("three parts");
     let (text, _) = admin.rsplit_once('.').expect("three parts");
     assert_eq!(fault(&format!("{text}.{signature}")), Fault::Signature);
@@ -164,7 +167,9 @@ fn a_subject_may_have_spaces_and_non_ascii_letters() {
 #[test]
 fn fuzz_json_web_tokens() {
     let issuer = Issuer::new(1);
-    let (good, keys, config) = (issuer.token(&claims(json!({}))), issuer.keys(), config());
+    let good = issuer.token(&claims(json!({})));
+    let keys = issuer.keys();
+    let config = config();
     weft_fuzz::run(&[good.clone().into()], |input| {
         let text = String::from_utf8_lossy(input);
         // The last digit of base64 has bits that count for nothing, but those are refused as well.

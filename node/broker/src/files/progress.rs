@@ -101,7 +101,8 @@ impl Progress {
     pub(super) fn is_borne_out(&self, offset: u64) -> bool {
         let (Some(first), Some(last)) = (self.marks.first(), self.marks.last()) else { return false };
         let fits = |pair: &[Mark]| {
-            let (bytes, events) = (pair[1].bytes - pair[0].bytes, pair[1].offset - pair[0].offset);
+            let bytes = pair[1].bytes - pair[0].bytes;
+            let events = pair[1].offset - pair[0].offset;
             bytes <= events.saturating_mul(CHUNK_BYTES as u64)
         };
         let goes_on = self.sha256.is_some() || Hash::read(&self.hash).is_some();

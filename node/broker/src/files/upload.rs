@@ -178,7 +178,8 @@ impl FileUpload {
             self.progress.reach(self.writer.stored());
             self.writer.note(&self.progress).await?;
         }
-        let (data, mut hash) = (self.filling.split().freeze(), self.hash.clone());
+        let data = self.filling.split().freeze();
+        let mut hash = self.hash.clone();
         hash.update(&data);
         self.writer.write(data, hash.clone()).await?;
         self.hash = hash;

@@ -61,7 +61,8 @@ enum State {
 impl<R> Window<R> {
     /// With nothing in it: the first event has the number 0.
     pub(super) fn new() -> Window<R> {
-        let (stored, events) = (Stored::default(), VecDeque::new());
+        let stored = Stored::default();
+        let events = VecDeque::new();
         Window { stored, offset: 0, events, next: 0, under_way: 0, broken: false }
     }
 
@@ -178,7 +179,8 @@ mod tests {
 
         /// What readers find before an offset.
         fn read(&self, end: u64) -> (Stored, Vec<u8>) {
-            let (mut stored, mut file) = (Stored::default(), Vec::new());
+            let mut stored = Stored::default();
+            let mut file = Vec::new();
             for (packed, offset) in self.events[..end as usize].iter().zip(0..) {
                 if let Some((at, data)) = packed.split_first() {
                     stored.add(offset, (*at).into(), &Bytes::copy_from_slice(data));
@@ -219,7 +221,8 @@ mod tests {
         /// One of the events under way has its answer. It may be stored, or not, or later, and whether it is need not be known.
         fn answer(&mut self, choice: u8) {
             let message = self.under_way.remove(usize::from(choice / 8) % self.under_way.len());
-            let (number, mut offset) = (message.1, None);
+            let number = message.1;
+            let mut offset = None;
             match choice % 8 {
                 0..=3 => offset = self.log.store(&message),
                 4 => _ = self.log.store(&message),
@@ -253,7 +256,9 @@ mod tests {
 
     /// Sends a file through a log where happens what `choices` say, then what should.
     fn check(choices: &[u8]) {
-        let (log, window, file) = (Log::default(), Window::new(), Vec::new());
+        let log = Log::default();
+        let window = Window::new();
+        let file = Vec::new();
         let mut world = World { log, window, writer: 0, file, under_way: Vec::new(), late: Vec::new() };
         world.take_over();
         let mut choices = choices.iter().copied().chain(std::iter::repeat(8));

@@ -144,7 +144,9 @@ impl Writer {
     /// # Errors
     /// As of `flush`.
     pub(super) async fn answered(&mut self, answers: Vec<(u64, Result<Receipt, Error>)>) -> Result<(), Error> {
-        let (first, mut refused, mut failed) = (self.window.first(), false, None);
+        let first = self.window.first();
+        let mut refused = false;
+        let mut failed = None;
         for (number, outcome) in answers {
             if let Err(error) = &outcome {
                 refused = true;

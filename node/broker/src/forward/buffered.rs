@@ -35,7 +35,8 @@ mod tests {
     fn a_batch_counts_once_until_its_last_part_is_gone() {
         let held = Gauge::default();
         let batch = counted(Bytes::from_static(b"a batch"), &held);
-        let (other, part) = (batch.clone(), batch.slice(2..5));
+        let other = batch.clone();
+        let part = batch.slice(2..5);
         assert_eq!((&part[..], held.get()), (&b"bat"[..], 7));
         drop((batch, other));
         assert_eq!(held.get(), 7, "a part is there");

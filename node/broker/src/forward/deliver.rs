@@ -115,7 +115,8 @@ impl Forwarder {
         }
         let stop = CancellationToken::new();
         let (frames_in, frames) = mpsc::channel(FRAMES_WAITING_MAX);
-        let (mut legs, mut by_partition) = (Vec::with_capacity(shards.len()), BTreeMap::new());
+        let mut legs = Vec::with_capacity(shards.len());
+        let mut by_partition = BTreeMap::new();
         for partitions in shards.into_values() {
             let (requests, requests_out) = mpsc::unbounded_channel();
             let grants = Arc::<Mutex<Grants>>::default();

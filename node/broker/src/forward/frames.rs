@@ -94,7 +94,8 @@ impl Frame {
 
 /// Joins frames of one batch each. The batches of a shard keep their order; those that nobody waits for any more are left out.
 fn join(waiting: impl Iterator<Item = Frame>, takes_several: impl Fn(NodeId) -> bool) -> Vec<Frame> {
-    let (mut frames, mut last_of) = (Vec::<Frame>::new(), BTreeMap::<_, usize>::new());
+    let mut frames = Vec::<Frame>::new();
+    let mut last_of = BTreeMap::<_, usize>::new();
     for next in waiting.filter(|frame| !frame.first.is_closed()) {
         let owner = (next.node, next.append.shard);
         let last = last_of.get(&owner).map(|at| &mut frames[*at]);
@@ -115,7 +116,8 @@ fn join(waiting: impl Iterator<Item = Frame>, takes_several: impl Fn(NodeId) -> 
 
 impl Sender {
     async fn run(self, mut queued: mpsc::UnboundedReceiver<Frame>) {
-        let (mut waiting, mut under_way) = (Vec::new(), Unordered::default());
+        let mut waiting = Vec::new();
+        let mut under_way = Unordered::default();
         loop {
             tokio::select! {
                 biased;
@@ -212,7 +214,8 @@ mod tests {
     fn joined(batches: &[(u64, u32, usize, Ack, u64)]) -> Vec<Vec<u32>> {
         let mut waiting = Vec::new();
         let frames = batches.iter().zip(0..).map(|(&(node, shard, bytes, ack, seconds), partition)| {
-            let (packed, ack) = (vec![0; bytes].into(), ack.into());
+            let packed = vec![0; bytes].into();
+            let ack = ack.into();
             let append = ForwardAppend { shard, partition, packed, ack, ..ForwardAppend::default() };
             let (frame, outcome) = Frame::of(NodeId(node), append, Duration::from_secs(seconds));
             waiting.extend((bytes > 0).then_some(outcome));
@@ -228,7 +231,8 @@ mod tests {
     #[test]
     fn small_batches_for_one_owner_share_a_frame_and_none_overtakes_another() {
         let small = (1, 1, 200, Ack::Committed, 10);
-        let (other_shard, other_node) = ((1, 2, 200, Ack::Committed, 10), (2, 1, 200, Ack::Committed, 10));
+        let other_shard = (1, 2, 200, Ack::Committed, 10);
+        let other_node = (2, 1, 200, Ack::Committed, 10);
         let handled = (1, 1, 200, Ack::Handled, 10);
         assert_eq!(joined(&[small, other_shard, handled, other_node, small]), [vec![0, 2, 4], vec![1], vec![3]]);
         let large = (1, 1, SHARED_BYTES_MAX, Ack::Committed, 10);
@@ -260,7 +264,8 @@ mod tests {
 
     #[test]
     fn a_links_failure_names_the_node() {
-        let (node, name) = (NodeId(7), "n7");
+        let node = NodeId(7);
+        let name = "n7";
         let lost = failed(LinkError::Lost(node), node, name, true);
         assert_eq!(lost.message, "the batch may or may not be stored: the link to n7 was lost before the response");
         let gone = failed(LinkError::NotSent(node), node, name, false);

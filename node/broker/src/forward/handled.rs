@@ -31,7 +31,9 @@ impl Forwarder {
         receipt: &Receipt,
         until: Instant,
     ) -> Option<Vec<Handled>> {
-        let (first, mut known, mut handled) = (receipt.offset?, 0, Vec::new());
+        let first = receipt.offset?;
+        let mut known = 0;
+        let mut handled = Vec::new();
         while known < receipt.count {
             let asked = AwaitHandled {
                 topic: partition.topic.0,

@@ -79,8 +79,9 @@ impl Forwarder {
         host: Arc<dyn Host>,
         tasks: Tasks,
     ) -> Forwarder {
-        let (metrics, fans, questions) =
-            (ForwardMetrics::default(), Fans::default(), Semaphore::new(handled::QUESTIONS_MAX));
+        let metrics = ForwardMetrics::default();
+        let fans = Fans::default();
+        let questions = Semaphore::new(handled::QUESTIONS_MAX);
         let frames = Frames::start(links.clone(), view.clone(), metrics.frames.clone(), &tasks);
         let coordinator_windows = CoordinatorWindows::default();
         let inner =

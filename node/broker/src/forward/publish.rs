@@ -192,7 +192,8 @@ impl<T> BatchPublisher<T> {
             if self.touched.is_empty() {
                 return;
             }
-            let (now, mut touched) = (Instant::now(), std::mem::take(&mut self.touched));
+            let now = Instant::now();
+            let mut touched = std::mem::take(&mut self.touched);
             touched.sort_unstable();
             touched.dedup();
             touched.drain(..).for_each(|partition| self.tick(now, partition));

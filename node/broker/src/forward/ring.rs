@@ -116,7 +116,8 @@ mod tests {
             let mut logs = BTreeMap::<u32, Vec<u64>>::new();
             let mut reader = ends.clone();
             for (turn, push) in pushes.as_chunks::<3>().0.iter().enumerate() {
-                let (partition, bytes) = (u32::from(push[0] % 2), usize::from(push[2]) + 1);
+                let partition = u32::from(push[0] % 2);
+                let bytes = usize::from(push[2]) + 1;
                 let end = ends[&partition] + u64::from(push[1] % 4) + 1;
                 ends.insert(partition, end);
                 logs.entry(partition).or_default().push(end);

@@ -171,7 +171,8 @@ async fn handle(node: &TestNode, topic: TopicId, group: GroupId, count: usize) -
     let spec =
         DeliverySpec { partitions, group: Some(group), consumer: 2, credit: 100, room: 1 << 20, ..observer(topic) };
     let mut deliveries = node.forward.deliver(&spec);
-    let (mut handled, mut confirmed) = (Vec::new(), BTreeSet::new());
+    let mut handled = Vec::new();
+    let mut confirmed = BTreeSet::new();
     let until = Instant::now() + TIMEOUT;
     while confirmed.len() < count {
         let next = tokio::time::timeout_at(until, deliveries.next()).await;

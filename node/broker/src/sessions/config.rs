@@ -81,7 +81,8 @@ impl EventsConfig {
     ///
     /// Returns a message that names the key and its valid values.
     pub fn check(&self) -> Result<(), String> {
-        let (all, one) = (self.publish_bytes_max, self.stream_bytes_max);
+        let all = self.publish_bytes_max;
+        let one = self.stream_bytes_max;
         if one > all {
             return Err(format!("events.publish_bytes_max is {all}; use at least events.stream_bytes_max ({one})"));
         }
@@ -91,7 +92,8 @@ impl EventsConfig {
         if all < ByteSize::mib(16) {
             return Err(format!("events.publish_bytes_max is {all}; use at least 16 MiB, to fit the largest batch"));
         }
-        let (all, one) = (self.observers_bytes_max, self.observer_bytes_max);
+        let all = self.observers_bytes_max;
+        let one = self.observer_bytes_max;
         if one > all {
             return Err(format!("events.observer_bytes_max is {one}; use at most events.observers_bytes_max ({all})"));
         }

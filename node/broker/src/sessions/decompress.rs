@@ -77,10 +77,12 @@ mod tests {
         let mut packer = Packer::new(Limits { compression: Compression::Lz4, ..Limits::default() });
         packer.push(&Event { data: vec![7; 10_000].into(), ..Event::default() }, 1).expect("it fits");
         let packed = packer.finish(Some((7, 3)), None).expect("an event");
-        let (held, stored) = (Gauge::default(), packed.len());
+        let held = Gauge::default();
+        let stored = packed.len();
         let batches = PlainBatches::new(held.clone());
         let plain = || batches.of(&packed).expect("it is whole");
-        let (one, other) = (plain(), plain());
+        let one = plain();
+        let other = plain();
         assert!(stored < 1_000 && one.len() > 10_000 && one.as_ptr() == other.as_ptr());
         assert_eq!(held.get(), one.len() as i64);
         drop(one);

@@ -53,7 +53,8 @@ pub(super) fn first_bytes(events: &SessionManager, shards: usize) -> u64 {
 
 /// The most that owners may send an observer ahead: its part of what the node has for all of them.
 fn ahead_bytes_max(events: &SessionManager) -> u64 {
-    let (config, observers) = (&events.inner.config, Arc::strong_count(&events.inner.observers) - 1);
+    let config = &events.inner.config;
+    let observers = Arc::strong_count(&events.inner.observers) - 1;
     let part = config.observers_bytes_max.as_u64() / observers.max(1) as u64;
     part.min(config.observer_bytes_max.as_u64())
 }

@@ -50,7 +50,8 @@ impl SessionManager {
 
 /// Converts the events of a call. Those for which a batch has no room then stay as they were, with the reason.
 fn convert_batch(events: &mut [PushEvent], accept: &Accept, converted: impl Fn(Event, Option<&Accept>) -> Event) {
-    let (is_batch, mut bytes) = (events.len() > 1, events.iter().map(|pushed| pushed.event.len()).sum::<usize>());
+    let is_batch = events.len() > 1;
+    let mut bytes = events.iter().map(|pushed| pushed.event.len()).sum::<usize>();
     for pushed in events {
         // What cannot be read goes on as it is: its handler says so.
         let Ok(read) = event(pushed.event.clone()) else { continue };

@@ -116,9 +116,10 @@ impl SessionManager {
         audit: AuditLog,
     ) -> SessionManager {
         let budget = ByteBudget::new(usize::try_from(config.publish_bytes_max.as_u64()).unwrap_or(usize::MAX));
-        let (metrics, turn) =
-            (SessionMetrics { reply_bytes: inboxes.bytes(), ..SessionMetrics::default() }, Default::default());
-        let (names, schemas) = (Arc::default(), schemas::Schemas::default());
+        let metrics = SessionMetrics { reply_bytes: inboxes.bytes(), ..SessionMetrics::default() };
+        let turn = Default::default();
+        let names = Arc::default();
+        let schemas = schemas::Schemas::default();
         let is_open = forward.view().is_open();
         let plain = PlainBatches::new(forward.metrics().observer_bytes.clone());
         SessionManager {

@@ -112,8 +112,9 @@ mod tests {
         let names = Arc::<Names>::default();
         let told = |all| names.take(all).into_iter().map(|seen| seen.name).collect::<Vec<_>>();
         let topic = TopicId(1);
-        let (one, again, other) =
-            (names.enter(topic, "a".into()), names.enter(topic, "a".into()), names.enter(topic, "b".into()));
+        let one = names.enter(topic, "a".into());
+        let again = names.enter(topic, "a".into());
+        let other = names.enter(topic, "b".into());
         assert_eq!(told(false), ["a", "b"]);
         assert!(told(false).is_empty());
         drop(other);

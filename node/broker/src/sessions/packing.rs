@@ -44,7 +44,8 @@ pub(super) struct Packing<T> {
 
 impl<T> Packing<T> {
     pub(super) fn new(topic: TopicRecord, batch_bytes: usize, compression: Compression, turn: u32) -> Self {
-        let (event_bytes, ids_alone) = (topic.event_bytes_max as usize, topic.dedup_window_ms > 0);
+        let event_bytes = topic.event_bytes_max as usize;
+        let ids_alone = topic.dedup_window_ms > 0;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
         Packing { topic, limits, open: BTreeMap::new(), turn }
     }

@@ -128,7 +128,8 @@ impl SessionManager {
         (charged, reserved): (usize, usize),
         mut quota: Result<Duration, Error>,
     ) -> Result<OwnedSemaphorePermit, Error> {
-        let (metrics, wait_max) = (&self.inner.metrics, self.inner.config.publish_timeout);
+        let metrics = &self.inner.metrics;
+        let wait_max = self.inner.config.publish_timeout;
         let waits = if quota == Ok(Duration::ZERO) { &metrics.publish_waits } else { &metrics.quota_waits };
         waits.inc();
         let until = Instant::now() + wait_max;

@@ -186,7 +186,8 @@ pub(super) async fn reply(events: &SessionManager, caller: &Caller, reply: Reply
     }
     let (node, inbox) = reply.reply_to.split_once('.').ok_or_else(invalid)?;
     let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| invalid());
-    let (node, inbox) = (NodeId(number(node)?), number(inbox)?);
+    let node = NodeId(number(node)?);
+    let inbox = number(inbox)?;
     let event = reply.event.unwrap_or_default();
     checks::event(&event, weft_cluster::registry::limits::EVENT_BYTES_MAX)?;
     if node == events.inner.forward.view().me {
@@ -203,7 +204,8 @@ async fn reply_to_topic(
     topic: &str,
     reply: Event,
 ) -> Result<(), Error> {
-    let (topic, namespace) = (topic.to_owned(), namespace.to_owned());
+    let topic = topic.to_owned();
+    let namespace = namespace.to_owned();
     let publishing = PublishRequest {
         topic,
         namespace,

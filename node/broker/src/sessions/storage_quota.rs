@@ -36,7 +36,8 @@ impl SessionManager {
         let bounded = view.registry.quotas().filter(|quota| leads && quota.stored_bytes_max > 0);
         let bounded: Vec<String> = bounded.map(|quota| quota.namespace.clone()).collect();
         silent.keep(&bounded);
-        let (mut all, mut news) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut news = Vec::new();
         for namespace in bounded {
             let (bytes, is_all) = self.stored_by(&view.registry, &namespace).await;
             let counts = silent.counts(&namespace, is_all);
@@ -62,7 +63,9 @@ impl SessionManager {
         let all = |(topic, partitions): (TopicId, u32)| (0..partitions).map(move |index| PartitionId { topic, index });
         let topics = registry.topics(namespace).map(|topic| (TopicId(topic.id), topic.partitions));
         let partitions: Vec<PartitionId> = topics.flat_map(all).collect();
-        let (caller, mut bytes, mut told) = (self.inner.registry.own(), 0, 0);
+        let caller = self.inner.registry.own();
+        let mut bytes = 0;
+        let mut told = 0;
         for some in partitions.chunks(PARTITIONS_MAX) {
             let sizes = self.inner.forward.sizes(&caller, some, SIZES_TIMEOUT).await;
             bytes += sizes.iter().map(|size| size.bytes).sum::<u64>();

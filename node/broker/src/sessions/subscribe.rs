@@ -499,7 +499,8 @@ fn spec(
     let topic = TopicId(topic.id);
     let shards: std::collections::BTreeSet<_> =
         partitions.keys().filter_map(|index| view.shard_of(PartitionId { topic, index: *index })).collect();
-    let (credit, room) = (credit(shards.len()), share_bytes(shards.len(), GROUP_BYTES));
+    let credit = credit(shards.len());
+    let room = share_bytes(shards.len(), GROUP_BYTES);
     DeliverySpec {
         caller,
         topic,
@@ -537,7 +538,9 @@ mod tests {
         // More partitions than responses may wait for a client.
         node.topic(100).await;
         let sessions = sessions(&node);
-        let (topic, group, start) = ("t".to_owned(), "g".to_owned(), StartAt::Now.into());
+        let topic = "t".to_owned();
+        let group = "g".to_owned();
+        let start = StartAt::Now.into();
         let open = SubscribeOpen { topic, group, start, ..SubscribeOpen::default() };
         let caller = Caller::anonymous;
         let join = async || open_subscription(&sessions, caller(), open.clone()).await.expect("it may join").0;

@@ -445,7 +445,8 @@ impl Subscription {
 
     fn extend(&mut self, ranges: Vec<OffsetRange>) {
         for (shard, ranges) in self.by_shard(ranges).0 {
-            let (count, extend) = (ranges.len(), ExtendFrame { ranges });
+            let count = ranges.len();
+            let extend = ExtendFrame { ranges };
             self.deliveries.request(shard, deliver_request::Frame::Extend(extend), count);
         }
     }
@@ -516,7 +517,8 @@ impl Subscription {
 
     /// Ranges by the shard of their partition, and refusals of those that have none, or are none.
     fn by_shard(&self, ranges: Vec<OffsetRange>) -> (BTreeMap<usize, Vec<OffsetRange>>, Vec<AckRefusal>) {
-        let (mut shards, mut unknown) = (BTreeMap::<usize, Vec<OffsetRange>>::new(), Vec::new());
+        let mut shards = BTreeMap::<usize, Vec<OffsetRange>>::new();
+        let mut unknown = Vec::new();
         for range in ranges {
             if range.first > range.last {
                 let message = format!("the range from {} to {} is empty", range.first, range.last);

@@ -32,7 +32,8 @@ pub(super) struct At<'a> {
 pub(super) async fn list(console: &Console, query: &Query, service: &Service) -> Markup {
     let own = [service.name.clone()];
     let names = if service.grpc_services.is_empty() { &own[..] } else { &service.grpc_services[..] };
-    let (mut rows, mut unknown) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut unknown = Vec::new();
     for name in names.iter().take(SERVICES_MAX) {
         match console.inner.methods.of(console.backend(), query.namespace(), name).await {
             Ok(methods) => rows.extend(methods.into_iter().map(|method| (name.clone(), method))),
@@ -89,7 +90,8 @@ pub(super) async fn call(console: &Console, query: &Query, at: At<'_>, sent: &Fo
     };
     let seconds = seconds.ok_or_else(wrong)?;
     let message = sent.get("message").replace("\r\n", "\n");
-    let (namespace, timeout) = (query.namespace(), Duration::from_secs(seconds));
+    let namespace = query.namespace();
+    let timeout = Duration::from_secs(seconds);
     let call = Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, timeout };
     let (answer, took) = make(console.backend(), &call).await;
     // The form works without the method's description.

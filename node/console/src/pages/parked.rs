@@ -174,7 +174,8 @@ pub(super) async fn settle(
     } else {
         console.backend().settle(request(&dead_letters, Settlement::Skip)).await?;
     }
-    let (count, what) = (chosen.len().to_string(), if retry { "retry" } else { "drop" });
+    let count = chosen.len().to_string();
+    let what = if retry { "retry" } else { "drop" };
     Ok(query.link_with(&["groups", topic, group], &[("settled", &count), ("as", what)]))
 }
 

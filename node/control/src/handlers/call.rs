@@ -60,8 +60,11 @@ pub fn through(
     tracer: Tracer,
 ) -> HandlerInvoker {
     Arc::new(move |invocation| {
-        let (calls, of_thrift, caller) = (calls.clone(), of_thrift.clone(), caller.clone());
-        let (webhooks, tracer) = (webhooks.clone(), tracer.clone());
+        let calls = calls.clone();
+        let of_thrift = of_thrift.clone();
+        let caller = caller.clone();
+        let webhooks = webhooks.clone();
+        let tracer = tracer.clone();
         Box::pin(async move {
             let (trace, key) = of_first(&invocation.request);
             let span = span(&tracer, &trace, &invocation);
@@ -75,7 +78,9 @@ pub fn through(
                 return Ok(response.encode_to_vec().into());
             }
             let Invocation { namespace, handler, request, deadline, .. } = invocation;
-            let (namespace, service, method) = (&namespace, &handler.service, &handler.method);
+            let namespace = &namespace;
+            let service = &handler.service;
+            let method = &handler.method;
             // Whether an event is tried again is for its group to say.
             let call = CallSpec {
                 caller,
@@ -122,7 +127,8 @@ fn span(tracer: &Tracer, trace: &Trace, invocation: &Invocation) -> Option<Trace
 
 fn unheard(unanswered: UnaryError, service: &str, method: &str) -> InvokeError {
     let said = |status: Status| {
-        let (code, message) = (status.code(), status.message());
+        let code = status.code();
+        let message = status.message();
         format!("{service} responded to {SERVICE}/{method} with {code:?}: {message}")
     };
     match unanswered {
@@ -167,7 +173,8 @@ pub(super) async fn handle(
     pauses: Arc<WebhookPauses>,
 ) -> Result<Vec<HandleResponse>, InvokeError> {
     let request = request(spec, events);
-    let (namespace, handler) = (spec.namespace.clone(), spec.handler.clone());
+    let namespace = spec.namespace.clone();
+    let handler = spec.handler.clone();
     let answer = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
     let mut responses = read(spec, answer, events.len())?;
     for (delivery, response) in events.iter().zip(&mut responses) {
@@ -186,7 +193,8 @@ fn request(spec: &Spec, events: &[Delivery]) -> PushRequest {
         let Delivery { partition: index, offset, attempt, epoch, dispatch, .. } = *delivery;
         let partition = PartitionId { topic: TopicId(spec.topic.0), index };
         let token = Token { partition, group: GroupId(spec.group.0), offset, epoch: Epoch(epoch), dispatch };
-        let (event, token) = (delivery.event.clone(), token.write());
+        let event = delivery.event.clone();
+        let token = token.write();
         PushEvent { partition: index, offset, attempt, event, token }
     };
     PushRequest {
@@ -265,7 +273,8 @@ mod tests {
         let headers = [(weft_batch::REPLY_TO.to_owned(), "topic/default/answers".to_owned())].into();
         let event = Event { headers, ..Event::default() }.encode_to_vec().into();
         let invoke: HandlerInvoker = Arc::new(|_| {
-            let (verdict, result) = (Verdict::Handled.into(), Some(Event::default()));
+            let verdict = Verdict::Handled.into();
+            let result = Some(Event::default());
             let handled = HandleResponse { verdict, result, ..HandleResponse::default() };
             Box::pin(std::future::ready(Ok(handled.encode_to_vec().into())))
         });
@@ -293,7 +302,9 @@ mod tests {
         let token = "1.0.2.11.3".into();
         let pushed = PushedEvent { partition: 0, offset: 17, attempt: 2, event: Some(event), token };
         let one = request(&spec("Handle"), std::slice::from_ref(&delivery)).encode_to_vec();
-        let (topic, namespace, group) = ("orders".to_owned(), "default".to_owned(), "billing".to_owned());
+        let topic = "orders".to_owned();
+        let namespace = "default".to_owned();
+        let group = "billing".to_owned();
         let wanted = HandleRequest {
             topic: topic.clone(),
             namespace: namespace.clone(),

@@ -159,7 +159,8 @@ impl HandlerDispatcher {
     /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
         let HandlerParts { host, shards, invoke, ask, reply, config } = parts;
-        let (caller, metrics) = (Caller::node(&self.links.me().name), HandlerMetrics::default());
+        let caller = Caller::node(&self.links.me().name);
+        let metrics = HandlerMetrics::default();
         let shared = Arc::new(Shared {
             host,
             shards,
@@ -195,7 +196,8 @@ impl HandlerDispatcher {
             shared.groups.store(self.running.lock().len() + wanted.len(), Ordering::Relaxed);
             for (key, spec) in wanted {
                 let (finishes, finishes_out) = mpsc::channel(FINISHES_MAX);
-                let (spec, stop) = (Arc::new(spec), CancellationToken::new());
+                let spec = Arc::new(spec);
+                let stop = CancellationToken::new();
                 let health = Arc::new(Health::new(spec.clone()));
                 let push = Push {
                     shared: shared.clone(),
@@ -220,7 +222,8 @@ impl HandlerDispatcher {
 
     /// Returns the worst status of each group's handler across the nodes that respond within 2 seconds.
     pub async fn stats(&self) -> BTreeMap<GroupId, HandlerStat> {
-        let (links, view) = (&self.links, self.view.borrow().clone());
+        let links = &self.links;
+        let view = self.view.borrow().clone();
         // Who takes no part in gossip owns nothing, and so pushes nothing.
         let pushes = |node: &NodeId| *node != view.me && view.usable(*node) && !view.registry.is_apart(*node);
         let others = view.members.keys().filter(|node| pushes(node));
@@ -332,7 +335,8 @@ fn check(request: &FinishEventRequest) -> Result<HandleResponse, Error> {
 fn wanted(view: &ClusterView) -> BTreeMap<(GroupId, ShardId), Spec> {
     let mut wanted = BTreeMap::<_, Spec>::new();
     for (GroupRecord { id, topic, name, .. }, handler) in view.registry.handled_groups() {
-        let (group, topic) = (GroupId(*id), TopicId(*topic));
+        let group = GroupId(*id);
+        let topic = TopicId(*topic);
         let Some(record) = view.registry.topic_by_id(topic) else { continue };
         for index in 0..record.partitions {
             let partition = PartitionId { topic, index };

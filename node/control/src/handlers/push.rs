@@ -341,7 +341,8 @@ impl<'a> Session<'a> {
     fn heard(&mut self, frame: deliver_response::Frame) {
         match frame {
             deliver_response::Frame::Deliveries(frame) if !self.left => {
-                let (since, view) = (Instant::now(), self.push.shared.view.borrow().clone());
+                let since = Instant::now();
+                let view = self.push.shared.view.borrow().clone();
                 let keyed = self.keyed(&view);
                 for delivery in frame.deliveries {
                     // It was accepted, and its deadline has passed.
@@ -403,7 +404,8 @@ impl<'a> Session<'a> {
         while self.calls.len() < form.calls_max
             && let Some(instance) = self.next(form)
         {
-            let (shared, spec) = (self.push.shared.clone(), self.push.spec.clone());
+            let shared = self.push.shared.clone();
+            let spec = self.push.spec.clone();
             let Some(mut taken) = self.callee.take(&spec, instances(&shared, &spec)) else {
                 self.is_full = true;
                 if !was_full {
@@ -423,7 +425,8 @@ impl<'a> Session<'a> {
             let deadline = now + self.ack_deadline().mul_f64(0.9);
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
-                let (_taken, _open) = (taken, GaugeGuard::new(shared.metrics.calls_open.clone()));
+                let _taken = taken;
+                let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
                 let said = call::handle(&spec, &deliveries, deadline, &shared.invoke, &shared.reply, pauses).await;
@@ -455,7 +458,9 @@ impl<'a> Session<'a> {
     /// alone, so that a poison event does not use up the deliveries of the others.
     fn take(&mut self, now: Instant, instance: InstanceId, form: Form) -> Vec<Held> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
-        let (mut events, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut others = Vec::new();
+        let mut bytes = 0;
         let isolates_retries = self.group_config().max_deliveries.is_some();
         while events.len() < form.events_max
             && let Some(held) = self.waiting.pop_front()
@@ -514,7 +519,8 @@ impl<'a> Session<'a> {
 
     /// Tells the group what has become of an event.
     fn settle(&mut self, held: &Held, response: HandleResponse) {
-        let (metrics, range) = (&self.push.shared.metrics, range_of(&held.delivery));
+        let metrics = &self.push.shared.metrics;
+        let range = range_of(&held.delivery);
         let place = (range.partition, range.first);
         self.due.room(u64::from(room_of(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX))));
         let said = self.in_calls.remove(&place).and_then(|(_, said)| said);
@@ -562,7 +568,8 @@ impl<'a> Session<'a> {
 
     /// What has become of an accepted event.
     fn finished(&mut self, range: OffsetRange, response: HandleResponse) {
-        let (place, metrics) = ((range.partition, range.first), &self.push.shared.metrics);
+        let place = (range.partition, range.first);
+        let metrics = &self.push.shared.metrics;
         match response.verdict() {
             Verdict::Accepted => {
                 let until = Instant::now() + self.ack_deadline();
@@ -589,7 +596,8 @@ impl<'a> Session<'a> {
 
     /// Keeps what waits here from running out of time, and forgets what has.
     fn tick(&mut self) {
-        let (now, deadline) = (Instant::now(), self.ack_deadline());
+        let now = Instant::now();
+        let deadline = self.ack_deadline();
         if now < self.tick_at {
             return;
         }

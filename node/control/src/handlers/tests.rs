@@ -49,8 +49,10 @@ impl World {
         let topic = node.topic(1).await;
         let group = node.group(topic).await;
         let pushed = Arc::<Mutex<Vec<Vec<PushEvent>>>>::default();
-        let (noted, stuck) = (pushed.clone(), Arc::<AtomicUsize>::default());
-        let (held, slow) = (stuck.clone(), Arc::<AtomicBool>::default());
+        let noted = pushed.clone();
+        let stuck = Arc::<AtomicUsize>::default();
+        let held = stuck.clone();
+        let slow = Arc::<AtomicBool>::default();
         let waits = slow.clone();
         let invoke: HandlerInvoker =
             Arc::new(move |invocation: Invocation| -> BoxFuture<'static, Result<Bytes, InvokeError>> {
@@ -58,7 +60,8 @@ impl World {
                     held.fetch_add(1, Ordering::SeqCst);
                     return Box::pin(std::future::pending());
                 }
-                let (events, one) = (invocation.request.events, invocation.handler.method == HANDLE);
+                let events = invocation.request.events;
+                let one = invocation.handler.method == HANDLE;
                 let mut noted = noted.lock();
                 let verdicts = answer(noted.len(), &events);
                 noted.push(events);
@@ -88,7 +91,8 @@ impl World {
             let agreed = asked.load(Ordering::SeqCst);
             Box::pin(std::future::ready(if agreed { Ok(()) } else { Err("it does not agree".to_owned()) }))
         });
-        let (host, config) = (node.host.clone(), HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() });
+        let host = node.host.clone();
+        let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
         let metrics = handlers.start(HandlerParts { host, shards, invoke, ask, reply, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;

@@ -94,7 +94,8 @@ mod tests {
 
     /// An instance that answers events; counts them.
     fn serve(net: &MemoryNet, port: u16, respond: Respond) -> Arc<AtomicU32> {
-        let (mut taken, heard) = (net.take(port), Arc::<AtomicU32>::default());
+        let mut taken = net.take(port);
+        let heard = Arc::<AtomicU32>::default();
         let counted = heard.clone();
         tokio::spawn(async move {
             while let Some(io) = taken.recv().await {
@@ -107,7 +108,8 @@ mod tests {
     type Respond = fn(Head<'_>, &Bytes) -> Vec<u8>;
 
     async fn answer(mut io: DuplexStream, respond: Respond, heard: Arc<AtomicU32>) {
-        let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+        let mut messages = Messages::new(Transport::Framed, Limits::default());
+        let mut buffer = BytesMut::new();
         loop {
             let Ok(message) = messages.next(&mut buffer) else {
                 match io.read_buf(&mut buffer).await {

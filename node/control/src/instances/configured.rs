@@ -20,7 +20,8 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
     inner.registry.ready().await;
     let service = put.service.clone();
     if !tls_ca.as_os_str().is_empty() {
-        let (disk, file) = (inner.host.disk(), tls_ca.display().to_string());
+        let disk = inner.host.disk();
+        let file = tls_ca.display().to_string();
         match inner.host.run_blocking(move || pem(&*disk, &tls_ca)).await {
             Ok(pem) => put.instance.get_or_insert_default().tls_ca_pem = pem,
             Err(error) => {
@@ -31,7 +32,8 @@ pub(super) async fn register(instances: InstanceManager, mut put: PutInstance, t
     loop {
         match instances.register(&inner.registry.own(), put.clone()).await {
             Ok(instance) => {
-                let (id, address) = (instance.id, instance.address);
+                let id = instance.id;
+                let address = instance.address;
                 return tracing::info!(service, id, address, "registered an instance from the configuration");
             }
             Err(refusal) if refusal.retry() == Retry::Never => {

@@ -136,7 +136,8 @@ impl Watch {
             }
             let left: Vec<InstanceId> = self.homes.of(ended).take(super::REHOMED_MAX).collect();
             self.rehoming.insert(ended);
-            let (instances, messages) = (self.instances.clone(), inner.messages.clone());
+            let instances = self.instances.clone();
+            let messages = inner.messages.clone();
             inner.tasks.spawn("rehome instances", async move {
                 instances.rehome(ended, &left).await;
                 let _ = messages.send(Message::Rehomed(ended)).await;
@@ -173,10 +174,12 @@ impl Watch {
     }
 
     fn write(&self, flips: Vec<InstanceFlip>) {
-        let (instances, inner) = (self.instances.clone(), self.instances.inner.clone());
+        let instances = self.instances.clone();
+        let inner = self.instances.inner.clone();
         for flip in &flips {
             let address = self.home.record(InstanceId(flip.id)).map(|record| record.address.clone());
-            let (healthy, reason) = (flip.healthy, &flip.reason);
+            let healthy = flip.healthy;
+            let reason = &flip.reason;
             tracing::info!(instance = flip.id, address, healthy, reason, "instance health changed");
         }
         inner.tasks.clone().spawn("instance flips", async move {
@@ -198,7 +201,8 @@ impl Watch {
     }
 
     fn remove(&self, id: InstanceId, registered: Millis) {
-        let (instances, inner) = (self.instances.clone(), self.instances.inner.clone());
+        let instances = self.instances.clone();
+        let inner = self.instances.inner.clone();
         inner.tasks.clone().spawn("instance lease", async move {
             let remove = RemoveInstance {
                 id: id.0,

@@ -134,7 +134,8 @@ impl ClusterAdmin {
         let mut told = told?;
         told.now.extend(service_states);
         if let Some(event) = EventPlace::read(&request.about) {
-            let (name, namespace) = (event.topic.to_owned(), request.namespace.clone());
+            let name = event.topic.to_owned();
+            let namespace = request.namespace.clone();
             let topic = self.topics.describe(caller, v1::DescribeTopicRequest { name, namespace }).await?;
             told.now = [event.now(&topic), told.now].concat();
         }

@@ -106,7 +106,8 @@ impl HandlerAdmin {
         if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
             return Err(unknown_topic(&namespace, &topic));
         }
-        let (stats, view) = (self.handlers.stats().await, self.store.view());
+        let stats = self.handlers.stats().await;
+        let view = self.store.view();
         let listed = registry.handled_groups().filter_map(|(group, handler)| {
             let of = registry.topic_by_id(TopicId(group.topic))?;
             let meant =
@@ -190,7 +191,8 @@ mod tests {
             let handler = v1::Handler { service: service.into(), ..v1::Handler::default() };
             seen_by(caller, &fake.view.borrow(), &topic, handler).service
         };
-        let (anybody, url) = (Caller::anonymous(), "https://shop.example/events?key=5ec2e7");
+        let anybody = Caller::anonymous();
+        let url = "https://shop.example/events?key=5ec2e7";
         assert_eq!(seen(&anybody, url), url, "access is not enforced");
         fake.change(|view| view.enforces_access = true);
         assert_eq!(seen(&anybody, url), "https://shop.example/events?(left out)");

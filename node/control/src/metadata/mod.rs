@@ -155,7 +155,8 @@ impl MetadataStore {
         }
         // Written before: what is deleted has no name afterwards.
         let registry = self.view().registry.clone();
-        let (what, on) = (rules::deed(&command), rules::object(&registry, &command));
+        let what = rules::deed(&command);
+        let on = rules::object(&registry, &command);
         let is_administration = rules::needs(&registry, &command).is_none_or(|(wants, _)| wants == Permission::Admin);
         let changed = self.run(caller, command).await;
         let failure = changed.as_ref().err();
@@ -221,10 +222,12 @@ mod tests {
     #[tokio::test]
     async fn no_group_parks_events_in_the_audit() {
         let fake = FakeRegistry::founded();
-        let (name, event_bytes_max) = ("orders".to_owned(), 1 << 20);
+        let name = "orders".to_owned();
+        let event_bytes_max = 1 << 20;
         fake.run(Command::CreateTopic(CreateTopic { name, partitions: 1, event_bytes_max, ..CreateTopic::default() }));
         fake.change(|view| view.audit_topic = "audit".into());
-        let (store, anybody) = (fake.store(), Caller::anonymous());
+        let store = fake.store();
+        let anybody = Caller::anonymous();
         let parking = |name: &str| {
             let settings = GroupSettings { dead_letter_topic: Some(name.into()), ..GroupSettings::default() };
             Command::CreateGroup(CreateGroup {

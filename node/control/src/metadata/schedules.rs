@@ -145,7 +145,9 @@ impl ScheduleAdmin {
         let schedule = record.schedule.unwrap_or_default();
         let mut event = schedule.event.unwrap_or_default();
         event.headers.insert(schedule::SCHEDULE.to_owned(), schedule.name);
-        let (topic, namespace, events) = (schedule.topic, schedule.namespace, vec![event]);
+        let topic = schedule.topic;
+        let namespace = schedule.namespace;
+        let events = vec![event];
         let publish =
             v1::PublishRequest { topic, namespace, ack: v1::Ack::Committed.into(), events, ..Default::default() };
         let published = self.sessions.publish(caller, publish, None).await?;

@@ -110,7 +110,8 @@ impl RegistryBackend for FakeRegistry {
 }
 
 pub fn record(id: u64) -> NodeRecord {
-    let (name, zone) = (format!("n{id}"), format!("z{id}"));
+    let name = format!("n{id}");
+    let zone = format!("z{id}");
     NodeRecord { id, name, zone, generation: 1, level_max: 1, registry_replica_id: id, ..Default::default() }
 }
 

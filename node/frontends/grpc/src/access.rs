@@ -43,7 +43,8 @@ impl access_server::Access for AccessService {
     }
 
     async fn grant_role(&self, request: Request<v1::Grant>) -> Answer<v1::Grant> {
-        let (caller, grant) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let grant = request.into_inner();
         self.0.grant(&caller, grant.clone(), false).await.map_err(status)?;
         Ok(Response::new(grant))
     }
@@ -72,13 +73,15 @@ impl access_server::Access for AccessService {
     }
 
     async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Answer<v1::RevokeTokenResponse> {
-        let (caller, v1::RevokeTokenRequest { id, last }) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let v1::RevokeTokenRequest { id, last } = request.into_inner();
         self.0.revoke_token(&caller, id, last).await.map_err(status)?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
     }
 
     async fn set_quota(&self, request: Request<v1::Quota>) -> Answer<v1::Quota> {
-        let (caller, quota) = (caller(&request), request.into_inner());
+        let caller = caller(&request);
+        let quota = request.into_inner();
         self.0.set_quota(&caller, quota.clone()).await.map_err(status)?;
         Ok(Response::new(quota))
     }

@@ -36,7 +36,8 @@ impl EventsService {
 #[tonic::async_trait]
 impl events_server::Events for EventsService {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
-        let (caller, timeout) = (weft_api::caller(&request), http2::grpc_timeout(request.metadata().as_ref()));
+        let caller = weft_api::caller(&request);
+        let timeout = http2::grpc_timeout(request.metadata().as_ref());
         self.sessions.publish(caller, request.into_inner(), timeout).await.map(Response::new).map_err(weft_api::status)
     }
 
@@ -46,7 +47,8 @@ impl events_server::Events for EventsService {
         &self,
         request: Request<Streaming<PublishStreamRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
-        let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
+        let sessions = self.sessions.clone();
+        let caller = weft_api::caller(&request);
         Ok(Response::new(ResponseStream::of(|responses| async move {
             if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
                 // A client that has gone does not want to know.
@@ -87,7 +89,8 @@ impl events_server::Events for EventsService {
         request: Request<Streaming<SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let (responses, responses_out) = mpsc::channel(RESPONSES_WAITING_MAX);
-        let (sessions, caller) = (self.sessions.clone(), weft_api::caller(&request));
+        let sessions = self.sessions.clone();
+        let caller = weft_api::caller(&request);
         let waiver = WriteTimeoutWaiver::default();
         let mut response = Response::new(ReceiverStream::new(responses_out));
         response.extensions_mut().insert(waiver.clone());

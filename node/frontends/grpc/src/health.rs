@@ -65,7 +65,9 @@ impl HealthService {
         view.mark_changed();
         let stop = self.stop.clone();
         let next = move |(mut view, last): Changes| {
-            let (health, namespace, service) = (self.clone(), namespace.clone(), service.clone());
+            let health = self.clone();
+            let namespace = namespace.clone();
+            let service = service.clone();
             async move {
                 loop {
                     let drains = async {
@@ -169,7 +171,8 @@ mod tests {
     #[tokio::test]
     async fn a_service_serves_while_an_instance_does() {
         let (sender, receiver) = watch::channel(view(&[(1, false), (9, true)]));
-        let (draining, stop) = (CancellationToken::new(), CancellationToken::new());
+        let draining = CancellationToken::new();
+        let stop = CancellationToken::new();
         let health = HealthService::new(receiver, draining.clone(), stop.clone());
         let status = |service| health.status("", service);
         assert_eq!(status(""), ServingStatus::Serving);

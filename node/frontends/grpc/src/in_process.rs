@@ -17,7 +17,9 @@ use super::proxy::GrpcProxy;
 pub fn answering(routes: Routes, proxy: GrpcProxy, access: Authenticator) -> GrpcChannel {
     let routes = routes.prepare();
     GrpcChannel::new(service_fn(move |request: Request<Body>| {
-        let (mut routes, proxy, access) = (routes.clone(), proxy.clone(), access.clone());
+        let mut routes = routes.clone();
+        let proxy = proxy.clone();
+        let access = access.clone();
         async move {
             let path = request.uri().path().to_owned();
             let left = http2::grpc_timeout(request.headers());

@@ -70,7 +70,8 @@ pub(super) fn check_get(headers: &HeaderMap) -> Result<(), Problem> {
 fn refusal<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Problem> {
     let text = |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let host = text(HOST).or_else(|| request.uri().authority().map(ToString::to_string)).unwrap_or_default();
-    let (origin, agent) = (text(ORIGIN), text(USER_AGENT).unwrap_or_default());
+    let origin = text(ORIGIN);
+    let agent = text(USER_AGENT).unwrap_or_default();
     let is_allowed =
         |origin: &str| allowed.iter().any(|allowed| allowed == ANY || allowed.eq_ignore_ascii_case(origin));
 
@@ -153,7 +154,8 @@ mod tests {
             let request = http::Request::builder().uri(path).header(HOST, host).header(name, value).body(()).unwrap();
             refusal(&request, std::slice::from_ref(&shop)).map(|problem| problem.status().as_u16())
         };
-        let (agent, firefox) = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
+        let agent = "user-agent";
+        let firefox = "Mozilla/5.0 (X11; Linux x86_64)";
         assert_eq!(refused("evil.example:7400", "/v1/topics", agent, firefox), Some(421));
         assert_eq!(refused("evil.example:7400", "/v1/topics", "origin", "http://evil.example:7400"), Some(421));
         assert_eq!(refused("evil.example:7400", "/v1/topics", agent, "curl/8.5"), None, "names are for programs");

@@ -46,7 +46,10 @@ pub(super) async fn serve(
     let ended = match frontend.budget.take(CONNECTION_BYTES) {
         Some(grant) => {
             let buffer = BytesMut::new();
-            let (is_encrypted, certified, own, leaving) = (false, None, None, stop.clone());
+            let is_encrypted = false;
+            let certified = None;
+            let own = None;
+            let leaving = stop.clone();
             let connected = frontend.access.connected();
             let mut served = Served {
                 frontend,
@@ -221,7 +224,8 @@ impl Served<'_> {
         if !self.grant.resize(self.bytes()) {
             return Err(Ending::Memory);
         }
-        let (config, begun) = (&self.frontend.config, !self.buffer.is_empty());
+        let config = &self.frontend.config;
+        let begun = !self.buffer.is_empty();
         let (within, late) =
             if begun { (config.read_timeout, Ending::Slow) } else { (config.idle_timeout, Ending::Idle) };
         self.buffer.reserve(READ_BYTES);
@@ -357,8 +361,11 @@ impl Served<'_> {
     pub(super) fn failed(&self, service: &str, head: &Head<'_>, failure: Error) -> (ThriftAnswer, Vec<u8>) {
         let frontend = self.frontend;
         frontend.calls.metrics().failed(failure.code());
-        let (remote, method, is_oneway) = (self.remote, head.name, head.kind == MessageType::Oneway);
-        let (service, code) = (shown(service), reason(failure.code()));
+        let remote = self.remote;
+        let method = head.name;
+        let is_oneway = head.kind == MessageType::Oneway;
+        let service = shown(service);
+        let code = reason(failure.code());
         tracing::info!(%remote, %service, method, is_oneway, code, reason = failure.message, "a Thrift call failed");
         if is_oneway {
             frontend.metrics.oneway_failures.inc();

@@ -30,7 +30,8 @@ pub(super) async fn answer(served: &mut Served<'_>, transport: Transport, wrong:
         return answer_fbthrift(served, Envelope::Unframed, &call).await;
     }
     served.fault = Some(wrong.to_string());
-    let (mut left, mut envelope) = (0, Envelope::Unframed);
+    let mut left = 0;
+    let mut envelope = Envelope::Unframed;
     if transport == Transport::Http {
         let is_large = matches!(wrong, wire::Error::TooLarge { what: "a message", .. });
         let is_modest =

@@ -74,7 +74,9 @@ impl ThriftListener {
     ) -> ThriftListener {
         let metrics = Metrics::default();
         let budget = MemoryBudget::new(config.memory_max.as_u64(), metrics.memory_bytes.clone());
-        let (node, accept_metrics, open) = (name.to_owned(), AcceptMetrics::default(), watch::Sender::new(()));
+        let node = name.to_owned();
+        let accept_metrics = AcceptMetrics::default();
+        let open = watch::Sender::new(());
         ThriftListener {
             inner: Arc::new(Inner {
                 node,
@@ -113,7 +115,8 @@ impl ThriftListener {
     ///
     /// Calls that name no service go to `service`, or to Weft's own API if it is empty.
     pub fn serve(&self, mut listener: Box<dyn Listener>, service: String, stop: CancellationToken) {
-        let (frontend, metrics) = (self.inner.clone(), self.inner.accept_metrics.clone());
+        let frontend = self.inner.clone();
+        let metrics = self.inner.accept_metrics.clone();
         let ThriftConfig { connections_max, handshakes_max, .. } = frontend.config;
         listener.keep_alive(frontend.config.keepalive_interval, frontend.config.keepalive_timeout);
         let limits = ConnectionLimits { connections_max, handshakes_max };

@@ -144,13 +144,15 @@ pub(super) fn exception(message: &Message) -> String {
 
 /// An instance that answers `echo` with its arguments and ends the connection at anything else. Says what was called.
 fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<String>>> {
-    let (mut taken, called) = (net.take(port), Arc::new(Mutex::new(Vec::new())));
+    let mut taken = net.take(port);
+    let called = Arc::new(Mutex::new(Vec::new()));
     let seen = called.clone();
     tokio::spawn(async move {
         while let Some(mut io) = taken.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
-                let (mut messages, mut buffer) = (Messages::new(transport, ANY_SIZE), BytesMut::new());
+                let mut messages = Messages::new(transport, ANY_SIZE);
+                let mut buffer = BytesMut::new();
                 while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
                     let (head, body) = Head::split(&payload).expect("a call");
                     seen.lock().push(head.name.to_owned());
@@ -316,7 +318,8 @@ async fn what_is_no_thrift_ends_its_connection_alone() {
 
 /// An instance that breaks the rules as the method's name says.
 async fn misbehave(mut io: DuplexStream) {
-    let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+    let mut messages = Messages::new(Transport::Framed, Limits::default());
+    let mut buffer = BytesMut::new();
     while let Some(Message { payload, envelope }) = next(&mut io, &mut messages, &mut buffer).await {
         let (head, body) = Head::split(&payload).expect("a call");
         let answer = |head: Head<'_>| envelope.wrap(head.join(&body));
@@ -405,7 +408,8 @@ async fn clients_that_speak_the_compact_protocol_of_fbthrift_are_told_what_they_
 async fn echo(mut io: impl AsyncRead + AsyncWrite + Unpin) -> Message {
     io.write_all(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 7, TEA))).await.expect("it is read");
     io.flush().await.expect("it is read");
-    let (mut messages, mut buffer) = (Messages::new(Transport::Framed, Limits::default()), BytesMut::new());
+    let mut messages = Messages::new(Transport::Framed, Limits::default());
+    let mut buffer = BytesMut::new();
     next(&mut io, &mut messages, &mut buffer).await.expect("an answer")
 }
 
@@ -416,9 +420,11 @@ async fn a_port_with_tls_takes_calls_within_it_and_others_if_told_so() {
     serve(&net, 80, Transport::Framed);
     instances(&node, &[record(1, node.id(), 80)]);
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
-    let (ca, folder) = (authority(), tempfile::tempdir().expect("a folder"));
+    let ca = authority();
+    let folder = tempfile::tempdir().expect("a folder");
     let issued = ca.issue(&*host, "weft.example", &[], &[]).expect("a certificate");
-    let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    let cert = folder.path().join("cert.pem");
+    let key = folder.path().join("key.pem");
     std::fs::write(&cert, &issued.cert_pem).and_then(|()| std::fs::write(&key, &issued.key_pem)).expect("written");
     let roots = Arc::new(weft_tls::roots_in(&ca.issued().cert_pem).expect("a CA"));
     let client = Arc::new(weft_tls::client(&host, roots, &[]).expect("a client"));
@@ -451,7 +457,8 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     serve(&net, 80, Transport::Framed);
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
     let folder = tempfile::tempdir().expect("a folder");
-    let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    let cert = folder.path().join("cert.pem");
+    let key = folder.path().join("key.pem");
     // Writes a certificate of a new authority, and returns a client that believes no other.
     let renew = || {
         let ca = authority();
@@ -462,7 +469,8 @@ async fn a_new_certificate_is_taken_while_connections_stay() {
     };
     let old = renew();
     let tls = ServerTlsConfig { cert: cert.clone(), key: key.clone(), ..Default::default() };
-    let (frontend, look) = (frontend(&node, ThriftConfig { tls, ..ThriftConfig::default() }), Arc::default());
+    let frontend = frontend(&node, ThriftConfig { tls, ..ThriftConfig::default() });
+    let look = Arc::default();
     frontend.watch_certificate(Arc::clone(&look));
     let connect = |client: &TlsConnector| {
         client.connect("weft.example".try_into().expect("a name"), Client::connect(&frontend, Transport::Framed).io)
@@ -491,7 +499,8 @@ async fn each_port_has_its_service() {
     serve(&net, 80, Transport::Framed);
     let text = "listen = '127.0.0.1:1'\nservice = 'Other'\n[[ports]]\nlisten = '127.0.0.1:2'\nservice = 'Echo'";
     let config: ThriftConfig = toml::from_str(text).expect("a configuration");
-    let (ports, frontend) = (config.listening().expect("addresses"), frontend(&node, config));
+    let ports = config.listening().expect("addresses");
+    let frontend = frontend(&node, config);
     assert_eq!(Vec::from_iter(ports.iter().map(|(address, _)| address.port())), [1, 2]);
     let connect =
         |port: usize| Client::connect_to(&frontend, Transport::Framed, &ports[port].1, CancellationToken::new());

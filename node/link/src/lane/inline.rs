@@ -90,9 +90,12 @@ pub(super) async fn serve(
     let Some(door) = inner.door().await else { return };
     let from = link.peer.id;
     let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
-    let (mut running, mut running_bytes, mut open) = (Unordered::<Running>::default(), 0, true);
+    let mut running = Unordered::<Running>::default();
+    let mut running_bytes = 0;
+    let mut open = true;
     let mut cancels = BTreeMap::<u64, AbortHandle>::new();
-    let (mut batch, mut unwritten) = (Vec::new(), Unwritten::default());
+    let mut batch = Vec::new();
+    let mut unwritten = Unwritten::default();
     // All but calls go on after the end of the link, for they have their places in some queue. A commit answers many at once, more
     // than tokio allows a task in one turn, and those left over would be polled in vain with each turn: they are exempt. Other
     // tasks have their turn after each batch of answers, and while many requests are read.
@@ -128,7 +131,8 @@ pub(super) async fn serve(
                 let reason = match read {
                     Ok(Some(mut frame)) if frame.len() >= HEAD_BYTES => {
                         let bytes = frame.len();
-                        let (number, flags) = (frame.get_u64(), frame.get_u8());
+                        let number = frame.get_u64();
+                        let flags = frame.get_u8();
                         if flags & FLAG_CANCEL != 0 {
                             // Its answer may be on the way already: then there is nothing to cancel.
                             cancels.remove(&number).iter().for_each(AbortHandle::abort);

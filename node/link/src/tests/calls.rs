@@ -33,8 +33,10 @@ fn frame(number: u64, flags: u8, body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_call_is_cancelled_also_while_the_peer_takes_no_answers() {
-    let (ca, config) = (authority(), LinkConfig { stream_window: bytesize::ByteSize::mib(1), ..LinkConfig::default() });
-    let (a, b) = (started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links"), node(&ca, 2, "n2").await);
+    let ca = authority();
+    let config = LinkConfig { stream_window: bytesize::ByteSize::mib(1), ..LinkConfig::default() };
+    let a = started_with(config, &ca, me(1, "n1", 1), 0).await.expect("links");
+    let b = node(&ca, 2, "n2").await;
     let (kept, mut cancelled) = mpsc::unbounded_channel();
     b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept]))));
     a.links.dial(b.at()).await.expect("a link");
@@ -77,7 +79,9 @@ async fn a_call_is_cancelled_also_while_more_wait_than_the_peer_takes() {
         b.links.serve(Arc::new(Keeps(Mutex::new(vec![kept; taken + 3]))));
         let body = Bytes::from([&b"never"[..], &vec![0; bytes - 5]].concat());
         let call = || {
-            let (links, to, body) = (a.links.clone(), b.id(), vec![body.clone()]);
+            let links = a.links.clone();
+            let to = b.id();
+            let body = vec![body.clone()];
             let sent_by = tokio::time::Instant::now() + TIMEOUT;
             tokio::spawn(async move { links.request_by(to, Lane::Call, body, sent_by, None).await })
         };

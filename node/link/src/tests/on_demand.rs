@@ -8,7 +8,8 @@ async fn strangers() -> (Node, Node) {
     let core = node(&ca, 1, "n1").await;
     let edge = started(&ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");
     for (from, to) in [(&core, &edge), (&edge, &core)] {
-        let (id, at) = (to.id(), to.at());
+        let id = to.id();
+        let at = to.at();
         from.links.open_on_demand(Arc::new(move |node: NodeId| (node == id).then_some(at)));
     }
     (core, edge)
@@ -61,7 +62,8 @@ async fn a_watch_keeps_the_link() {
 #[tokio::test]
 async fn a_peer_that_is_not_there_holds_up_only_the_first() {
     let ca = authority();
-    let (edge, nobody) = (started(&ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start"), NodeId(9));
+    let edge = started(&ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");
+    let nobody = NodeId(9);
     edge.links.open_on_demand(Arc::new(|_: NodeId| Some(SocketAddr::from(([127, 0, 0, 1], 9)))));
     assert_eq!(edge.ask(nobody, b"x").await, Err(LinkError::NotSent(nobody)));
     let start = Instant::now();
@@ -72,7 +74,8 @@ async fn a_peer_that_is_not_there_holds_up_only_the_first() {
 /// Its death stays known while it is dialled in vain.
 #[tokio::test]
 async fn a_peer_that_was_away_is_reached_as_soon_as_it_is_asked_for() {
-    let (ca, id) = (authority(), NodeId(1));
+    let ca = authority();
+    let id = NodeId(1);
     let (mut victim, at) = Victim::start(&ca, me(1, "n1", 1), 0).await;
     let config = LinkConfig { handshake_timeout: Duration::from_millis(300), ..LinkConfig::default() };
     let edge = started_with(config, &ca, Me { edge: true, ..me(2, "n2", 1) }, 0).await.expect("links start");

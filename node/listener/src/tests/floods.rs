@@ -239,7 +239,8 @@ async fn large_requests_that_do_not_end_leave_memory_to_others() {
     let house = House::open(ApiConfig { memory_max: ByteSize::mib(8), ..ApiConfig::default() });
     let mut client = house.client().await;
     let head = [&[0], &(1u32 << 20).to_be_bytes()[..]].concat();
-    let (mut answers, mut streams) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut streams = Vec::new();
     for _ in 0..16 {
         client = client.ready().await.expect("ready");
         let (answer, stream) = client.send_request(request(CHECK), false).expect("ready");

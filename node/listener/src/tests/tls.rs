@@ -23,7 +23,8 @@ async fn page(io: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> String {
 
 #[tokio::test]
 async fn both_versions_of_http_are_spoken_within_tls() {
-    let (port, client_tls) = (port(), [HTTP2, HTTP1]);
+    let port = port();
+    let client_tls = [HTTP2, HTTP1];
     let house = house(&port);
     let io = port.connect(house.connect().await, &client_tls).await.expect("a handshake");
     assert_eq!(io.get_ref().1.alpn_protocol(), Some(HTTP2));

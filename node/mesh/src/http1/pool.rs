@@ -85,7 +85,8 @@ impl Http1Pool {
     }
 
     fn take_idle(&self) -> Option<Connection> {
-        let (mut idle, now) = (self.idle.lock(), Instant::now());
+        let mut idle = self.idle.lock();
+        let now = Instant::now();
         while let Some(mut connection) = idle.pop() {
             if !connection.is_expired(now) && connection.is_quiet() {
                 return Some(connection);
@@ -95,7 +96,8 @@ impl Http1Pool {
     }
 
     async fn open(&self) -> Result<Connection, String> {
-        let (metrics, config) = (&self.shared.metrics, &self.shared.config);
+        let metrics = &self.shared.metrics;
+        let config = &self.shared.config;
         let within = config.connect_timeout;
         let opened = timeout(within, self.shared.dialer.open(&self.endpoint, AppProtocol::Http1)).await;
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {

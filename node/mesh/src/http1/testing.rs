@@ -27,7 +27,8 @@ pub struct ReceivedRequests {
 /// An instance at a port: it gives bodies back, also those of WebSockets. Requests of /vanish end their
 /// connection.
 pub fn serve(net: &MemoryNet, port: u16) -> ReceivedRequests {
-    let (mut taken, seen) = (net.take(port), ReceivedRequests::default());
+    let mut taken = net.take(port);
+    let seen = ReceivedRequests::default();
     let told = seen.clone();
     tokio::spawn(async move {
         while let Some(io) = taken.recv().await {

@@ -145,7 +145,8 @@ async fn an_instance_that_dies_behind_the_head_of_its_answer_has_not_answered() 
 #[tokio::test]
 async fn a_connection_that_has_ended_takes_no_request() {
     let (net, _near, far) = pair::<Http1Pool>(2).await;
-    let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
+    let mut taken = net.take(80);
+    let connections = Arc::<AtomicUsize>::default();
     let counted = connections.clone();
     tokio::spawn(async move {
         while let Some(mut io) = taken.recv().await {
@@ -175,13 +176,15 @@ async fn a_connection_takes_no_other_request_where_a_body_may_be_left() {
         (Method::GET, "", "304 Not Modified\r\ncontent-length: 2\r\n\r\n", 2),
     ] {
         let (net, _near, far) = pair::<Http1Pool>(2).await;
-        let (mut taken, connections) = (net.take(80), Arc::<AtomicUsize>::default());
+        let mut taken = net.take(80);
+        let connections = Arc::<AtomicUsize>::default();
         let counted = connections.clone();
         tokio::spawn(async move {
             while let Some(mut io) = taken.recv().await {
                 counted.fetch_add(1, Ordering::Relaxed);
                 tokio::spawn(async move {
-                    let (mut asked, end) = (Vec::new(), format!("\r\n\r\n{body}"));
+                    let mut asked = Vec::new();
+                    let end = format!("\r\n\r\n{body}");
                     while let Ok(byte) = io.read_u8().await {
                         asked.push(byte);
                         if asked.ends_with(end.as_bytes()) {
@@ -212,7 +215,8 @@ async fn home() -> (Arc<MemoryNet>, MeshTestNode<Http1Pool>) {
 #[tokio::test(start_paused = true)]
 async fn connections_that_have_gone_silent_cost_one_request() {
     let (net, node) = home().await;
-    let (relay, seen) = (net.relay(80, 90), serve(&net, 90));
+    let relay = net.relay(80, 90);
+    let seen = serve(&net, 90);
     let post = || tokio::time::timeout(Duration::from_millis(100), ask(&node, Method::POST, "/", "x"));
     futures::future::join_all([post(), post(), post()]).await;
     assert_eq!(*seen.connections.lock(), 3);

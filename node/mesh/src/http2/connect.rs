@@ -60,7 +60,8 @@ async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<O
 /// instance's settings, so its limit on streams is known from then on.
 async fn greet(io: Box<dyn Io>, remote: SocketAddr, config: &CallsConfig) -> Result<Opened, String> {
     let io = MeteredIo::new(io).of_http2_server(BLOCK_BYTES_MAX, BLOCK_RULE);
-    let (stats, outbox) = (io.stats(), io.outbox());
+    let stats = io.stats();
+    let outbox = io.outbox();
     let stream_window = u32::try_from(config.stream_window.as_u64()).unwrap_or(WINDOW_BYTES_MOST);
     let mut builder = h2::client::Builder::new();
     builder

@@ -176,7 +176,9 @@ pub(super) async fn run(
     connection: Weak<Connection>,
     freed: impl Fn(),
 ) -> Result<(), String> {
-    let (mut turn, mut had_room, mut effects) = (YieldOnce::default(), true, Vec::new());
+    let mut turn = YieldOnce::default();
+    let mut had_room = true;
+    let mut effects = Vec::new();
     let upgraded = connection.upgrade().map(|it| (it.given_up.clone(), it.stats.clone(), it.window.clone()));
     let Some((given_up, stats, window)) = upgraded else { return Ok(()) };
     let mut look = std::pin::pin!(sleep_until(Instant::from_std(keepalive.next_deadline())));

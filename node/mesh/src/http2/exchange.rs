@@ -51,7 +51,9 @@ async fn over(
     lease.check_headers(&head)?;
     let ended = request.is_empty();
     let (response, stream) = lease.sender().send_request(head, ended).map_err(not_taken)?;
-    let (unread, header_bytes_max, broken) = (lease.unread().clone(), lease.header_bytes_max(), lease.broken());
+    let unread = lease.unread().clone();
+    let header_bytes_max = lease.header_bytes_max();
+    let broken = lease.broken();
     // Dropped with the lease: it knows when the instance may be told that the call is given up.
     let window = lease.window();
     let target = lease.hold(if ended { SendBody::ended(stream) } else { SendBody::sharing(stream, window) });

@@ -159,7 +159,8 @@ mod tests {
     fn what_is_written_is_what_prost_reads() {
         let long = vec![b'x'; 300];
         let headers = headers_map(&[("a", b"1"), ("b-bin", &long), ("a", b"2")]);
-        let (caller, request) = (Caller::node("n1"), request("http://shop.example/t.Echo/Unary", headers.clone()));
+        let caller = Caller::node("n1");
+        let request = request("http://shop.example/t.Echo/Unary", headers.clone());
         let body = [Bytes::from(vec![7; 2_000]), Bytes::from_static(b"end")];
         let parts = whole_call(InstanceId(300), &caller, &request, Some(Duration::from_millis(2)), 9, body.iter());
         assert_eq!(parts[1].as_ptr(), body[0].as_ptr(), "the body is not copied");
@@ -205,7 +206,8 @@ mod tests {
     fn frames_stay_as_they_are() {
         let headers = headers_map(&[("content-type", b"application/grpc"), ("a-bin", b"AAEC"), ("a-bin", b"")]);
         let trailers_map = headers_map(&[("grpc-status", b"0")]);
-        let (node, nobody) = (Caller::node("n1"), Caller::anonymous());
+        let node = Caller::node("n1");
+        let nobody = Caller::anonymous();
         let call = request("http://shop.example/t.Echo/Unary?a=b", headers.clone());
         let bare = request("/t.Echo/Unary", HeaderMap::new());
         let body = [Bytes::from_static(b"he"), Bytes::from_static(b"llo")];

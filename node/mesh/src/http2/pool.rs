@@ -176,9 +176,12 @@ impl Http2Pool {
 
     fn no_room(&self) -> CallError {
         let config = &self.shared.config;
-        let (open, timeout, endpoint) = (self.state().connections.len(), config.room_timeout, &self.endpoint);
+        let open = self.state().connections.len();
+        let timeout = config.room_timeout;
+        let endpoint = &self.endpoint;
         if open < config.connections_max && self.shared.places.available_permits() == 0 {
-            let (limit, max) = ("calls.connections_total_max", config.connections_total_max);
+            let limit = "calls.connections_total_max";
+            let max = config.connections_total_max;
             let message = format!(
                 "no connection to {endpoint} became available within {timeout:?}: this node is at its limit of connections \
                  to instances ({limit} is {max})"
@@ -240,7 +243,8 @@ impl Http2Pool {
         done.send_replace(Some(Ok(())));
         self.freed.notify_waiters();
         // The pool may go while the connection's last calls end.
-        let (pool, id) = (Arc::downgrade(&self), self.id);
+        let pool = Arc::downgrade(&self);
+        let id = self.id;
         let config = &self.shared.config;
         let now = Instant::now().into_std();
         let keepalive = Keepalive::new(now, config.keepalive_interval, config.keepalive_timeout);
@@ -273,7 +277,8 @@ impl Http2Pool {
     /// Closes connections that had no call for too long. When this node may have no more of them, those without a call go at
     /// once, and one on which the instance does not read.
     fn close_idle(&self, now: Instant) {
-        let (mut state, shared) = (self.state(), &self.shared);
+        let mut state = self.state();
+        let shared = &self.shared;
         if shared.places.available_permits() > 0 {
             return state.connections.close_idle(now, shared.config.idle_timeout);
         }
@@ -349,7 +354,8 @@ impl Lease {
     /// calls of all others.
     pub(super) fn check_headers(&self, request: &Request<()>) -> Result<(), CallError> {
         const LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
-        let (bytes, max) = (sent_bytes(request), self.connection.stats.header_bytes_max());
+        let bytes = sent_bytes(request);
+        let max = self.connection.stats.header_bytes_max();
         if bytes <= max as usize {
             return Ok(());
         }

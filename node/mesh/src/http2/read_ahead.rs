@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn what_little_a_call_holds_needs_no_budget() {
         let budget = MemoryBudget::new(100 << 10, Gauge::default());
-        let (mut greedy, mut modest) = (Ahead::new(&budget), Ahead::new(&budget));
+        let mut greedy = Ahead::new(&budget);
+        let mut modest = Ahead::new(&budget);
         let part = Bytes::from(vec![0; 32 << 10]);
         let pushed = (0..10).take_while(|_| greedy.push(part.clone())).count();
         assert_eq!(pushed, 5, "64 KiB are free, 100 are there");

@@ -194,7 +194,8 @@ fn is_base64(value: &[u8]) -> bool {
     value.split(|byte| *byte == b',').all(|part| {
         let part = part.trim_ascii();
         let padding = part.iter().rev().take_while(|byte| **byte == b'=').count();
-        let (digits, whole) = (&part[..part.len() - padding], part.len() % 4 == 0);
+        let digits = &part[..part.len() - padding];
+        let whole = part.len() % 4 == 0;
         digits.iter().all(plain) && digits.len() % 4 != 1 && (padding == 0 || (padding <= 2 && whole))
     })
 }

@@ -81,7 +81,8 @@ impl<P: Protocol> MeshTestNode<P> {
         let links = links(ca, id, &tasks).await;
         let view = watch::Sender::new(Arc::new(view(NodeId(id), &[], &[])));
         let failed: Arc<Mutex<Vec<_>>> = Arc::default();
-        let (told, newest) = (failed.clone(), Arc::<AtomicU64>::default());
+        let told = failed.clone();
+        let newest = Arc::<AtomicU64>::default();
         let committed = newest.clone();
         // Full soon: a test counts the bytes that calls leave behind.
         let decisions = DecisionsConfig { bytes_max: ByteSize::kib(8) };
@@ -124,7 +125,8 @@ impl<P: Protocol> MeshTestNode<P> {
 
 /// Two nodes with a link; the instance is at home on the second.
 pub async fn pair<P: Protocol>(home: u64) -> (Arc<MemoryNet>, MeshTestNode<P>, MeshTestNode<P>) {
-    let (ca, net) = (authority(), MemoryNet::new());
+    let ca = authority();
+    let net = MemoryNet::new();
     let near = MeshTestNode::start(&ca, net.clone(), 1, CallsConfig::default()).await;
     let far = MeshTestNode::start(&ca, net.clone(), 2, CallsConfig::default()).await;
     near.links().dial(far.links().me().peer_address).await.expect("it answers");

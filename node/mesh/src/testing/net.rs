@@ -49,7 +49,9 @@ impl MemoryNet {
 
     /// Passes connections to one port on to another. At each send those that are open go silent; all end when the sender drops.
     pub fn relay(self: &Arc<Self>, from: u16, to: u16) -> watch::Sender<()> {
-        let (net, mut taken, (relay, mut told)) = (self.clone(), self.take(from), watch::channel(()));
+        let net = self.clone();
+        let mut taken = self.take(from);
+        let (relay, mut told) = watch::channel(());
         tokio::spawn(async move {
             loop {
                 let mut near = tokio::select! {
@@ -57,7 +59,8 @@ impl MemoryNet {
                     changed = told.changed() => if changed.is_ok() { continue } else { return },
                     near = taken.recv() => near.expect("the port is this one's"),
                 };
-                let (mut far, mut told) = (net.connect(address(to)).await.expect("it is served").io, told.clone());
+                let mut far = net.connect(address(to)).await.expect("it is served").io;
+                let mut told = told.clone();
                 tokio::spawn(async move {
                     tokio::select! {
                         biased;

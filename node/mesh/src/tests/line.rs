@@ -108,13 +108,15 @@ impl Protocol for Line {
 
 /// An instance; its port is what it answers. Says which methods were called.
 pub(super) fn serve(net: &MemoryNet, port: u16) -> Arc<Mutex<Vec<String>>> {
-    let (mut taken, called) = (net.take(port), Arc::new(Mutex::new(Vec::new())));
+    let mut taken = net.take(port);
+    let called = Arc::new(Mutex::new(Vec::new()));
     let seen = called.clone();
     tokio::spawn(async move {
         while let Some(io) = taken.recv().await {
             let seen = seen.clone();
             tokio::spawn(async move {
-                let (mut io, mut line) = (BufStream::new(io), String::new());
+                let mut io = BufStream::new(io);
+                let mut line = String::new();
                 while io.read_line(&mut line).await.is_ok_and(|bytes| bytes > 0) {
                     let (method, body) = line.trim_end().split_once(' ').expect("a method and a body");
                     seen.lock().push(method.to_owned());

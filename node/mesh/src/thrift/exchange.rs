@@ -99,7 +99,8 @@ fn message(
     arguments: &Bytes,
     seqid: i32,
 ) -> Result<Vec<u8>, CallError> {
-    let (from, to) = (request.protocol, thrift::protocol(format));
+    let from = request.protocol;
+    let to = thrift::protocol(format);
     let arguments = translate(from, to, arguments, pool.limits()).map_err(|reason| {
         let message =
             format!("the arguments cannot be converted for {}, which uses {}: {reason}", pool.endpoint, to.name());

@@ -229,7 +229,8 @@ mod tests {
         let settings = frame_on(0, 4, &[0, 3, 0, 0, 0, 20, 0, 6, 0, 0, 32, 0]);
         let seeds = [[settings, frame(1, &[1; 20]), frame(9, &[9; 4]), frame(0, &[1; 10]), frame(3, &[0; 4])].concat()];
         weft_fuzz::run(&seeds, |input| {
-            let (mut whole, mut cut) = (Frames::default(), Frames::default());
+            let mut whole = Frames::default();
+            let mut cut = Frames::default();
             whole.read(input);
             input.chunks(3).for_each(|chunk| cut.read(chunk));
             assert_eq!((whole.data_bytes, whole.resets), (cut.data_bytes, cut.resets), "however it is cut");

@@ -175,7 +175,8 @@ impl SendBody {
 
     /// Room for some of so many bytes.
     async fn room(&mut self, bytes: usize) -> Result<usize, BodySendError> {
-        let (stream, timeout) = (&mut self.stream, self.timeout);
+        let stream = &mut self.stream;
+        let timeout = self.timeout;
         stream.reserve_capacity(bytes);
         if stream.capacity() > 0 {
             return Ok(stream.capacity());

@@ -36,7 +36,8 @@ impl SendWindow {
     /// Creates the window of the connection whose frames `stats` counts.
     pub fn new(stats: Arc<IoStats>) -> Arc<SendWindow> {
         let largest = AtomicI64::new(stats.may_go_bytes());
-        let (handed, written) = (AtomicU64::new(0), AtomicU64::new(0));
+        let handed = AtomicU64::new(0);
+        let written = AtomicU64::new(0);
         Arc::new(SendWindow { stats, handed, written, largest, grown: Notify::new(), needed: Notify::new() })
     }
 
@@ -118,7 +119,8 @@ mod tests {
     fn who_has_sent_much_leaves_room_to_who_has_not() {
         // No frame has passed: the window is what each connection begins with.
         let window = SendWindow::new(Arc::default());
-        let (all, reserved) = (65_535, 65_535 / 4);
+        let all = 65_535;
+        let reserved = 65_535 / 4;
         assert_eq!(window.take(1 << 20, 1 << 20), all - reserved);
         assert!(window.is_stalled());
         assert_eq!(window.take(FREE_BYTES, 1), 0);

@@ -53,7 +53,8 @@ struct Window {
 
 impl Window {
     fn left(&self) -> i64 {
-        let (data, updates) = (&self.data_bytes, &self.update_bytes);
+        let data = &self.data_bytes;
+        let updates = &self.update_bytes;
         frames::window_left(data.load(Ordering::Relaxed), updates.load(Ordering::Relaxed))
     }
 }
@@ -151,11 +152,15 @@ pub struct MeteredIo {
 impl MeteredIo {
     /// Wraps `io`.
     pub fn new(io: Box<dyn Io>) -> MeteredIo {
-        let (block_bytes_max, block_rule) = (usize::MAX, "");
+        let block_bytes_max = usize::MAX;
+        let block_rule = "";
         let stats: Arc<IoStats> = Arc::default();
         let out = WriteBuffer::new(io, stats.clone());
-        let (head, head_bytes) = ([0; HEAD_BYTES], 0);
-        let (first, frames, serves) = (Bytes::new(), None, false);
+        let head = [0; HEAD_BYTES];
+        let head_bytes = 0;
+        let first = Bytes::new();
+        let frames = None;
+        let serves = false;
         MeteredIo {
             out,
             first,

@@ -206,9 +206,13 @@ mod tests {
     }
 
     fn world(at_once: usize, broken: usize) -> World {
-        let (taken, writes, stats) = (Arc::default(), Arc::default(), Arc::new(IoStats::default()));
+        let taken = Arc::default();
+        let writes = Arc::default();
+        let stats = Arc::new(IoStats::default());
         let flushes: Arc<AtomicUsize> = Arc::default();
-        let (its_taken, its_writes, its_flushes) = (Arc::clone(&taken), Arc::clone(&writes), flushes.clone());
+        let its_taken = Arc::clone(&taken);
+        let its_writes = Arc::clone(&writes);
+        let its_flushes = flushes.clone();
         let socket = Socket { taken: its_taken, writes: its_writes, flushes: its_flushes, at_once, broken };
         World { outbox: WriteBuffer::new(Box::new(socket), stats.clone()), stats, taken, writes, flushes }
     }

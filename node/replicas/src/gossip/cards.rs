@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_comparison_gives_each_side_what_it_lacks() {
-        let (mut one, mut two) = (Cards::default(), Cards::default());
+        let mut one = Cards::default();
+        let mut two = Cards::default();
         for node in 1..=100 {
             one.insert(card(node, 1, 0));
         }

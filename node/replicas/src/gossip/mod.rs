@@ -136,7 +136,8 @@ impl Gossip {
             "Number of times gossip declared this node down",
             metrics.rejoins.clone(),
         );
-        let (refused, dropped) = (&metrics.packets_refused, &metrics.packets_dropped);
+        let refused = &metrics.packets_refused;
+        let dropped = &metrics.packets_dropped;
         registry.register(
             "weft_gossip_packets_refused",
             "Number of gossip packets rejected as invalid",

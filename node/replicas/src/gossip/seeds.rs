@@ -32,7 +32,8 @@ pub(super) async fn run(
     inputs: mpsc::Sender<Input>,
     members: watch::Receiver<GossipMembers>,
 ) {
-    let (mut unresolved, mut silent) = (Failing::new(), Failing::new());
+    let mut unresolved = Failing::new();
+    let mut silent = Failing::new();
     loop {
         let addresses = resolve(&*host, &seeds, &mut unresolved).await;
         let up: BTreeSet<SocketAddr> = {
@@ -65,7 +66,8 @@ pub(super) async fn run(
 }
 
 async fn resolve(host: &dyn Host, seeds: &[String], unresolved: &mut Failing<String>) -> BTreeSet<SocketAddr> {
-    let (mut found, mut reasons) = (BTreeSet::new(), BTreeMap::new());
+    let mut found = BTreeSet::new();
+    let mut reasons = BTreeMap::new();
     for seed in seeds {
         let resolved = timeout(RESOLVE_TIMEOUT, host.resolve(seed)).await;
         let reason = match resolved {
@@ -95,7 +97,8 @@ impl<S: Clone + Ord> Failing<S> {
 
     /// Takes all that fail now; returns those of which it is time to say so.
     fn news(&mut self, failing: impl IntoIterator<Item = S>) -> Vec<S> {
-        let (before, mut news) = (std::mem::take(&mut self.0), Vec::new());
+        let before = std::mem::take(&mut self.0);
+        let mut news = Vec::new();
         for seed in failing {
             let mut since = before.get(&seed).copied().unwrap_or_else(|| Some(Instant::now()));
             if since.take_if(|since| since.elapsed() >= NORMAL_FOR).is_some() {

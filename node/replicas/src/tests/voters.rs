@@ -65,7 +65,8 @@ fn a_node_that_knows_no_leader_of_the_registry_is_not_followed() {
         cluster.add();
         cluster.start(which);
     }
-    let (links, asked) = (&cluster.node(0).replicas.context.links, cluster.node(1).id);
+    let links = &cluster.node(0).replicas.context.links;
+    let asked = cluster.node(1).id;
     let follow = async {
         let mut stream = loop {
             match links.open(asked, Lane::Control).await {

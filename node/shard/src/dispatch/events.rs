@@ -69,7 +69,9 @@ impl Events {
         let log_time = self.replica.state().shard.log_time();
         let clock = (Instant::now().into_std(), self.replica.log_time(log_time));
         let id = PartitionId { topic: self.topic, index: partition };
-        let (mut base, mut next, mut all) = (from, from, Vec::new());
+        let mut base = from;
+        let mut next = from;
+        let mut all = Vec::new();
         for batch in self.read(id, from).await? {
             let stored = Millis(batch.header().log_time_ms);
             let outline = |envelope: Envelope| Outline {
@@ -125,7 +127,8 @@ impl Events {
 
     /// The next stored batches, without compression: their events go out one by one.
     async fn read(&self, id: PartitionId, from: u64) -> io::Result<Vec<Batch>> {
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         for stored in self.replica.read(id, from, READ_BYTES_MAX).await? {
             let batch = Batch::parse(stored).map_err(damaged)?;
             bytes += batch.plain_len();

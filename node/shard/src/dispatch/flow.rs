@@ -51,7 +51,8 @@ impl Flow {
 
     /// Looks where the partitions end, and how much of them is with consumers.
     pub(super) fn look(&self, replica: &ShardReplica, topic: TopicId, core: &Dispatcher) {
-        let (now, mut meter) = (now(), self.0.lock());
+        let now = now();
+        let mut meter = self.0.lock();
         for (index, in_flight) in core.in_flight_by_partition() {
             meter.seen(now, index, replica.end(PartitionId { topic, index }), in_flight);
         }
@@ -59,7 +60,8 @@ impl Flow {
 
     /// Events go to a consumer together.
     pub(super) fn given(&self, given: &[Given]) {
-        let (now, mut meter) = (now(), self.0.lock());
+        let now = now();
+        let mut meter = self.0.lock();
         for Given { partition, offset, since_stored, transport } in given {
             meter.given(now, *partition, *offset, *since_stored, *transport);
         }

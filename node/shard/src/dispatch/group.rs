@@ -256,7 +256,9 @@ impl Task {
         let failed = failed.into_iter().map(|(offset, failed)| (*offset, failures(*failed, log_time))).collect();
         let again = again.into_iter().map(|(offset, failed)| (id.index, *offset, failures(*failed, log_time)));
         self.redelivered.extend(again);
-        let (partition, dispatch, cursor) = (id.index, self.number, group.cursor);
+        let partition = id.index;
+        let dispatch = self.number;
+        let cursor = group.cursor;
         self.input(Input::Open { partition, dispatch, cursor, failed });
     }
 
@@ -368,7 +370,8 @@ impl Task {
         }
         let refused = ended.refused();
         if let Some(reason) = &refused {
-            let (topic, group) = (self.topic, self.group);
+            let topic = self.topic;
+            let group = self.group;
             tracing::warn!(%topic, %group, reason, "acks were rejected; restarting the group's dispatch");
         }
         ended.answer();

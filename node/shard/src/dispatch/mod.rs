@@ -195,17 +195,20 @@ pub(super) async fn serve(
     mut requests: Receiver<DeliverRequest>,
     responses: &Sender<DeliverResponse>,
 ) -> Result<(), Error> {
-    let (topic, group) = (TopicId(open.topic), GroupId(open.group));
+    let topic = TopicId(open.topic);
+    let group = GroupId(open.group);
     let epoch = await_group(&replica, &open, topic, group).await?;
     let consumer = ConsumerId(replica.dispatchers.consumers.fetch_add(1, Ordering::Relaxed));
     // The consumer's room bounds what waits here.
     let (frames_in, mut frames) = mpsc::unbounded_channel();
-    let (credit, room) = (open.credit, open.room.unwrap_or(i64::MAX));
+    let credit = open.credit;
+    let room = open.room.unwrap_or(i64::MAX);
     let join = Message::Join { consumer, credit, room, isolates_suspects: open.isolates_suspects, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let listed = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), listed, inputs, left: false };
-    let (principal, address) = (caller.principal.to_string(), open.address);
+    let principal = caller.principal.to_string();
+    let address = open.address;
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
     replica.dispatchers.lock_members().insert(listed, member);
     for partition in &open.partitions {
@@ -328,14 +331,17 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     if settle.settlement() == Settlement::RetryParked {
         return redrive::add(replica, epoch, settle).await;
     }
-    let (mut ranges, mut count, mut asked) = (Vec::new(), 0, 0u64);
+    let mut ranges = Vec::new();
+    let mut count = 0;
+    let mut asked = 0u64;
     let skips = settle.settlement() == Settlement::Skip;
     {
         let state = replica.state();
         let partition = state.shard.partition(id);
         let known = partition.and_then(|partition| Some((partition.group(group)?, partition)));
         let (known, partition) = known.ok_or_else(|| rejections::elsewhere(None))?;
-        let (start, end) = (partition.start().0, partition.end().0);
+        let start = partition.start().0;
+        let end = partition.end().0;
         if let Some(gone) = settle.ranges.iter().find(|range| !skips && range.first < start) {
             let message = format!(
                 "offset {} of partition {} was deleted by retention; the earliest offset is {start}",
@@ -344,7 +350,8 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
             return Err(error(ErrorCode::OffsetTrimmed, message));
         }
         for range in settle.ranges.iter().filter(|range| range.first < end && range.first <= range.last) {
-            let (first, last) = (range.first, range.last.min(end - 1));
+            let first = range.first;
+            let last = range.last.min(end - 1);
             let open = known.open_within(first, last);
             asked = asked.saturating_add(last - first + 1);
             count += if skips { open } else { last - first + 1 - open };

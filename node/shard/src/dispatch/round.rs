@@ -253,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_seek_voids_what_is_said_of_its_partition_alone() {
-        let (mut round, reply) = (Round::default(), || oneshot::channel().0);
+        let mut round = Round::default();
+        let reply = || oneshot::channel().0;
         round.add([0, 1].map(|partition| ProposedRange { partition, first: 3, last: 5 }).into(), Vec::new(), reply());
         round.seek(0, 7, reply());
         round.forget(0);
@@ -264,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_failure_is_not_proposed_with_what_the_event_has_come_to_since() {
-        let (mut round, now) = (Round::default(), tokio::time::Instant::now().into_std());
+        let mut round = Round::default();
+        let now = tokio::time::Instant::now().into_std();
         (0..5).for_each(|offset| round.failed(0, offset, Failures { count: 1, due: now }, now));
         round.add(vec![ProposedRange { partition: 0, first: 1, last: 2 }], Vec::new(), oneshot::channel().0);
         round.park(0, ParkedEvent { offset: 4, failures: 2, reason: String::new() });

@@ -18,7 +18,8 @@ pub(super) async fn seek(
     epoch: Epoch,
     settle: &Settle,
 ) -> Result<u64, Error> {
-    let (start, end) = (replica.start(id), replica.end(id));
+    let start = replica.start(id);
+    let end = replica.end(id);
     let offset = match settle.seek_ms {
         Some(since) => {
             let found = replica.seek(id, start, Millis(since)).await;

@@ -53,7 +53,8 @@ impl Ahead {
     async fn fill(&mut self, replica: &ShardReplica) -> Option<Duration> {
         let (now, soon, next) = {
             let state = replica.state();
-            let (now, delayed) = (replica.log_time(state.shard.log_time()), state.shard.delayed());
+            let now = replica.log_time(state.shard.log_time());
+            let delayed = state.shard.delayed();
             let soon = delayed.by_due().take_while(|due| due.at.0 <= now.0 + AHEAD_MS).take(EVENTS_PER_TURN);
             let soon: Vec<Due> = soon.collect();
             (now, soon.clone(), delayed.by_due().nth(soon.len()).map(|next| next.at))
@@ -83,7 +84,8 @@ impl Ahead {
         self.taken.clear();
         let wanted: BTreeSet<u64> = due.iter().map(|due| due.ticket).collect();
         let mut packing = BTreeMap::<PartitionId, Packing>::new();
-        let (mut fires, mut bytes) = (Vec::new(), 0);
+        let mut fires = Vec::new();
+        let mut bytes = 0;
         for due in due {
             if !self.kept.contains_key(&due.ticket) {
                 read(replica, due, &wanted, &mut self.kept).await?;
@@ -158,7 +160,8 @@ impl Packing {
         if self.tickets.is_empty() {
             return Ok(None);
         }
-        let (topic, partition) = (self.partition.topic.0, self.partition.index);
+        let topic = self.partition.topic.0;
+        let partition = self.partition.index;
         let packed = self.packer.finish(Some((topic, partition)), None)?;
         Ok(Some(Fire { topic, partition, tickets: std::mem::take(&mut self.tickets), packed }))
     }

@@ -36,8 +36,10 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// Publishes what is due of a shard whenever this node acts for it, until the replica is gone.
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let Some(mut leadership) = replica.leaderships() else { return };
-    let (mut view, mut changed) = (replica.shared.view.clone(), replica.timers.subscribe());
-    let (mut plans, mut ahead) = (Plans::default(), Ahead::default());
+    let mut view = replica.shared.view.clone();
+    let mut changed = replica.timers.subscribe();
+    let mut plans = Plans::default();
+    let mut ahead = Ahead::default();
     loop {
         changed.mark_unchanged();
         let acts = leadership.borrow_and_update().acting;
@@ -81,7 +83,8 @@ async fn turn(
 ) -> Option<Duration> {
     let (now, due, next_event, schedules) = {
         let state = replica.state();
-        let (now, delayed) = (replica.log_time(state.shard.log_time()), state.shard.delayed());
+        let now = replica.log_time(state.shard.log_time());
+        let delayed = state.shard.delayed();
         let due: Vec<Due> = delayed.by_due().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
         let next_event = delayed.by_due().nth(due.len()).map(|next| next.at);
         let schedules: Vec<_> = state.shard.schedules().iter().map(|(id, progress)| (id, *progress)).collect();
@@ -107,7 +110,8 @@ async fn turn(
         }
     };
     let events: usize = fires.iter().map(|fire| fire.tickets.len()).sum();
-    let (count, metrics) = (ticks.len() as u64, &replica.shared.metrics);
+    let count = ticks.len() as u64;
+    let metrics = &replica.shared.metrics;
     // What is due next is read meanwhile.
     let committed = tokio::select! {
         biased;

@@ -36,7 +36,9 @@ impl Plans {
     ) -> (Vec<Tick>, Option<Millis>) {
         let here: BTreeSet<ScheduleId> = schedules.iter().map(|(id, _)| *id).collect();
         self.all.retain(|id, _| here.contains(id));
-        let (mut ticks, mut bytes, mut first) = (Vec::new(), 0, None::<Millis>);
+        let mut ticks = Vec::new();
+        let mut bytes = 0;
+        let mut first = None::<Millis>;
         for (id, progress) in schedules {
             let Some(record) = registry.schedule_by_id(*id) else { continue };
             let planned = self.all.entry(*id).or_insert_with(|| Planned::new(record, progress, now));

@@ -79,7 +79,8 @@ impl Follower<'_> {
     async fn run(mut self, mut cluster: Cluster) {
         tracing::info!("watching Kubernetes Services annotated with weft.dev/service");
         let mut look = interval(LOOK_EVERY);
-        let (mut changed, mut compared) = (true, Instant::now());
+        let mut changed = true;
+        let mut compared = Instant::now();
         while self.registry.acting() {
             tokio::select! {
                 Some(()) = cluster.changes.next() => changed = true,
@@ -101,7 +102,8 @@ impl Follower<'_> {
         undeclared.extend(self.declare(&wanted).await);
 
         let Changes { gone, put } = wanted.changes(&self.registry.state());
-        let (instances, own) = (self.instances, self.registry.own());
+        let instances = self.instances;
+        let own = self.registry.own();
         let removed = futures::stream::iter(gone).map(|id| {
             let own = &own;
             async move {

@@ -60,7 +60,8 @@ impl<'a> Offer<'a> {
             "true" => true,
             other => return Err(format!("{PREFIX}tls is `{other}`: use \"true\" or \"false\"")),
         };
-        let (namespace, name) = (text(&metadata.namespace), text(&metadata.name));
+        let namespace = text(&metadata.namespace);
+        let name = text(&metadata.name);
         let instance = ServiceConfig {
             namespace: value("namespace").to_owned(),
             grpc_services: routes(&names, value("host"), value("path"))?,

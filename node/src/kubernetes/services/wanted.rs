@@ -71,7 +71,8 @@ impl Wanted {
         }
         let mut wanted = Wanted::default();
         for service in services.iter().filter(|service| concerns(service)) {
-            let (namespace, name) = (text(&service.metadata.namespace), text(&service.metadata.name));
+            let namespace = text(&service.metadata.namespace);
+            let name = text(&service.metadata.name);
             let slices = by_service.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
             let origin = format!("{namespace}/{name}");
             if let Err(fault) = wanted.add(&origin, service, slices, pods) {

@@ -146,7 +146,8 @@ fn fuzz_segments() {
             at = next;
         }
         for from in 0..EVENTS {
-            let (mut room, mut out) = (1_000, Vec::new());
+            let mut room = 1_000;
+            let mut out = Vec::new();
             if let Ok(more) = segment.read(&shard, Offset(from), &mut room, &mut out) {
                 assert!(more || !out.is_empty(), "a reader that is told to come back has something");
             }

@@ -112,7 +112,8 @@ fn a_checkpoint_without_room_is_not_tried_with_each_frame() {
     live(&disk, &small(), async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
         settled(&storage, &disk).await;
-        let (asked, began) = (Arc::new(Asked::default()), std::time::Instant::now());
+        let asked = Arc::new(Asked::default());
+        let began = std::time::Instant::now();
         storage.register(GROUP, asked.clone());
         append(&log, vec![entry(1, 0, b"dirty")]).await.unwrap();
         disk.set_capacity(Some(used(&disk)));

@@ -22,7 +22,9 @@ pub(super) async fn leave(segments: &Segments, below: u64, join_bytes: u64, left
 }
 
 async fn rewrite(segments: &Segments, below: u64, join_bytes: u64, stays: Stays) {
-    let (partition, below, snapshots) = (partition(PART), Offset(below), segments.snapshots());
+    let partition = partition(PART);
+    let below = Offset(below);
+    let snapshots = segments.snapshots();
     let rewrite = Rewrite { partition, below, stays, join_bytes, bytes_per_second: u64::MAX, snapshots };
     assert!(segments.rewrite(&rewrite).await.unwrap(), "no snapshot has come");
 }

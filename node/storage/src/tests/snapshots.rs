@@ -155,7 +155,8 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
         content(&segments, &infos).await
     });
     let files: Vec<_> = content.iter().map(|(info, _)| info.clone()).collect();
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for yields in 0..24 {
         let to = source(5);
         live(&to, &small(), async |storage, _, _| {

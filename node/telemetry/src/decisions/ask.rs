@@ -31,7 +31,8 @@ pub async fn explain(
     let asked = question.ask(view, request.since_ms);
     let others = view.registry.nodes().map(|node| NodeId(node.id)).filter(|node| *node != view.me);
     let theirs = others.map(|node| {
-        let (asked, answers) = (asked.clone(), view.usable(node));
+        let asked = asked.clone();
+        let answers = view.usable(node);
         async move { (node, if answers { ask(links, node, asked).await } else { None }) }
     });
     let theirs = join_all(theirs).await;

@@ -105,7 +105,8 @@ impl DecisionLog {
         let mut known = view.borrow_and_update().clone();
         let mut met: Arc<BTreeMap<NodeId, Member>> = Arc::default();
         loop {
-            let (now, present) = (view.borrow_and_update().clone(), members.borrow_and_update().clone());
+            let now = view.borrow_and_update().clone();
+            let present = members.borrow_and_update().clone();
             let seen = of_members(now.me, &met, &present).into_iter().chain(of_view(&known, &now));
             seen.for_each(|record| self.note(record));
             (known, met) = (now, present);

@@ -36,7 +36,9 @@ async fn greet(port: &Port, tls: &ServerTls) -> io::Result<Vec<u8>> {
 async fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     let host = TestHost::new(MemoryDisk::default(), 1);
     let port = Port::new(host.clone());
-    let (tls, look, metrics) = (port.tls(&[HTTP1]), Arc::new(Notify::new()), CertificateMetrics::default());
+    let tls = port.tls(&[HTTP1]);
+    let look = Arc::new(Notify::new());
+    let metrics = CertificateMetrics::default();
     let tasks = Tasks::new(host.clone());
     tasks.spawn("certificate", tls.clone().watch(look.clone(), metrics.clone()));
     let first = greet(&port, &tls).await.expect("a handshake");
@@ -79,7 +81,8 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
     let mut port = Port::new(host.clone());
     port.files.client_ca = "/tls/clients.pem".into();
     port.store_authority(&port.files.client_ca);
-    let (tls, alice) = (port.tls(&[HTTP1]), port.client("alice", VALID));
+    let tls = port.tls(&[HTTP1]);
+    let alice = port.client("alice", VALID);
     let connect = async || {
         let (near, far) = duplex(1 << 16);
         let asking = async {
@@ -96,7 +99,8 @@ async fn a_connection_ends_with_its_clients_certificate_and_is_not_resumed() {
         };
         tokio::join!(asking, serving)
     };
-    let (began, (_client, served)) = (tokio::time::Instant::now(), connect().await);
+    let began = tokio::time::Instant::now();
+    let (_client, served) = connect().await;
     let (mut io, name) = served.expect("its certificate is good");
     assert_eq!(name.as_deref(), Some("alice"));
     let ended = tokio::time::timeout(2 * VALID, io.read_u8()).await.expect("it ends").expect_err("nothing was sent");

@@ -62,7 +62,8 @@ fn errors_name_the_file_and_the_fault() {
 
 #[test]
 fn a_certificate_is_checked_under_its_ca_and_at_a_time() {
-    let (ours, theirs) = (Authority::create(&host(), "c1").unwrap(), Authority::create(&host(), "c2").unwrap());
+    let ours = Authority::create(&host(), "c1").unwrap();
+    let theirs = Authority::create(&host(), "c2").unwrap();
     let issued = ours.issue(&host(), "n1", &[], &[]).unwrap();
     let cert = Path::new("n1.pem");
     let now = host().wall();

@@ -27,13 +27,15 @@ impl World {
     fn new() -> World {
         let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
         let world = World { host, folder: tempfile::tempdir().expect("a folder") };
-        let (ca, host) = (world.ca(), &*world.host);
+        let ca = world.ca();
+        let host = &*world.host;
         OsDisk.create_dir_all(&ca).expect("a folder");
         let authority = Authority::create(host, "c1").expect("a good name");
         authority.issued().store(&OsDisk, &ca.join("ca.pem"), &ca.join("ca.key")).expect("new files");
         for node in NODES {
             let issued = authority.issue(host, node, &["node.example".into()], &[IpAddr::from([10, 0, 0, 1])]);
-            let (cert, key) = (ca.join(format!("{node}.pem")), ca.join(format!("{node}.key")));
+            let cert = ca.join(format!("{node}.pem"));
+            let key = ca.join(format!("{node}.key"));
             issued.expect("a good name").store(&OsDisk, &cert, &key).expect("new files");
             OsDisk.create_dir_all(&world.folder.path().join(node)).expect("a folder");
             world.give_authorities(node);
@@ -98,7 +100,8 @@ impl World {
 #[tokio::test]
 async fn nodes_meet_after_every_file_that_is_copied() {
     let world = World::new();
-    let (ca, first) = (world.ca(), world.credentials("n1"));
+    let ca = world.ca();
+    let first = world.credentials("n1");
     let rollover = Rollover::new(&*world.host, &ca);
     world.all_meet("before").await;
 

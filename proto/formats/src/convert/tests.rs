@@ -242,7 +242,8 @@ fn fuzz_formats() {
 
 #[test]
 fn a_reason_is_short_whatever_a_parser_quotes() {
-    let (data, accept) = (format!("<a></{}>", "b".repeat(200_000)), Accept::parse("application/json").unwrap());
+    let data = format!("<a></{}>", "b".repeat(200_000));
+    let accept = Accept::parse("application/json").unwrap();
     let why = convert(&data.into(), "application/xml", &accept, None).kept.unwrap();
     assert_eq!(why.chars().count(), WHY_CHARACTERS_MAX + 1, "{why}");
 }

@@ -92,7 +92,8 @@ impl Pair<'_> {
     /// Whether all that fits the writer's schema fits the reader's.
     fn check(&self) -> Result<(), Fault> {
         let Err(mut difference) = self.compare("") else { return Ok(()) };
-        let (mut path, mut places) = (String::new(), PLACES_MAX);
+        let mut path = String::new();
+        let mut places = PLACES_MAX;
         // The innermost place that differs says most.
         while let Some(inner) = self.inside(&path, &mut places) {
             (path, difference) = inner;
@@ -119,7 +120,8 @@ impl Pair<'_> {
     fn compare(&self, pointer: &str) -> Result<(), Difference> {
         let at = |version: &Version<'_>| version.prepared.canonicalize_at(pointer);
         let unjudged = |error| Difference::Unjudged(unjudged(&error));
-        let (reader, writer) = (at(self.reader).map_err(unjudged)?, at(self.writer).map_err(unjudged)?);
+        let reader = at(self.reader).map_err(unjudged)?;
+        let writer = at(self.writer).map_err(unjudged)?;
         match reader.covers(&writer).map_err(unjudged)? {
             Containment::Yes => Ok(()),
             Containment::No => Err(Difference::LeftOver(self.subtracts.then(|| left_over(&reader, &writer)).flatten())),
@@ -131,7 +133,8 @@ impl Pair<'_> {
 
     /// The first part of what is at `path` in which the versions differ, and how.
     fn inside(&self, path: &str, places: &mut usize) -> Option<(String, Difference)> {
-        let (reader, writer) = (self.reader.source.pointer(path)?, self.writer.source.pointer(path)?);
+        let reader = self.reader.source.pointer(path)?;
+        let writer = self.writer.source.pointer(path)?;
         let names = reader.get("properties").and_then(Value::as_object).into_iter().flat_map(|all| all.keys());
         let names = names.map(|name| format!("/properties/{}", name.replace('~', "~0").replace('/', "~1")));
         for step in names.chain(["/items".to_owned(), "/additionalProperties".to_owned()]) {

@@ -9,7 +9,8 @@ fn a_change_is_told_in_words_and_with_an_example() {
         schema[keyword] = value;
         schema
     };
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let note = object("note", text.clone());
     // Old, new, and what is said of it with `backward`.
     let cases = [
@@ -58,7 +59,8 @@ fn a_publisher_learns_how_its_data_was_read() {
 
 #[test]
 fn a_schema_says_what_data_without_a_content_type_is() {
-    let (message, json) = (order("int64 total = 1;"), of_json(&json!({"type": "object"})));
+    let message = order("int64 total = 1;");
+    let json = of_json(&json!({"type": "object"}));
     assert_eq!(message.content_type_of(&[8, 5]), Some("application/protobuf"));
     assert_eq!(json.content_type_of(br#"{"total": 1}"#), Some("application/json"));
     // What was published before there was a schema.

@@ -88,7 +88,8 @@ fn what_describes_no_struct_is_refused() {
 
 #[test]
 fn structs_change_by_the_rules_of_the_wire() {
-    let (a, b) = (|| field(1, "a", "i32", "optional"), |required: &str| field(2, "b", "string", required));
+    let a = || field(1, "a", "i32", "optional");
+    let b = |required: &str| field(2, "b", "string", required);
     let itself = |id: &str| of(field(3, "next", id, "optional"), json!({"typeId": id, "class": "Order"}));
     let both = (true, true);
     // Old, new, whether the new one reads the old, and the old one the new; what is said if not.
@@ -102,7 +103,8 @@ fn structs_change_by_the_rules_of_the_wire() {
         (vec![a()], vec![field(1, "a", "i64", "optional")], (false, false), "a: the field was i32 and is i64 now"),
     ];
     for (old, new, (backward, forward), part) in cases {
-        let (old, new) = (struct_of(&old), struct_of(&new));
+        let old = struct_of(&old);
+        let new = struct_of(&new);
         for (rule, is_good) in [(Compatibility::Backward, backward), (Compatibility::Forward, forward)] {
             match new.may_follow(&old, rule) {
                 Ok(()) => assert!(is_good, "{part}"),

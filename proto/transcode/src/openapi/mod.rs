@@ -95,7 +95,8 @@ fn parameters(operation: &Operation, schemas: &mut Schemas) -> Vec<Value> {
         .fields()
         .filter(|field| operation.route.body != Body::Message && is_parameter(field) && !is_in_path(operation, field));
     let mut parameter = |field: FieldDescriptor, place: &str, name: &str| {
-        let (required, text) = (place == "path", comment(&input.parent_file(), field.path()));
+        let required = place == "path";
+        let text = comment(&input.parent_file(), field.path());
         let schema = schemas.field(&field);
         json!({ "name": name, "in": place, "required": required, "description": text, "schema": schema })
     };

@@ -189,7 +189,8 @@ impl Lane {
         let producer = Producer { id, epoch, first_sequence: self.next_sequence };
         let packed = self.packer.finish(None, Some(producer)).expect("it has events, and 2^64 numbers do not run out");
         let count = Header::read(&packed).expect("the packer has just written it").count;
-        let (bytes, replies) = (std::mem::take(&mut self.open_bytes), std::mem::take(&mut self.replies));
+        let bytes = std::mem::take(&mut self.open_bytes);
+        let replies = std::mem::take(&mut self.replies);
         self.enqueue(packed, count, bytes, replies, generation, now);
         true
     }
@@ -322,7 +323,8 @@ impl Lane {
         let Some(place) = self.place_of(request) else { return (Outcome::Again, None) };
         let batch = &mut self.queue[place];
         batch.request = None;
-        let (gap, retry) = (error.code() == ErrorCode::SequenceGap, error.retry());
+        let gap = error.code() == ErrorCode::SequenceGap;
+        let retry = error.retry();
         // A topic that is gone takes nothing any more, on no partition.
         if matches!(error.code(), ErrorCode::ProducerFenced | ErrorCode::UnknownTopic) {
             return (Outcome::Fatal, None);

@@ -102,7 +102,8 @@ fn what_is_only_accepted_goes_on_behind_what_has_overtaken_it() {
     let mut lane = lane(3).with_gaps();
     assert_eq!(send(&mut lane, 0), [(1, 0), (1, 1), (1, 2)]);
     assert_eq!(refuse(&mut lane, 0, ErrorCode::TooLarge), Outcome::Done);
-    let (code, retry) = (ErrorCode::Overloaded.into(), v1::Retry::Same.into());
+    let code = ErrorCode::Overloaded.into();
+    let retry = v1::Retry::Same.into();
     let full = Error::from(v1::Error { code, retry, ..v1::Error::default() });
     assert_eq!(lane.refused(1, &full, Instant::now(), Duration::ZERO).0, Outcome::Again);
     assert!(lane.stored(2).is_some(), "its partition does not wait for the others");
@@ -122,7 +123,9 @@ fn of_a_batch_that_does_not_fit_the_schema_only_the_wrong_event_is_refused() {
     }
     assert!(lane.seal(0, Instant::now()));
     push(&mut lane);
-    let (mut stored, mut refused, mut request) = (Vec::new(), 0, 0);
+    let mut stored = Vec::new();
+    let mut refused = 0;
+    let mut request = 0;
     while !lane.is_idle() {
         let next = lane.next(request, Instant::now(), Duration::ZERO, 0).expect("all before it is answered");
         let batch = weft_batch::Batch::parse(next.packed).expect("a whole batch");
@@ -156,7 +159,8 @@ fn of_a_batch_that_does_not_fit_the_schema_only_the_wrong_event_is_refused() {
 #[test]
 fn wrong_events_hold_up_none_of_the_others() {
     const EVENTS: u8 = 200;
-    let (now, pause) = (Instant::now(), Duration::from_secs(1));
+    let now = Instant::now();
+    let pause = Duration::from_secs(1);
     let is_wrong = |number: &u8| number % 9 == 4;
     for code in [ErrorCode::SchemaMismatch, ErrorCode::TooLarge] {
         let mut lane = lane(0);
@@ -170,7 +174,8 @@ fn wrong_events_hold_up_none_of_the_others() {
                 assert!(lane.seal(0, now));
             }
         }
-        let (mut stored, mut request) = (Vec::new(), 0);
+        let mut stored = Vec::new();
+        let mut request = 0;
         while !lane.is_idle() {
             let first_request = request;
             let mut sent = Vec::new();
@@ -209,7 +214,8 @@ fn wrong_events_hold_up_none_of_the_others() {
 
 #[test]
 fn a_gap_has_a_pause_of_its_own_only_if_nothing_was_refused_before_it() {
-    let (now, second) = (Instant::now(), Duration::from_secs(1));
+    let now = Instant::now();
+    let second = Duration::from_secs(1);
     for (first, pause) in [(None, 2), (Some(ErrorCode::OutcomeUnknown), 1), (Some(ErrorCode::TooLarge), 0)] {
         let mut lane = lane(2);
         assert_eq!(send(&mut lane, 0).len(), 2);

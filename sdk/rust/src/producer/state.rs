@@ -57,8 +57,10 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn new(topic: &Topic, identity: Identity, keyless: u64, rng: SeededRng, settings: Settings) -> State {
-        let (event_bytes, ids_alone) = (topic.event_bytes_max as usize, topic.dedup_window_ms > 0);
-        let (batch_bytes, compression) = (settings.batch_bytes, settings.compression);
+        let event_bytes = topic.event_bytes_max as usize;
+        let ids_alone = topic.dedup_window_ms > 0;
+        let batch_bytes = settings.batch_bytes;
+        let compression = settings.compression;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
         let now = Instant::now();
         let lane = |index| match Lane::new(index, limits, identity, now) {
@@ -425,7 +427,8 @@ mod tests {
     #[test]
     fn a_copy_ends_with_the_first_batch_that_is_refused() {
         for code in [ErrorCode::TooLarge, ErrorCode::SchemaMismatch] {
-            let (mut state, mut finished) = (copying(), Finished::new());
+            let mut state = copying();
+            let mut finished = Finished::new();
             let sent = state.due(Instant::now());
             assert_eq!(sent.len(), 3);
             let refused = v1::Error { code: code.into(), retry: v1::Retry::Never.into(), ..v1::Error::default() };
@@ -439,10 +442,12 @@ mod tests {
     #[test]
     fn what_has_no_room_rests_for_as_long_as_the_node_says() {
         for (retry_after_ms, rest) in [(3_000, Duration::from_secs(3)), (90_000, REST_MAX)] {
-            let (mut state, mut finished) = (copying(), Finished::new());
+            let mut state = copying();
+            let mut finished = Finished::new();
             let began = Instant::now();
             for PublishBatch { request_id, .. } in state.due(began) {
-                let (code, retry) = (ErrorCode::Overloaded.into(), v1::Retry::Same.into());
+                let code = ErrorCode::Overloaded.into();
+                let retry = v1::Retry::Same.into();
                 let refusal = v1::Error { code, retry, retry_after_ms, ..v1::Error::default() };
                 state.answer(
                     PublishAnswer { request_id, result: Some(Answered::Error(refusal)), ..Default::default() },
@@ -456,7 +461,8 @@ mod tests {
 
     #[test]
     fn a_copy_ends_with_the_first_batch_that_is_given_up() {
-        let (mut state, mut finished) = (copying(), Finished::new());
+        let mut state = copying();
+        let mut finished = Finished::new();
         state.expire(Instant::now() + TIMEOUT, None, &mut finished);
         assert!(state.ended.is_some() && state.is_idle());
         assert_eq!(finished.len(), 3, "each is told once");

@@ -61,7 +61,10 @@ pub struct SubscriberBuilder {
 impl SubscriberBuilder {
     pub(crate) fn new(client: Client, topic: &str) -> SubscriberBuilder {
         let topic = topic.to_owned();
-        let (start, partition, until_end, credit) = (None, None, false, None);
+        let start = None;
+        let partition = None;
+        let until_end = false;
+        let credit = None;
         SubscriberBuilder {
             client,
             topic,

@@ -219,7 +219,8 @@ impl Observer {
                 .filter(|(index, _)| wanted.contains(&(header.base_offset + u64::from(*index))))
                 .filter(|(index, _)| batch.places.is_empty() || batch.places.binary_search(index).is_ok())
                 .collect();
-            let (base, epoch) = (header.base_offset, header.term);
+            let base = header.base_offset;
+            let epoch = header.term;
             self.current = Some(Current { partition: batch.partition, epoch, base, records: records.into_iter() });
         }
     }

@@ -87,7 +87,8 @@ impl Log {
             return Err(refusal(ErrorCode::SequenceGap, Retry::Never));
         }
         *next += u64::from(batch.count());
-        let (count, offset) = (batch.count(), Some(base_offset));
+        let count = batch.count();
+        let offset = Some(base_offset);
         let receipt = Receipt { partition, offset, count, epoch: 1, ack: Ack::Committed.into(), ..Receipt::default() };
         receipts.insert(producer.first_sequence, receipt.clone());
         let stamp = Stamp { topic: 1, partition, base_offset, term: 1, raft_index: 1, log_time_ms: 1 };

@@ -83,9 +83,11 @@ impl Leg {
 
     /// How the subscriber is listed.
     fn member(&self) -> GroupMember {
-        let (caller, node) = (&self.spec.caller, self.forward.inner.links.me().id.0);
+        let caller = &self.spec.caller;
+        let node = self.forward.inner.links.me().id.0;
         let address = caller.remote.map(|remote| remote.to_string()).unwrap_or_default();
-        let (principal, name) = (caller.principal.to_string(), self.spec.name.clone());
+        let principal = caller.principal.to_string();
+        let name = self.spec.name.clone();
         GroupMember { consumer: self.spec.consumer, node, address, principal, name }
     }
 }

@@ -5,7 +5,8 @@ use weft_proto::v1::{AckedRange, GroupOrder, GroupSettings, NackFrame, Settlemen
 use super::*;
 
 fn consumer(topic: TopicId, group: GroupId) -> DeliverySpec {
-    let (caller, partitions) = (Caller::anonymous(), BTreeMap::from([(0, 0)]));
+    let caller = Caller::anonymous();
+    let partitions = BTreeMap::from([(0, 0)]);
     DeliverySpec {
         caller,
         topic,
@@ -27,7 +28,8 @@ async fn a_group_that_comes_to_keep_an_order_keeps_it_for_what_is_out_too() {
     let topic = node.topic(1).await;
     publish(&node, topic, 1, "k", batches(4, "k")).await;
     let ordered = |order: GroupOrder| Some(GroupSettings { order: Some(order.into()), ..GroupSettings::default() });
-    let (name, settings) = ("g".to_owned(), ordered(GroupOrder::None));
+    let name = "g".to_owned();
+    let settings = ordered(GroupOrder::None);
     let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings, ack_deadline_ms: 0 };
     node.propose(registry_command::Command::CreateGroup(create)).await;
     // It is there already, and stays as it is.
@@ -73,7 +75,8 @@ async fn a_seek_on_one_partition_leaves_the_others_of_its_shard_alone() {
     let node = node(&MemoryDisk::default()).await;
     let topic = node.topic(PARTITIONS).await;
     let id = |index| PartitionId { topic, index };
-    let (view, mut pairs) = (node.forward.view(), (0..PARTITIONS).flat_map(|one| (0..one).map(move |two| (one, two))));
+    let view = node.forward.view();
+    let mut pairs = (0..PARTITIONS).flat_map(|one| (0..one).map(move |two| (one, two)));
     let (sought, other) = pairs.find(|(one, two)| view.shard_of(id(*one)) == view.shard_of(id(*two))).expect("a pair");
     for index in [sought, other] {
         let mut keys = (0..).map(|number: u32| number.to_string());

@@ -7,7 +7,8 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_and_groups_are_counted_by_name() {
     let node = node(&MemoryDisk::default()).await;
-    let (shards, metrics) = (node.rooms().0, MetricsRegistry::new("n1"));
+    let shards = node.rooms().0;
+    let metrics = MetricsRegistry::new("n1");
     metrics.register(|registry| shards.metrics().register(registry));
     let topic = node.topic(4).await;
     let group = node.group(topic).await;

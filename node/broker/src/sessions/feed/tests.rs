@@ -24,15 +24,19 @@ const BATCH_BYTES: usize = EVENT_BYTES + 500;
 const AHEAD_BYTES: usize = 1 << 20;
 
 fn opener(node: &TestNode, config: EventsConfig) -> SubscriptionOpener {
-    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
-    let (stop, audit) = (CancellationToken::new(), AuditLog::default());
+    let forward = node.forward.clone();
+    let registry = node.registry.clone();
+    let host = node.host.clone();
+    let stop = CancellationToken::new();
+    let audit = AuditLog::default();
     let sessions = SessionManager::new(forward, registry, config, host, ReplyInboxes::default(), stop, audit);
     SubscriptionOpener { sessions, tasks: node.tasks.clone() }
 }
 
 /// Publishes an event alone.
 async fn publish(opener: &SubscriptionOpener, event: Event) {
-    let (topic, ack) = ("t".into(), Ack::Committed.into());
+    let topic = "t".into();
+    let ack = Ack::Committed.into();
     let request = PublishRequest { topic, ack, events: vec![event], ..PublishRequest::default() };
     opener.sessions.publish(Caller::anonymous(), request, None).await.expect("it is taken");
 }
@@ -60,8 +64,10 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
     let mut observer = observe(&opener, open).await;
     let held = || usize::try_from(node.forward.metrics().observer_bytes.get()).expect("nothing is given back twice");
     // One is about to go to the frontend, which has the others.
-    let (mut most, left) = (0, (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES);
-    let (began, pauses) = (Instant::now(), || opener.sessions.metrics().observer_pauses.get());
+    let mut most = 0;
+    let left = (RESPONSES_WAITING_MAX + 1) * BATCH_BYTES;
+    let began = Instant::now();
+    let pauses = || opener.sessions.metrics().observer_pauses.get();
     while began.elapsed() < 3 * PAUSE_AFTER || pauses() == 0 {
         assert!(began.elapsed() < TIMEOUT, "{} bytes wait, and none is let go", held());
         most = most.max(held());
@@ -71,7 +77,8 @@ async fn what_a_client_does_not_take_is_let_go_and_read_again() {
     assert!(held() <= left + KEPT_BYTES, "{} bytes still wait", held());
     assert_eq!(pauses(), 1);
 
-    let (mut offsets, stop) = (Vec::new(), CancellationToken::new());
+    let mut offsets = Vec::new();
+    let stop = CancellationToken::new();
     while offsets.len() < EVENTS as usize {
         let seen = observer.read(100, 1 << 20, Instant::now() + TIMEOUT, &stop).await.expect("it goes on");
         assert!(!seen.is_empty(), "nothing comes after {} events", offsets.len());
@@ -127,13 +134,15 @@ async fn a_feed_is_not_set_back_to_what_its_filter_has_passed_over() {
     let topic = node.topic(2).await;
     let opener = opener(&node, EventsConfig::default());
     let begins = BTreeMap::from([(0, 0), (1, 0)]);
-    let (filter, live_from) = ("type = wanted".to_owned(), Some(begins.clone()));
+    let filter = "type = wanted".to_owned();
+    let live_from = Some(begins.clone());
     let spec = DeliverySpec { partitions: begins, filter, live_from, ..spec(topic) };
     let mut deliveries = node.forward.deliver(&spec);
     let mut feed = Feed::new(&opener.sessions, spec);
 
     let key = |index| (0..).map(|number| format!("k{number}")).find(|key| partition_of(key.as_bytes(), 2) == index);
-    let (quiet, busy) = (key(0).expect("one of many"), key(1).expect("one of many"));
+    let quiet = key(0).expect("one of many");
+    let busy = key(1).expect("one of many");
     for _ in 0..EVENTS {
         publish(&opener, Event { key: quiet.clone().into(), r#type: "other".into(), ..Event::default() }).await;
     }

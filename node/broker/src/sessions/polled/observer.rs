@@ -122,7 +122,8 @@ impl PolledObserver {
             self.take(frame)?;
         }
         self.return_credit().await;
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while events.len() < events_max
             && bytes < bytes_max
             && let Some(seen) = self.waiting.pop_front()
@@ -164,8 +165,10 @@ impl PolledObserver {
         self.owed_credit += packed.len() as u64;
         let wrong = |wrong| error(ErrorCode::Corrupt, format!("cannot decode a stored batch: {wrong}"));
         let batch = Batch::parse(packed).map_err(wrong)?;
-        let (first, end) = (batch.header().base_offset, batch.header().base_offset + u64::from(batch.count()));
-        let (epoch, stored_ms) = (batch.header().term, batch.header().log_time_ms);
+        let first = batch.header().base_offset;
+        let end = batch.header().base_offset + u64::from(batch.count());
+        let epoch = batch.header().term;
+        let stored_ms = batch.header().log_time_ms;
         let wanted = |place: u32| {
             first + u64::from(place) >= from_offset && (places.is_empty() || places.binary_search(&place).is_ok())
         };

@@ -98,7 +98,8 @@ impl SharedConsumers {
         until: Instant,
     ) -> Result<PolledEvents, Error> {
         let sessions = &self.inner.opener.sessions;
-        let (namespace, topic) = (open.namespace.clone(), open.topic.clone());
+        let namespace = open.namespace.clone();
+        let topic = open.topic.clone();
         let on = On::Topic(&namespace, &topic);
         sessions.check(caller, Permission::Subscribe, on)?;
         // The consumer has the name of whoever came first, and goes on for the others when that one may not.
@@ -158,7 +159,9 @@ impl SharedConsumers {
             return Err(over(ErrorCode::Overloaded, LIMIT, SHARED_CONSUMERS_MAX as u64, message));
         }
         let (asks, asked) = mpsc::channel(ASKS_WAITING_MAX);
-        let (opener, stop, caller) = (self.inner.opener.clone(), self.inner.stop.clone(), caller.clone());
+        let opener = self.inner.opener.clone();
+        let stop = self.inner.stop.clone();
+        let caller = caller.clone();
         self.inner.opener.tasks.spawn("shared consumer", async move {
             let ended = match PolledConsumer::join(&opener, caller, open, events_max).await {
                 Ok(consumer) => Shared { consumer, asked, polls: VecDeque::new(), stop }.run().await,

@@ -47,7 +47,8 @@ fn beside(flow: &GroupFlow) -> Markup {
     let of = |value: fn(&FlowPrediction) -> f64| flow.predicted.as_ref().map(value);
     let unknown = || show::UNKNOWN.to_owned();
     let waiting = flow.waiting as f64;
-    let (wait, response) = (of(|it| it.wait_ms), of(|it| it.response_ms));
+    let wait = of(|it| it.wait_ms);
+    let response = of(|it| it.response_ms);
     let shown = |ms: Option<f64>| ms.map_or_else(unknown, time);
     let off = |measured: f64, predicted| off(measured, predicted).map_or_else(unknown, difference);
     let rows = [

@@ -85,7 +85,9 @@ fn within(query: &Query) -> Result<Option<Duration>, Refusal> {
 /// What is asked of the owners of a topic. `group`: empty for all of them.
 fn request(query: &Query, topic: &str, group: &str, within: Option<Duration>) -> DescribeFlowRequest {
     let response_ms = within.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-    let (topic, group, namespace) = (topic.to_owned(), group.to_owned(), query.namespace().to_owned());
+    let topic = topic.to_owned();
+    let group = group.to_owned();
+    let namespace = query.namespace().to_owned();
     DescribeFlowRequest { topic, namespace, group, response_ms }
 }
 

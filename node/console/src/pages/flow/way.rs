@@ -34,7 +34,9 @@ const HEIGHT: u32 = 46;
 pub(super) fn drawn(flow: &GroupFlow) -> Markup {
     let Some(way) = &flow.way else { return html! { p { "No event has reached a final state recently." } } };
     let Steps { expires, consumed, parked, returns } = Steps::of(way);
-    let (transport, wait, work) = (time(way.transport_ms), time(flow.wait_ms), time(flow.service_ms));
+    let transport = time(way.transport_ms);
+    let wait = time(flow.wait_ms);
+    let work = time(flow.service_ms);
     let rows = [
         ("generated", &transport, format!("stored {}", percent(1.0))),
         ("stored", &wait, format!("handled {}, expired {}", percent(1.0 - expires), percent(expires))),

@@ -28,7 +28,8 @@ pub(in crate::pages) fn read<'a>(metrics: &'a str, namespace: &str) -> BTreeMap<
     let mut calls = BTreeMap::<&str, Calls>::new();
     let counted = measures::read(metrics).filter(|measure| measure.name.starts_with("weft_calls_"));
     for measure in counted.filter(|measure| measure.label("namespace") == namespace) {
-        let (of, code) = (calls.entry(measure.label("service")).or_default(), measure.label("code"));
+        let of = calls.entry(measure.label("service")).or_default();
+        let code = measure.label("code");
         match measure.name {
             "weft_calls_made_total" => of.made = measure.value,
             "weft_calls_retries_total" => of.retries = measure.value,
@@ -59,7 +60,8 @@ impl Calls {
         // Each is looked at, whatever is known of the others: a look is a sample.
         let times: Vec<_> =
             self.times.iter().map(|(bound, count)| Some((*bound, rate(&bound.to_string(), *count)?))).collect();
-        let (made, seconds) = (rate("made", self.made), rate("seconds", self.seconds));
+        let made = rate("made", self.made);
+        let seconds = rate("seconds", self.seconds);
         let times = times.into_iter().collect::<Option<_>>()?;
         Some(Calls { made: made?, seconds: seconds?, times, ..Calls::default() })
     }
@@ -73,7 +75,8 @@ impl Calls {
     /// the last bound count as that. `None`: there were none.
     pub(in crate::pages) fn within(&self, share: f64) -> Option<f64> {
         let wanted = self.times.last().map(|(_, all)| all * share).filter(|wanted| *wanted > 0.0)?;
-        let (mut start, mut before) = (0.0, 0.0);
+        let mut start = 0.0;
+        let mut before = 0.0;
         for &(end, count) in &self.times {
             if count >= wanted {
                 let part = (wanted - before) / (count - before);

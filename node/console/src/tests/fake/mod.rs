@@ -555,7 +555,9 @@ impl Backend for Fake {
         if which.name != "wake" {
             return missing(ErrorCode::NotFound, &format!("schedule named {:?}", which.name));
         }
-        let (next_ms, ticks, last_ms) = (Some(NOW_MS + 7_300_000), Some(41), NOW_MS - 79_000_000);
+        let next_ms = Some(NOW_MS + 7_300_000);
+        let ticks = Some(41);
+        let last_ms = NOW_MS - 79_000_000;
         ready(v1::ScheduleDescription { schedule: Some(schedule()), partition: 1, next_ms, ticks, last_ms })
     }
 

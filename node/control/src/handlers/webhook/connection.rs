@@ -32,7 +32,8 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(host: Arc<dyn Host>, config: &HandlersConfig) -> Connector {
-        let (tls_ca, local) = (config.webhook_tls_ca.clone(), config.webhook_local);
+        let tls_ca = config.webhook_tls_ca.clone();
+        let local = config.webhook_local;
         Connector { host, tls_ca, local, secure: Arc::default() }
     }
 
@@ -53,7 +54,8 @@ impl Connector {
 
     async fn dialer(&self) -> Result<&Dialer, String> {
         let make = || async {
-            let (host, tls_ca) = (self.host.clone(), self.tls_ca.clone());
+            let host = self.host.clone();
+            let tls_ca = self.tls_ca.clone();
             let roots = self.host.run_blocking(move || roots(&*host, &tls_ca)).await?;
             Ok(Dialer::believing(self.host.clone(), roots))
         };

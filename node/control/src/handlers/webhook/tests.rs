@@ -45,7 +45,8 @@ impl World {
         let topic = node.topic(1).await;
         node.group(topic).await;
         let mut listener = node.host.listen(ANY_PORT).await.expect("a port");
-        let (address, heard) = (listener.local_addr(), Heard::default());
+        let address = listener.local_addr();
+        let heard = Heard::default();
         let noted = heard.clone();
         let serve = Router::new().fallback(move |request: Request| async move {
             let (head, body) = request.into_parts();
@@ -60,7 +61,8 @@ impl World {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(connection.io), service));
             }
         });
-        let (host, registry) = (node.host.clone(), node.registry.clone());
+        let host = node.host.clone();
+        let registry = node.registry.clone();
         let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
         World { node, webhooks, topic, address, heard, pauses: Arc::default() }
     }

@@ -159,7 +159,8 @@ async fn checked_over_tls<F: Future<Output = ()>>(
 ) -> Result<(), String> {
     let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
     let authority = || Authority::create(&*host, "test").expect("a CA");
-    let (ca, other) = (authority(), authority());
+    let ca = authority();
+    let other = authority();
     let acceptor = acceptor(&ca, host.clone(), "cart.shop");
     let tls_ca_pem = if trusted { ca } else { other }.issued().cert_pem;
     let record = InstanceRecord { tls: true, tls_ca_pem, ..record(kind) };

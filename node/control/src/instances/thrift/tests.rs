@@ -22,7 +22,8 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, m
     tokio::spawn(async move {
         while let Some(mut io) = taken.recv().await {
             tokio::spawn(async move {
-                let (mut messages, mut buffer) = (Messages::new(transport, Limits::default()), BytesMut::new());
+                let mut messages = Messages::new(transport, Limits::default());
+                let mut buffer = BytesMut::new();
                 loop {
                     match messages.next(&mut buffer) {
                         Ok(Message { payload, envelope }) => {

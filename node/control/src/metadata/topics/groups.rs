@@ -86,7 +86,8 @@ impl TopicAdmin {
             Some(group) => vec![find(&registry, &namespace, &topic, group)?.1],
             None => registry.groups_of(TopicId(record.id)).collect(),
         };
-        let (view, stats) = (self.store.view(), self.stats(caller, record).await);
+        let view = self.store.view();
+        let stats = self.stats(caller, record).await;
         let flow = |group: &GroupRecord| {
             let described = described_group(&view, group, record, &stats);
             let lag = described.cursors.iter().map(|cursor| cursor.lag).sum();
@@ -255,9 +256,13 @@ pub(super) fn described_group(
     let cursors = stats.values().filter_map(|stat| {
         let cursor = stat.groups.iter().find(|cursor| cursor.group == record.id)?;
         let lag = stat.end_offset.saturating_sub(cursor.acked_below).saturating_sub(cursor.acked_above);
-        let (partition, acked_below, end_offset) = (stat.partition, cursor.acked_below, stat.end_offset);
-        let (acked, retrying) = (cursor.acked.clone(), cursor.retrying);
-        let (expired, missed) = (cursor.expired, cursor.missed);
+        let partition = stat.partition;
+        let acked_below = cursor.acked_below;
+        let end_offset = stat.end_offset;
+        let acked = cursor.acked.clone();
+        let retrying = cursor.retrying;
+        let expired = cursor.expired;
+        let missed = cursor.missed;
         let in_flight = cursor.flow.map_or(0, |flow| flow.in_flight);
         Some(v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight })
     });

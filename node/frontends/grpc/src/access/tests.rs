@@ -33,8 +33,11 @@ struct House {
 async fn open() -> House {
     let node = guarded_node(&MemoryDisk::default()).await;
     node.topic(1).await;
-    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
-    let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+    let forward = node.forward.clone();
+    let registry = node.registry.clone();
+    let host = node.host.clone();
+    let config = EventsConfig::default();
+    let stop = CancellationToken::new();
     let sessions = SessionManager::new(
         forward,
         registry.clone(),
@@ -51,7 +54,8 @@ async fn open() -> House {
 impl House {
     /// Lets somebody do something with topics like this one.
     async fn allow(&self, to: &str, allows: Permission, topic: &str) {
-        let (name, topics) = (format!("{to}-{}", allows as i32), vec![topic.to_owned()]);
+        let name = format!("{to}-{}", allows as i32);
+        let topics = vec![topic.to_owned()];
         let role = v1::Role { name: name.clone(), allows: vec![allows.into()], topics, ..v1::Role::default() };
         self.backend.set_role(&self.admin, role).await.expect("a good role");
         self.backend.grant(&self.admin, v1::Grant { role: name, to: to.into() }, false).await.expect("it is there");
@@ -93,7 +97,8 @@ async fn a_subscription_ends_when_its_role_is_taken_away() {
     let open = SubscribeRequest { frame: Some(subscribe_request::Frame::Open(open)) };
     let requests = futures::stream::iter([Ok::<_, Error>(open)]).chain(futures::stream::pending());
     let (responses, mut answers) = mpsc::channel(4);
-    let (sessions, caller) = (house.sessions.clone(), bob.clone());
+    let sessions = house.sessions.clone();
+    let caller = bob.clone();
     let served = tokio::spawn(async move { sessions.subscribe(caller, requests, &responses).await });
     answers.recv().await.expect("it is opened").expect("he may");
     let grant = v1::Grant { role: "bob-2".into(), to: "bob".into() };

@@ -108,7 +108,9 @@ struct TestFrontend {
 }
 
 async fn open() -> TestFrontend {
-    let (registry, backend, stop) = (FakeRegistry::founded(), Arc::new(Fake::default()), CancellationToken::new());
+    let registry = FakeRegistry::founded();
+    let backend = Arc::new(Fake::default());
+    let stop = CancellationToken::new();
     let topics = TopicAdmin::new(registry.store(), backend.clone());
     let cluster =
         ClusterService::new(backend::ClusterAdmin::new(registry.store(), backend.clone(), topics), stop.clone());
@@ -260,7 +262,8 @@ async fn the_cluster_is_described() {
     let members = frontend.client.list_members(v1::ListMembersRequest {}).await.expect("members").into_inner().members;
     let seen: Vec<_> =
         members.iter().map(|member| (member.id, member.state(), member.voter, member.shards_owned)).collect();
-    let (alive, down) = (v1::MemberState::Alive, v1::MemberState::Down);
+    let alive = v1::MemberState::Alive;
+    let down = v1::MemberState::Down;
     assert_eq!(
         seen,
         [(1, alive, true, 4), (2, alive, true, 0), (33, down, false, 0)],
@@ -277,7 +280,9 @@ async fn the_cluster_is_described() {
 #[tokio::test]
 async fn of_an_event_is_told_what_groups_have_made_of_it() {
     let mut frontend = open().await;
-    let (name, partitions, event_bytes_max) = ("orders".into(), 1, 1 << 20);
+    let name = "orders".into();
+    let partitions = 1;
+    let event_bytes_max = 1 << 20;
     let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
     frontend.registry.run(Command::CreateTopic(topic));
     let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };

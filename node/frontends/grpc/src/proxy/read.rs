@@ -52,7 +52,8 @@ pub(super) fn call(
     remove_trusted_headers(headers);
     headers.insert(hops::NAME, hops::write(hops + 1));
     let head = &*head;
-    let (namespace, client) = (text(head.headers(), &NAMESPACE)?, text(head.headers(), &CALLER)?);
+    let namespace = text(head.headers(), &NAMESPACE)?;
+    let client = text(head.headers(), &CALLER)?;
     let idempotent = match text(head.headers(), &IDEMPOTENT)? {
         "" | "false" => false,
         "true" => true,
@@ -122,7 +123,8 @@ mod tests {
         );
         weft_fuzz::run(&[plain, own].map(|text| text.as_bytes().to_vec()), |input| {
             let Some(mut head) = head(input) else { return };
-            let (method, path) = (head.method().clone(), head.uri().path().to_owned());
+            let method = head.method().clone();
+            let path = head.uri().path().to_owned();
             match call(&mut head, Caller::anonymous(), Instant::now()) {
                 Ok((call, _)) => {
                     assert_eq!((&method, format!("/{}/{}", call.service, call.method)), (&Method::POST, path));

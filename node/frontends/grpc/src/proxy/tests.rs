@@ -126,9 +126,11 @@ async fn the_deadline_is_passed_on_and_kept() {
 async fn a_call_without_a_deadline_has_the_timeout_of_its_service() {
     let (net, node) = world(&[80], &[]).await;
     node.configure(|service| service.timeout_ms = 2_000);
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     for (named, seconds) in [(None, 2), (Some("7S"), 7)] {
-        let (mut head, began) = (request("Silent"), tokio::time::Instant::now());
+        let mut head = request("Silent");
+        let began = tokio::time::Instant::now();
         if let Some(named) = named {
             head.headers_mut().insert("grpc-timeout", HeaderValue::from_static(named));
         }
@@ -142,7 +144,8 @@ async fn calls_with_the_same_key_go_to_the_same_instance() {
     let ports = [80, 81, 82, 83];
     let (net, node) = world(&ports, &[]).await;
     node.configure(|service| service.balance = weft_proto::v1::Balance::Keyed.into());
-    let (instances, client) = (ports.map(|port| Instance::start(&net, port)), node.client().await);
+    let instances = ports.map(|port| Instance::start(&net, port));
+    let client = node.client().await;
     let mut chosen = std::collections::BTreeSet::new();
     for key in 0..12 {
         for _ in 0..5 {
@@ -208,7 +211,8 @@ async fn what_is_no_call_gets_one_clear_status() {
 #[tokio::test]
 async fn what_did_not_run_is_tried_again() {
     let (net, node) = world(&[80, 81], &[]).await;
-    let (one, client) = (Instance::start(&net, 80), node.client().await);
+    let one = Instance::start(&net, 80);
+    let client = node.client().await;
     // Nobody listens on the other port: half of the calls go there first.
     for _ in 0..10 {
         assert_eq!(call(&client, request("Unary"), "x").await.expect("answered").status().code(), tonic::Code::Ok);
@@ -218,7 +222,8 @@ async fn what_did_not_run_is_tried_again() {
 
     // A refused stream did not run either.
     let (net, node) = world(&[80], &[]).await;
-    let (one, client) = (Instance::start(&net, 80), node.client().await);
+    let one = Instance::start(&net, 80);
+    let client = node.client().await;
     assert_eq!(call(&client, request("Refuse"), "x").await.expect("answered").status().code(), tonic::Code::Ok);
     assert_eq!(one.calls(), 2);
 }
@@ -226,7 +231,8 @@ async fn what_did_not_run_is_tried_again() {
 #[tokio::test]
 async fn an_instance_that_leaves_in_order_costs_no_call() {
     let (net, node) = world(&[80], &[]).await;
-    let (one, client) = (Instance::start(&net, 80), node.client().await);
+    let one = Instance::start(&net, 80);
+    let client = node.client().await;
     for _ in 0..20 {
         assert_eq!(call(&client, request("Leave"), "x").await.expect("answered").status().code(), tonic::Code::Ok);
     }
@@ -243,7 +249,8 @@ async fn an_instance_that_leaves_in_order_costs_no_call() {
 async fn a_call_of_which_one_try_may_have_run_is_not_said_to_be_unsent() {
     let (net, node) = world(&[80, 81], &["t.Echo/Vanish"]).await;
     // Nobody listens on the other port: a first or a last try ends there.
-    let (one, client) = (Instance::start(&net, 80), node.client().await);
+    let one = Instance::start(&net, 80);
+    let client = node.client().await;
     let mut mixed = 0;
     for _ in 0..20 {
         let before = one.calls();
@@ -258,7 +265,8 @@ async fn a_call_of_which_one_try_may_have_run_is_not_said_to_be_unsent() {
 #[tokio::test]
 async fn only_idempotent_calls_run_twice() {
     let (net, node) = world(&[80, 81], &["t.Echo/Vanish"]).await;
-    let (one, two) = (Instance::start(&net, 80), Instance::start(&net, 81));
+    let one = Instance::start(&net, 80);
+    let two = Instance::start(&net, 81);
     let client = node.client().await;
     let answer = call(&client, request("Vanish"), "x").await.expect("answered");
     assert_eq!(answer.code(), ErrorCode::OutcomeUnknown);
@@ -266,7 +274,8 @@ async fn only_idempotent_calls_run_twice() {
     assert!(one.calls() > 0 && two.calls() > 0);
 
     let (net, node) = world(&[80, 81], &[]).await;
-    let (one, two) = (Instance::start(&net, 80), Instance::start(&net, 81));
+    let one = Instance::start(&net, 80);
+    let two = Instance::start(&net, 81);
     let client = node.client().await;
     call(&client, request("Vanish"), "x").await.expect("answered");
     assert_eq!(one.calls() + two.calls(), 1);
@@ -299,7 +308,8 @@ async fn a_client_that_does_not_read_stops_the_instance() {
 #[tokio::test]
 async fn a_call_without_time_reaches_no_instance() {
     let (net, node) = world(&[80], &[]).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     for timeout in ["0m", "0n", "1n"] {
         let mut timed = request("Unary");
         timed.headers_mut().insert("grpc-timeout", HeaderValue::from_static(timeout));

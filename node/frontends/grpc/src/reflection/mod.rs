@@ -148,7 +148,8 @@ impl Conversation {
 
     async fn answer(&mut self, request: ServerReflectionRequest) -> ServerReflectionResponse {
         let answer = self.find(&request).await.unwrap_or_else(|status| {
-            let (error_code, error_message) = (status.code() as i32, weft_api::told(&status));
+            let error_code = status.code() as i32;
+            let error_message = weft_api::told(&status);
             MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })
         });
         ServerReflectionResponse {
@@ -227,7 +228,8 @@ impl Conversation {
         let near = self.reflection.near(&self.namespace, name);
         let likely = service.iter().cloned().chain(self.last.clone()).chain(near);
         let mut likely = likely.filter(|other| known.insert(other.clone())).take(SERVICES_ASKED_MAX);
-        let (mut refusal, mut at_once) = (None, 1);
+        let mut refusal = None;
+        let mut at_once = 1;
         loop {
             let some: Vec<String> = likely.by_ref().take(at_once).collect();
             if some.is_empty() {

@@ -29,8 +29,11 @@ struct TestFrontend {
 async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
-    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
-    let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+    let forward = node.forward.clone();
+    let registry = node.registry.clone();
+    let host = node.host.clone();
+    let config = EventsConfig::default();
+    let stop = CancellationToken::new();
     let interval_min = config.schedule_interval_min;
     let sessions = SessionManager::new(
         forward.clone(),

@@ -37,8 +37,11 @@ struct TestFrontend {
 async fn open() -> TestFrontend {
     let node = node(&MemoryDisk::default()).await;
     node.topic(1).await;
-    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
-    let (config, stop) = (EventsConfig::default(), CancellationToken::new());
+    let forward = node.forward.clone();
+    let registry = node.registry.clone();
+    let host = node.host.clone();
+    let config = EventsConfig::default();
+    let stop = CancellationToken::new();
     let sessions = SessionManager::new(
         forward,
         registry.clone(),
@@ -68,7 +71,8 @@ fn refusal<T: std::fmt::Debug>(answer: Answer<T>) -> (ErrorCode, String) {
 
 impl TestFrontend {
     async fn set(&mut self, text: &str, compatibility: Compatibility) -> Answer<v1::Schema> {
-        let (topic, definition) = ("t".to_owned(), Some(json(text)));
+        let topic = "t".to_owned();
+        let definition = Some(json(text));
         let request =
             v1::SetSchemaRequest { topic, definition, compatibility: compatibility.into(), ..Default::default() };
         self.client.set_schema(request).await
@@ -155,7 +159,8 @@ async fn batches_that_their_producer_has_packed_are_checked_too() {
         packer.finish(None, None).expect("it has events")
     };
     let batch = |request_id, packed| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
-    let (good, bad) = (r#"{"total": 5}"#, r#"{"total": 5, "more": 1}"#);
+    let good = r#"{"total": 5}"#;
+    let bad = r#"{"total": 5, "more": 1}"#;
     let events = PublishEvents { first_request_id: 3, events: vec![event(bad), event(good)] };
     let frames = vec![batch(1, packed(&[good, good])), batch(2, packed(&[good, bad])), Frame::Events(events)];
     let told = frontend.stream(frames).await;
@@ -178,7 +183,8 @@ async fn compressed_batches_are_looked_into_before_they_are_stored() {
         (0..20).for_each(|_| packer.push(&event(data), 1).expect("it is small"));
         packer.finish(None, None).expect("it has events")
     };
-    let (good, bad) = (r#"{"total": 5}"#, r#"{"total": "5"}"#);
+    let good = r#"{"total": 5}"#;
+    let bad = r#"{"total": "5"}"#;
     // Its sums are right, and its records were never compressed.
     let plain = packed(good, Compression::None);
     let header = Header { compression: Compression::Lz4, ..Header::read(&plain).expect("a batch") };

@@ -97,7 +97,8 @@ async fn an_instance_comes_is_described_and_goes() {
     let (_, services) = open();
     let request = v1::RegisterInstanceRequest { ttl_ms: 10_000, ..cart("h1:80") };
     let first = services.register_instance(Request::new(request)).await.expect("registered").into_inner();
-    let (home, reason) = ("n1".to_owned(), String::new());
+    let home = "n1".to_owned();
+    let reason = String::new();
     assert_eq!(first, v1::RegisterInstanceResponse { instance: 1, home, ttl_ms: 10_000, healthy: true, reason });
     let sick = services.register_instance(Request::new(cart("sick:80"))).await.expect("registered").into_inner();
     assert_eq!((sick.healthy, &*sick.reason), (false, "nothing listens"));

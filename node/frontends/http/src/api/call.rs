@@ -35,7 +35,8 @@ pub(crate) async fn call(
 }
 
 async fn answer(node: &Node, service: &str, method: &str, request: Request) -> Result<Response, Refusal> {
-    let (mut beside, form) = (Beside::of(&request), Form::of(request.headers()));
+    let mut beside = Beside::of(&request);
+    let form = Form::of(request.headers());
     let (head, body) = request.into_parts();
     parameters(head.uri.query().unwrap_or_default(), &mut beside.headers)?;
     let body = node.read(body).await?;

@@ -68,7 +68,9 @@ pub(super) async fn other(State(node): State<Node>, request: Request) -> Respons
 }
 
 fn not_allowed(request: &Request, allowed: &[&str]) -> Response {
-    let (method, path, allowed) = (shown(request.method().as_str()), shown(request.uri().path()), allowed.join(", "));
+    let method = shown(request.method().as_str());
+    let path = shown(request.uri().path());
+    let allowed = allowed.join(", ");
     let message = format!("{path} does not support {method}: use {allowed}");
     let mut response = Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
     response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("the table's methods are plain text"));

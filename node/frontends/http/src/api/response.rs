@@ -20,7 +20,8 @@ use super::{Node, check_json};
 
 /// Answers a request of the table.
 pub(super) async fn to(node: &Node, found: &Found<'_>, request: Request) -> Result<Response, Refusal> {
-    let (beside, form) = (Beside::of(&request), Form::of(request.headers()));
+    let beside = Beside::of(&request);
+    let form = Form::of(request.headers());
     let (head, body) = request.into_parts();
     let body = node.read(body).await?;
     check_json(&head.headers, &body.bytes)?;

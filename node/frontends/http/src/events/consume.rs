@@ -45,7 +45,8 @@ pub(super) async fn next(With(node): With<Events>, method: Method, asked: Reques
     let max = asked.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = asked.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
     let polled = node.consumers.poll(&asked.caller, open(&asked)?, max, Instant::now() + wait).await?;
-    let (group, mut body) = (asked.group(), br#"{"events":["#.to_vec());
+    let group = asked.group();
+    let mut body = br#"{"events":["#.to_vec();
     for (place, delivery) in polled.events.iter().enumerate() {
         body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
         write(&group, polled.topic, delivery, &accepted, &mut body)?;
@@ -173,7 +174,8 @@ async fn settle(
         return Err(invalid("the body contains no token: send the tokens of the events"));
     }
     if let Some((other, _)) = named.keys().find(|(group, _)| *group != of) {
-        let (group, topic) = (shown(&other.name), shown(&other.topic.name));
+        let group = shown(&other.name);
+        let topic = shown(&other.topic.name);
         return Err(invalid(format!("a token belongs to group {group} of topic {topic}: send it to that group")));
     }
     let mut refused = Ok(StatusCode::NO_CONTENT);

@@ -75,7 +75,9 @@ async fn page(node: Events, asked: &RequestContext, kind: &'static str) -> Resul
     let open = start::open(asked, StartAt::Earliest)?;
     let until_end = SubscribeOpen { until_end: true, ..open.clone() };
     let mut observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), until_end).await?;
-    let (by, mut events, mut bytes) = (Instant::now() + PAGE_TIMEOUT, Vec::new(), 0);
+    let by = Instant::now() + PAGE_TIMEOUT;
+    let mut events = Vec::new();
+    let mut bytes = 0;
     let mut grant = node.memory.grant();
     let is_over = |observer: &PolledObserver| observer.is_over() || Instant::now() >= by || node.stop.is_cancelled();
     while events.len() < limit && bytes < ANSWER_BYTES_MAX && !is_over(&observer) {
@@ -90,7 +92,8 @@ async fn page(node: Events, asked: &RequestContext, kind: &'static str) -> Resul
         observer = PolledObserver::open(node.consumers.opener(), asked.caller.clone(), open).await?;
         events = observer.read(limit, ANSWER_BYTES_MAX, Instant::now() + wait, &node.stop).await?;
     }
-    let (topic, mut body) = (asked.topic(), Vec::new());
+    let topic = asked.topic();
+    let mut body = Vec::new();
     let events = events.into_iter().map(|seen| Read::of(seen, &accepted)).collect::<Result<Vec<_>, _>>()?;
     cloudevents::write_batch(events.iter().map(|read| read.delivered(&topic)), &mut body);
     let mut headers = HeaderMap::from_iter([

@@ -49,7 +49,9 @@ impl World {
         let node = node(&MemoryDisk::default()).await;
         node.topic(partitions).await;
         let stop = CancellationToken::new();
-        let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+        let forward = node.forward.clone();
+        let registry = node.registry.clone();
+        let host = node.host.clone();
         let config = EventsConfig::default();
         let sessions = SessionManager::new(
             forward,
@@ -156,7 +158,8 @@ async fn events_are_published_in_every_mode_and_read_back() {
     let (_, headers, rest) = world.json(&format!("GET {EVENTS}"), &[("last-event-id", "0:4")], "").await;
     assert_eq!((&rest[0]["data"], &headers["last-event-id"]), (&json!("plain"), &HeaderValue::from_static("0:5")));
     let (_, _, xml) = world.json(&format!("GET {EVENTS}?accept=application/xml"), &[], "").await;
-    let (total, plain) = (&xml[0], &xml[4]);
+    let total = &xml[0];
+    let plain = &xml[4];
     assert_eq!(total["datacontenttype"], "application/xml");
     assert!(total["data"].as_str().is_some_and(|data| data.contains("<total")), "{total}");
     assert!(
@@ -317,7 +320,9 @@ async fn set_message(node: &TestNode) {
     total.set_type(field_descriptor_proto::Type::Int32);
     total.set_label(field_descriptor_proto::Label::Optional);
     let order = DescriptorProto { name: Some("Order".into()), field: vec![total], ..Default::default() };
-    let (name, package, syntax) = (Some("shop.proto".into()), Some("shop".into()), Some("proto3".into()));
+    let name = Some("shop.proto".into());
+    let package = Some("shop".into());
+    let syntax = Some("proto3".into());
     let file = FileDescriptorProto { name, package, syntax, message_type: vec![order], ..Default::default() };
     let descriptors = FileDescriptorSet { file: vec![file] }.encode_to_vec().into();
     let kind = schema_definition::Kind::Protobuf(ProtobufSchema { descriptors, message: "shop.Order".into() });

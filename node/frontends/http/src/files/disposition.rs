@@ -23,7 +23,8 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 /// The name that the header has, as it was sent: `filename*` before `filename`.
 pub(super) fn read(header: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(header);
-    let (mut plain, mut extended) = (None, None);
+    let mut plain = None;
+    let mut extended = None;
     let mut rest = text.split_once(';').map_or("", |(_, parameters)| parameters);
     while let Some((name, value)) = rest.split_once('=') {
         let (value, behind) = value_of(value.trim_start());
@@ -43,7 +44,8 @@ fn value_of(text: &str) -> (String, &str) {
         let end = text.find(';').unwrap_or(text.len());
         return (text[..end].trim().to_owned(), &text[end..]);
     };
-    let (mut value, mut chars) = (String::new(), quoted.char_indices().peekable());
+    let mut value = String::new();
+    let mut chars = quoted.char_indices().peekable();
     while let Some((at, c)) = chars.next() {
         match c {
             '"' => return (value, &quoted[at + 1..]),

@@ -43,7 +43,8 @@ pub(super) async fn take(
     let boundary = multer::parse_boundary(asked.header(CONTENT_TYPE)).map_err(unreadable)?;
     let unread = Arc::new(AtomicUsize::new(0));
     let mut form = Multipart::new(by_turns(body, unread.clone()), boundary);
-    let (mut uploads, mut fields) = (Vec::<FileUpload>::new(), BTreeMap::new());
+    let mut uploads = Vec::<FileUpload>::new();
+    let mut fields = BTreeMap::new();
     while let Some(mut field) = form.next_field().await.map_err(unreadable)? {
         unread.store(0, Ordering::Relaxed);
         let header = field.headers().get(CONTENT_DISPOSITION);
@@ -113,7 +114,8 @@ async fn add_text(
 /// The body, one piece at a time: multer takes all that is there before it looks at any of it. `unread`: bytes since something was
 /// found in them.
 fn by_turns(body: Body, unread: Arc<AtomicUsize>) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static {
-    let (mut body, mut rests) = (body.into_data_stream(), false);
+    let mut body = body.into_data_stream();
+    let mut rests = false;
     stream::poll_fn(move |cx| {
         if std::mem::take(&mut rests) {
             cx.waker().wake_by_ref();

@@ -43,7 +43,9 @@ fn router(node: &TestNode) -> Router {
 
 fn router_for(node: &TestNode, origins: &[String]) -> Router {
     let stop = CancellationToken::new();
-    let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+    let forward = node.forward.clone();
+    let registry = node.registry.clone();
+    let host = node.host.clone();
     let config = EventsConfig { file_bytes_max: bytesize::ByteSize(FILE_BYTES_MAX), ..EventsConfig::default() };
     let sessions = SessionManager::new(
         forward,
@@ -124,7 +126,8 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 
 #[tokio::test]
 async fn a_file_comes_back_whole_and_in_parts() {
-    let (world, sent) = (World::start().await, file(1_300_000));
+    let world = World::start().await;
+    let sent = file(1_300_000);
     let headers =
         [("content-type", "text/html"), ("content-disposition", "attachment; filename*=UTF-8''%C3%BCber.html")];
     let (status, headers, stored) = world.json(&format!("POST {FILES}"), &headers, sent.clone()).await;
@@ -169,7 +172,8 @@ async fn a_file_comes_back_whole_and_in_parts() {
 
 #[tokio::test]
 async fn an_upload_in_pieces_goes_on_at_another_node() {
-    let (mut world, sent) = (World::start().await, file(2_000_000));
+    let mut world = World::start().await;
+    let sent = file(2_000_000);
     // As tus announces it.
     let headers =
         [("upload-length", "2000000"), ("upload-metadata", "filename Li4vYS5iaW4="), ("tus-resumable", "1.0.0")];
@@ -239,11 +243,13 @@ async fn whoever_looks_at_an_upload_changes_nothing() {
 #[tokio::test]
 async fn of_two_clients_that_write_to_an_upload_one_is_told_that_it_does_not() {
     const FIRST: usize = CHUNK_BYTES;
-    let (world, bytes) = (World::start().await, FIRST + 1_000_000);
+    let world = World::start().await;
+    let bytes = FIRST + 1_000_000;
     let length = bytes.to_string();
     let (_, headers, _) = world.ask(&format!("POST {FILES}"), &[("upload-length", &length)], "").await;
     let upload = header(&headers, "location").to_owned();
-    let (patch, head) = (format!("PATCH {upload}"), format!("HEAD {upload}"));
+    let patch = format!("PATCH {upload}");
+    let head = format!("HEAD {upload}");
     let (go_on, wait) = tokio::sync::oneshot::channel::<()>();
     let rest = futures::stream::once(async move {
         let _ = wait.await;

@@ -33,7 +33,8 @@ async fn ask(routes: &Router, request: http::request::Builder, body: &'static st
 #[tokio::test]
 async fn requests_to_a_host_go_to_its_service() {
     let (net, near, _far) = pair::<Http1Pool>(2).await;
-    let (seen, routes) = (serve(&net, 80), routes(&near));
+    let seen = serve(&net, 80);
+    let routes = routes(&near);
     let to = |host: &str, path: &str| Request::post(path).header("host", host).header("weft-caller", "shop.Web");
     assert_eq!(ask(&routes, to("shop.example", "/v1/x"), "hello").await, (StatusCode::OK, "hello".into()));
     for path in ["/v1/x", "/x"] {
@@ -78,7 +79,8 @@ fn connect(routes: Router) -> tokio::io::DuplexStream {
 #[tokio::test]
 async fn chunks_that_are_none_are_the_clients_fault() {
     let (net, near, _far) = pair::<Http1Pool>(2).await;
-    let (_seen, routes) = (serve(&net, 80), routes(&near));
+    let _seen = serve(&net, 80);
+    let routes = routes(&near);
     let mut client = connect(routes);
     let ask = b"POST /x HTTP/1.1\r\nhost: shop.example\r\ntransfer-encoding: chunked\r\n\r\nno number\r\n";
     client.write_all(ask).await.expect("sent");
@@ -95,10 +97,12 @@ async fn what_came_before_an_answer_broke_is_passed_on() {
         ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
     ] {
         let (net, _near, far) = pair::<Http1Pool>(2).await;
-        let (mut taken, mut client) = (net.take(80), connect(routes(&far)));
+        let mut taken = net.take(80);
+        let mut client = connect(routes(&far));
         let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
         client.write_all(request).await.expect("there is room");
-        let (mut instance, mut asked) = (taken.recv().await.expect("a connection"), Vec::new());
+        let mut instance = taken.recv().await.expect("a connection");
+        let mut asked = Vec::new();
         while !asked.ends_with(b"\r\n\r\n") {
             asked.push(instance.read_u8().await.expect("a request"));
         }
@@ -113,7 +117,8 @@ async fn what_came_before_an_answer_broke_is_passed_on() {
 #[tokio::test]
 async fn websockets_pass() {
     let (net, near, _far) = pair::<Http1Pool>(2).await;
-    let (_seen, routes) = (serve(&net, 80), routes(&near));
+    let _seen = serve(&net, 80);
+    let routes = routes(&near);
     let mut client = connect(routes);
     let ask = b"GET /chat HTTP/1.1\r\nhost: shop.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     client.write_all(ask).await.expect("sent");

@@ -68,7 +68,8 @@ impl Served<'_> {
         head: &Head<'_>,
         arguments: &Bytes,
     ) -> Result<(ThriftAnswer, Vec<u8>), CallError> {
-        let (form, limits) = (Form::of(head.protocol), Limits { values_max: VALUES_MAX, ..self.frontend.limits() });
+        let form = Form::of(head.protocol);
+        let limits = Limits { values_max: VALUES_MAX, ..self.frontend.limits() };
         let unreadable = |wrong: weft_thrift_wire::Error| error(ErrorCode::InvalidArgument, wrong.to_string());
         let tree = Form::read(head.protocol, arguments, limits).map_err(unreadable)?;
         // They are in the message, in the tree, and then in what is asked of a room.

@@ -18,7 +18,8 @@ pub(super) fn publish_result(result: v1::PublishResult) -> PublishResult {
 
 pub(super) fn handler(names: &Names, topic: &QualifiedName, handler: v1::Handler) -> Handler {
     let v1::Handler { group, service, method, state, problem, since_ms, .. } = handler;
-    let (topic, handler) = (names.write(&topic.namespace, &topic.name), handler_name(&service, &method));
+    let topic = names.write(&topic.namespace, &topic.name);
+    let handler = handler_name(&service, &method);
     Handler { topic, group, handler, state, problem, since_ms }
 }
 
@@ -48,7 +49,8 @@ pub(super) fn registration(of: QualifiedName, instance: Instance) -> Result<v1::
 
 pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Schedule, Error> {
     let invalid = |message: &str| error(ErrorCode::InvalidArgument, message);
-    let (QualifiedName { namespace, name }, topic) = (names.read(&schedule.name), names.read(&schedule.topic));
+    let QualifiedName { namespace, name } = names.read(&schedule.name);
+    let topic = names.read(&schedule.topic);
     if topic.namespace != namespace {
         return Err(invalid("a schedule and its topic must be in the same namespace"));
     }
@@ -73,7 +75,9 @@ pub(super) fn to_schedule(names: &Names, schedule: Schedule) -> Result<v1::Sched
 }
 
 pub(super) fn of_schedule(names: &Names, schedule: v1::Schedule) -> Schedule {
-    let (mut cron, mut every_ms, mut at_ms) = (Cron::default(), 0, 0);
+    let mut cron = Cron::default();
+    let mut every_ms = 0;
+    let mut at_ms = 0;
     match schedule.when {
         Some(When::Cron(it)) => cron = it,
         Some(When::EveryMs(it)) => every_ms = it,

@@ -62,7 +62,8 @@ impl Client {
         settlement: Settlement,
     ) -> Result<u64, Error> {
         let QualifiedName { namespace, name: topic } = self.names.read(&topic);
-        let (ranges, settlement) = (vec![range], settlement.into());
+        let ranges = vec![range];
+        let settlement = settlement.into();
         let request = v1::SettleEventsRequest { topic, namespace, group, ranges, settlement };
         self.api.topics.settle(&self.caller, request).await
     }
@@ -273,7 +274,8 @@ impl Weft for Client {
         };
         let of = self.names.read(&topic);
         let QualifiedName { namespace, name: topic } = of.clone();
-        let (service, method) = (service.to_owned(), method.to_owned());
+        let service = service.to_owned();
+        let method = method.to_owned();
         let request =
             v1::BindHandlerRequest { topic, namespace, group, service, method, ..v1::BindHandlerRequest::default() };
         let bound = self.api.bindings.bind(&self.caller, request).await?;

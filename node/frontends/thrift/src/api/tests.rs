@@ -106,7 +106,9 @@ impl World {
     async fn start() -> World {
         let node = node(&MemoryDisk::default()).await;
         let stop = CancellationToken::new();
-        let (forward, registry, host) = (node.forward.clone(), node.registry.clone(), node.host.clone());
+        let forward = node.forward.clone();
+        let registry = node.registry.clone();
+        let host = node.host.clone();
         let events = EventsConfig::default();
         let interval_min = events.schedule_interval_min;
         let sessions = SessionManager::new(
@@ -132,7 +134,8 @@ impl World {
             tasks: node.tasks.clone(),
         };
         let carrier = Carrier::<ThriftPool>::start(&authority(), MemoryNet::new(), 1, CallsConfig::default()).await;
-        let (config, tasks) = (ThriftConfig::default(), node.tasks.clone());
+        let config = ThriftConfig::default();
+        let tasks = node.tasks.clone();
         World {
             frontend: ThriftListener::new(
                 "n1",
@@ -192,7 +195,8 @@ impl User {
     }
 
     async fn poll(&mut self, group: &str, events_max: u32) -> Result<Vec<Delivery>, Error> {
-        let (topic, group) = ("t".to_owned(), group.to_owned());
+        let topic = "t".to_owned();
+        let group = group.to_owned();
         let poll = PollRequest { topic, group, events_max, wait_ms: 20_000, ..PollRequest::default() };
         self.call("poll", vec![poll.write(Form::Plain)]).await
     }
@@ -217,7 +221,8 @@ async fn every_way_to_speak_reaches_the_api() {
     world.node.topic(1).await;
     for (round, protocol) in [Protocol::Binary, Protocol::Compact, Protocol::Json].into_iter().enumerate() {
         let body = arguments(vec![text("t"), event("ä").write(Form::of(protocol))]).write(protocol);
-        let (named, bare) = (call(protocol, "Weft:publish", 7, &body), call(protocol, "publish", 7, &body));
+        let named = call(protocol, "Weft:publish", 7, &body);
+        let bare = call(protocol, "publish", 7, &body);
         let info = vec![("service".into(), "Weft".into())];
         let id = if protocol == Protocol::Compact { 2 } else { 0 };
         let mut ways = vec![
@@ -257,7 +262,8 @@ async fn every_way_to_speak_reaches_the_api() {
 async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
     let world = World::start().await;
     let topic = world.node.topic(1).await;
-    let (mut first, mut second) = (world.connect(), world.connect());
+    let mut first = world.connect();
+    let mut second = world.connect();
     for number in 0..3 {
         first.publish("default/t", event(&number.to_string())).await.expect("published");
     }
@@ -288,7 +294,9 @@ async fn what_a_client_has_not_acked_goes_to_others_when_it_ends() {
 
     // A node that stops answers what waits, and ends the connection behind it.
     let mut last = world.connect();
-    let (topic_name, group, start) = ("t".to_owned(), "late".to_owned(), v1::StartAt::Now.into());
+    let topic_name = "t".to_owned();
+    let group = "late".to_owned();
+    let start = v1::StartAt::Now.into();
     let poll = PollRequest { topic: topic_name, group, start, wait_ms: 600_000, ..PollRequest::default() };
     let polling = last.call::<Vec<Delivery>>("poll", vec![poll.write(Form::Plain)]);
     let (polled, ()) = tokio::join!(polling, async {

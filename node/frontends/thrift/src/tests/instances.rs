@@ -15,8 +15,9 @@ async fn home_with_lasting_connections(ports: &[u16]) -> (Arc<MemoryNet>, MeshTe
 #[tokio::test(start_paused = true)]
 async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
     let (net, node) = home(&[80, 81]).await;
-    let (relay, dying, other) =
-        (net.relay(80, 90), serve(&net, 90, Transport::Framed), serve(&net, 81, Transport::Framed));
+    let relay = net.relay(80, 90);
+    let dying = serve(&net, 90, Transport::Framed);
+    let other = serve(&net, 81, Transport::Framed);
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for _ in 0..4 {
         assert_eq!(client.ask("echo", TEA).await, Ok(()));
@@ -35,7 +36,8 @@ async fn calls_go_elsewhere_within_100_ms_when_an_instance_dies() {
 #[tokio::test(start_paused = true)]
 async fn connections_that_have_gone_silent_cost_one_call() {
     let (net, node) = home_with_lasting_connections(&[80]).await;
-    let (relay, _called) = (net.relay(80, 90), serve(&net, 90, Transport::Framed));
+    let relay = net.relay(80, 90);
+    let _called = serve(&net, 90, Transport::Framed);
     let frontend = frontend(&node, ThriftConfig { call_timeout: Duration::from_secs(1), ..ThriftConfig::default() });
     let mut clients = [(); 3].map(|()| Client::connect(&frontend, Transport::Framed));
     futures::future::join_all(clients.iter_mut().map(|client| client.ask("echo", TEA))).await;
@@ -86,7 +88,8 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
     let (net, node) = home(&[]).await;
     let host: Arc<dyn Host> = net.clone();
     let [ca, other] = ["ca", "other"].map(|name| Authority::create(&*host, name).expect("a CA"));
-    let (mut taken, acceptor) = (net.take(80), acceptor(&ca, host.clone(), "echo.example"));
+    let mut taken = net.take(80);
+    let acceptor = acceptor(&ca, host.clone(), "echo.example");
     let called = serve(&net, 90, Transport::Framed);
     tokio::spawn(async move {
         while let Some(io) = taken.recv().await {
@@ -98,7 +101,8 @@ async fn an_instance_is_called_within_tls_if_its_certificate_is_good() {
     let mut client = Client::connect(&frontend(&node, ThriftConfig::default()), Transport::Framed);
     for (ca, name, is_good) in [(&ca, "echo.example", true), (&other, "echo.example", false), (&ca, "x.example", false)]
     {
-        let (tls_ca_pem, tls_name) = (ca.issued().cert_pem.clone(), name.to_owned());
+        let tls_ca_pem = ca.issued().cert_pem.clone();
+        let tls_name = name.to_owned();
         instances(&node, &[InstanceRecord { tls: true, tls_ca_pem, tls_name, ..record(1, node.id(), 80) }]);
         match client.ask("echo", TEA).await {
             Ok(()) => assert!(is_good, "{name}"),

@@ -54,7 +54,8 @@ async fn a_message_for_which_there_is_no_memory_ends_its_connection_alone() {
 #[tokio::test(start_paused = true)]
 async fn one_connection_too_many_waits_until_another_ends() {
     let (_node, frontend) = echoing(ThriftConfig { connections_max: 1, ..ThriftConfig::default() }).await;
-    let ((first, first_far), (second, second_far)) = (duplex(1 << 10), duplex(1 << 10));
+    let (first, first_far) = duplex(1 << 10);
+    let (second, second_far) = duplex(1 << 10);
     frontend.serve(Box::new(Port(vec![second_far, first_far])), "Echo".into(), CancellationToken::new());
     let [mut first, mut second] = [first, second].map(|io| Client::over(io, Transport::Framed));
     assert_eq!(first.ask("echo", TEA).await, Ok(()));
@@ -118,7 +119,8 @@ async fn a_call_has_its_clients_deadline_or_its_services_or_the_listeners() {
     for (named, timeout_ms, seconds) in [(None, 0, 5), (None, 2_000, 2), (None, 9_000, 9), (Some("7000"), 2_000, 7)] {
         node.configure(|service| service.timeout_ms = timeout_ms);
         let info = Vec::from_iter(named.map(|named: &str| ("weft-timeout-ms".into(), named.to_owned().into())));
-        let (envelope, began) = (Envelope::Header(Header { info, ..Header::default() }), Instant::now());
+        let envelope = Envelope::Header(Header { info, ..Header::default() });
+        let began = Instant::now();
         client.send(&envelope.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
         assert!(client.outcome().await.is_err_and(|told| told.starts_with("DEADLINE: ")));
         assert_eq!(began.elapsed().as_secs(), seconds);
@@ -128,9 +130,11 @@ async fn a_call_has_its_clients_deadline_or_its_services_or_the_listeners() {
 #[tokio::test(start_paused = true)]
 async fn a_listener_that_stops_waits_for_its_calls() {
     let (net, node) = home(&[80]).await;
-    let (mut silent, stop) = (net.take(80), CancellationToken::new());
+    let mut silent = net.take(80);
+    let stop = CancellationToken::new();
     let frontend = frontend(&node, ThriftConfig { call_timeout: 5 * SECOND, ..ThriftConfig::default() });
-    let (mut client, began) = (Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone()), Instant::now());
+    let mut client = Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone());
+    let began = Instant::now();
     client.send(&Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, TEA))).await;
     let _called = silent.recv().await;
     stop.cancel();

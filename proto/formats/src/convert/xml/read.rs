@@ -144,7 +144,8 @@ impl Element {
                 Value::Bytes(STANDARD.decode(&self.text).map_err(|_| wrong("base64", &self.text))?)
             }
             Some(kind) => {
-                let (name, kind) = (shown(&self.name), shown(kind));
+                let name = shown(&self.name);
+                let kind = shown(kind);
                 return Err(Unconvertible(format!("element {name} has {TYPE} {kind}, which does not fit it")));
             }
         })

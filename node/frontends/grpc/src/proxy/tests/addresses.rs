@@ -21,17 +21,21 @@ async fn a_name_is_reached_at_whichever_address_answers() {
     let net = MemoryNet::new();
     // Two say nothing, one refuses.
     net.name(NAME, &[SILENT, SILENT + 1, 81, 80]);
-    let (node, instance) = (named(&net, CallsConfig::default()).await, Instance::start(&net, 80));
+    let node = named(&net, CallsConfig::default()).await;
+    let instance = Instance::start(&net, 80);
     let answer = call(&node.client().await, request("Unary"), "x").await.expect("answered");
     assert_eq!((answer.status().code(), instance.calls()), (tonic::Code::Ok, 1), "{:?}", answer.status());
 }
 
 #[tokio::test]
 async fn connections_follow_their_name() {
-    let (net, config) = (MemoryNet::new(), CallsConfig { resolve_interval: SOON, ..CallsConfig::default() });
+    let net = MemoryNet::new();
+    let config = CallsConfig { resolve_interval: SOON, ..CallsConfig::default() };
     net.name(NAME, &[80]);
     let node = named(&net, config).await;
-    let (one, two, client) = (Instance::start(&net, 80), Instance::start(&net, 81), node.client().await);
+    let one = Instance::start(&net, 80);
+    let two = Instance::start(&net, 81);
+    let client = node.client().await;
     call(&client, request("Unary"), "x").await.expect("answered");
     net.name(NAME, &[81]);
     until(|| node.calls.metrics().connections_open.get() == 0).await;
@@ -42,7 +46,8 @@ async fn connections_follow_their_name() {
 #[tokio::test]
 async fn an_instance_that_fails_its_checks_gets_new_connections() {
     let (net, node) = world(&[80], &[]).await;
-    let (_instance, client) = (Instance::start(&net, 80), node.client().await);
+    let _instance = Instance::start(&net, 80);
+    let client = node.client().await;
     call(&client, request("Unary"), "x").await.expect("answered");
     let failing = InstanceRecord { healthy: false, ..record(1, node.id(), 80) };
     node.view.send_replace(Arc::new(view(node.id(), &[failing], &[])));
@@ -53,7 +58,8 @@ async fn an_instance_that_fails_its_checks_gets_new_connections() {
 async fn a_connection_that_is_dead_without_a_word_is_found() {
     let config = CallsConfig { keepalive_interval: SOON, keepalive_timeout: 20 * SOON, ..CallsConfig::default() };
     let (net, node) = configured(config).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     let mut ready = client.clone().ready().await.expect("open");
     let held = ready.send_request(request("Freeze"), true).expect("sent").0;
     until(|| instance.calls() == 1).await;

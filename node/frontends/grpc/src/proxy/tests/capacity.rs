@@ -10,7 +10,8 @@ fn config(connections_max: usize) -> CallsConfig {
 async fn full_connections_get_more_and_then_calls_are_refused() {
     let (net, node) = configured(config(3)).await;
     let instance = Instance::with(&net, 80, |settings| _ = settings.max_concurrent_streams(2));
-    let (mut held, client) = (Vec::new(), node.client().await);
+    let mut held = Vec::new();
+    let client = node.client().await;
     for _ in 0..6 {
         let mut ready = client.clone().ready().await.expect("open");
         held.push(ready.send_request(request("Silent"), true).expect("sent"));
@@ -34,7 +35,8 @@ async fn full_connections_get_more_and_then_calls_are_refused() {
 #[tokio::test]
 async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
     let (net, node) = configured(config(3)).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     let mut held = Vec::new();
     // Each takes all that the instance grants on a connection.
     for calls in 1..=2 {
@@ -56,7 +58,8 @@ async fn requests_that_an_instance_does_not_read_stop_no_other_call() {
 async fn a_burst_of_unread_uploads_leaves_the_reserve_to_small_calls_on_the_same_connection() {
     const UPLOADS: usize = 20;
     let (net, node) = configured(config(1)).await;
-    let (instance, other) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let other = node.client().await;
     // All calls get the one connection before any of them has sent data.
     let mut uploads = Vec::new();
     for _ in 0..UPLOADS {
@@ -83,7 +86,8 @@ async fn many_requests_that_an_instance_does_not_read_leave_room_for_others() {
     const STALLED_MAX: usize = 3;
     let config = CallsConfig { connections_max: 2, stalled_connections_max: STALLED_MAX, ..CallsConfig::default() };
     let (net, node) = configured(config).await;
-    let (instance, other) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let other = node.client().await;
     let metrics = node.calls.metrics();
     let mut held = Vec::new();
     for calls in 1..=UNREAD {
@@ -115,7 +119,8 @@ async fn connections_to_all_instances_together_have_a_limit() {
     let held = ready.send_request(request("Silent"), true).expect("sent");
     until(|| instance.calls() == 1).await;
     let refused = call(&client, request("Unary"), "x").await.expect("answered");
-    let (code, said) = (refused.code(), refused.status().message().to_owned());
+    let code = refused.code();
+    let said = refused.status().message().to_owned();
     assert!(code == ErrorCode::Overloaded && said.contains("calls.connections_total_max"), "{code:?}: {said}");
     drop(held);
     until(|| instance.cut() == 1).await;
@@ -125,7 +130,9 @@ async fn connections_to_all_instances_together_have_a_limit() {
 #[tokio::test]
 async fn calls_given_up_end_no_other_call() {
     let (net, node) = world(&[80], &[]).await;
-    let (instance, client, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
+    let other = node.client().await;
     let mut ready = other.clone().ready().await.expect("open");
     let (response, mut send) = ready.send_request(request("Stream"), false).expect("sent");
     let mut body = response.await.expect("the head comes first").into_body();
@@ -161,7 +168,8 @@ async fn metadata_that_an_instance_does_not_take_is_not_sent() {
         request
     };
     let refused = call(&client, with(8_000), "x").await.expect("answered");
-    let (code, said) = (refused.code(), refused.status().message().to_owned());
+    let code = refused.code();
+    let said = refused.status().message().to_owned();
     assert!(code == ErrorCode::TooLarge && said.contains("8192") && said.contains("10.0.0.1:80"), "{code:?}: {said}");
     assert_eq!(instance.calls(), 0);
     assert_eq!(call(&client, with(7_500), "x").await.expect("answered").status().code(), tonic::Code::Ok);

@@ -42,7 +42,8 @@ async fn leave(mut io: DuplexStream, last: u32, code: u32) {
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 async fn what_a_goaway_says_was_not_processed_is_sent_again_and_nothing_else() {
-    let (no_error, calm) = (0, 0xb);
+    let no_error = 0;
+    let calm = 0xb;
     // The call is stream 1.
     for (last, code, runs) in [(0, no_error, true), (0, calm, true), (1, no_error, false), (1, calm, false)] {
         let (net, node) = world(&[80], &[]).await;

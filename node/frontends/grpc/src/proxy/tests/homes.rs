@@ -19,7 +19,8 @@ fn homeless(node: &MeshTestNode) -> ClusterView {
 #[tokio::test]
 async fn a_call_waits_while_its_instance_gets_another_home() {
     let (net, node) = world(&[80], &[]).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     node.view.send_replace(Arc::new(homeless(&node)));
     let waiting = &node.calls.metrics().waiting;
     let moved = async {
@@ -52,7 +53,8 @@ async fn a_call_waits_while_its_instance_gets_another_home() {
 #[tokio::test]
 async fn a_call_waits_for_the_view_when_the_link_to_its_home_is_lost() {
     let (net, near, far) = pair(2).await;
-    let (instance, client) = (Instance::start(&net, 80), near.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = near.client().await;
     far.links().close().await;
     let moved = async {
         until(|| near.calls.metrics().waiting.get() == 1).await;
@@ -65,7 +67,8 @@ async fn a_call_waits_for_the_view_when_the_link_to_its_home_is_lost() {
 #[tokio::test]
 async fn a_home_that_has_just_started_waits_for_the_registry() {
     let (net, near, far) = pair(2).await;
-    let (instance, client) = (Instance::start(&net, 80), near.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = near.client().await;
     let none = || view(far.id(), &[], &[]);
     let known = far.view.borrow().clone();
     far.view.send_replace(Arc::new(ClusterView { registry: Arc::default(), ..none() }));
@@ -102,7 +105,8 @@ fn applied(node: &MeshTestNode, index: u64, registered: bool) -> Arc<ClusterView
 #[tokio::test]
 async fn a_service_that_was_registered_a_moment_ago_is_waited_for() {
     let (net, node) = world(&[], &[]).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     let answer = async || call(&client, request("Unary"), "x").await.expect("answered");
     // Another node has answered the registration, and this one has not heard of it.
     node.newest.store(7, Ordering::Relaxed);

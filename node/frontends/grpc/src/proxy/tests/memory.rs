@@ -58,7 +58,8 @@ async fn round(client: &h2::client::SendRequest<Bytes>, instance: &Instance) {
     }
     // Given up: as a whole, and on a stream of its own.
     for whole in [true, false] {
-        let (calls, cut) = (instance.calls(), instance.cut());
+        let calls = instance.calls();
+        let cut = instance.cut();
         let mut ready = client.clone().ready().await.expect("open");
         let given_up = ready.send_request(request("Silent"), whole).expect("sent");
         until(|| instance.calls() > calls).await;
@@ -74,7 +75,8 @@ fn calls_that_end_badly_leave_no_memory() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (near, far, client, instance) = runtime.block_on(async {
         let (net, near, far) = pair(2).await;
-        let (client, instance) = (near.client().await, Instance::start(&net, 80));
+        let client = near.client().await;
+        let instance = Instance::start(&net, 80);
         fill_stream_pool(&client).await;
         (near, far, client, instance)
     });

@@ -55,12 +55,14 @@ async fn a_call_that_comes_back_ends_as_a_loop() {
     let answer = call(&client, request("Unary"), "x").await.expect("answered");
     assert_eq!((answer.code(), answer.status().code()), (ErrorCode::Loop, tonic::Code::FailedPrecondition));
     assert!(answer.status().message().contains("t.Echo"), "{:?}", answer.status());
-    let (made, hops_max) = (node.calls.metrics().calls.get_or_create_owned(&label()).get(), 8);
+    let made = node.calls.metrics().calls.get_or_create_owned(&label()).get();
+    let hops_max = 8;
     assert_eq!(made, hops_max, "it was not made again");
 
     // A program that passes metadata on brings it back, too, and goes on.
     let (net, node) = world(&[80], &[]).await;
-    let (instance, client) = (Instance::start(&net, 80), node.client().await);
+    let instance = Instance::start(&net, 80);
+    let client = node.client().await;
     let mut passed_on = request("Unary");
     passed_on.headers_mut().insert("weft-hops", HeaderValue::from_static("7"));
     call(&client, passed_on, "x").await.expect("answered");
@@ -136,14 +138,16 @@ async fn an_instance_is_called_over_tls_if_its_certificate_is_good() {
     let (net, node) = world(&[80], &[]).await;
     let ca = authority();
     let acceptor = testing::acceptor(&ca, net.clone(), "echo.example");
-    let (instance, client) = (Instance::secure(&net, 80, acceptor), node.client().await);
+    let instance = Instance::secure(&net, 80, acceptor);
+    let client = node.client().await;
     let secure = |port, tls_ca_pem: String, tls_name: &str| {
         let tls_name = tls_name.to_owned();
         let record =
             weft_proto::internal::v1::InstanceRecord { tls: true, tls_ca_pem, tls_name, ..record(1, node.id(), port) };
         node.view.send_replace(Arc::new(view(node.id(), &[record], &[])));
     };
-    let (its, other) = (ca.issued().cert_pem, authority().issued().cert_pem);
+    let its = ca.issued().cert_pem;
+    let other = authority().issued().cert_pem;
     for (trusted, name, part) in
         [(its.clone(), "", "TLS: "), (other, "echo.example", "TLS: "), ("".into(), "", "tls_ca")]
     {

@@ -29,7 +29,9 @@ async fn goes_on(client: &SendRequest<Bytes>) {
 #[tokio::test]
 async fn answers_that_nobody_reads_stop_no_other_call() {
     let (net, node) = world(&[80], &[]).await;
-    let (instance, slow, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    let instance = Instance::start(&net, 80);
+    let slow = node.client().await;
+    let other = node.client().await;
     let held = unread(&slow, "Pour", UNREAD).await;
     until(|| instance.calls() == UNREAD).await;
     let metrics = node.calls.metrics();
@@ -44,7 +46,9 @@ async fn answers_that_nobody_reads_stop_no_other_call() {
 #[tokio::test]
 async fn many_small_messages_that_nobody_reads_end_no_connection() {
     let (net, node) = world(&[80], &[]).await;
-    let (_instance, slow, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    let _instance = Instance::start(&net, 80);
+    let slow = node.client().await;
+    let other = node.client().await;
     let held = unread(&slow, "Drip", 3).await;
     let metrics = node.calls.metrics();
     until(|| metrics.unread_bytes.get() > 3 * 150_000).await;
@@ -56,7 +60,9 @@ async fn many_small_messages_that_nobody_reads_end_no_connection() {
 #[tokio::test]
 async fn answers_that_nobody_reads_stop_no_other_call_over_a_link() {
     let (net, near, far) = pair(2).await;
-    let (instance, slow, other) = (Instance::start(&net, 80), near.client().await, near.client().await);
+    let instance = Instance::start(&net, 80);
+    let slow = near.client().await;
+    let other = near.client().await;
     let held = unread(&slow, "Pour", UNREAD).await;
     until(|| instance.calls() == UNREAD).await;
     goes_on(&other).await;
@@ -68,7 +74,9 @@ async fn answers_that_nobody_reads_stop_no_other_call_over_a_link() {
 async fn calls_that_hold_more_than_there_is_for_all_end_and_say_so() {
     let config = CallsConfig { unread_bytes_max: bytesize::ByteSize::kib(256), ..CallsConfig::default() };
     let (net, node) = configured(config).await;
-    let (instance, slow, other) = (Instance::start(&net, 80), node.client().await, node.client().await);
+    let instance = Instance::start(&net, 80);
+    let slow = node.client().await;
+    let other = node.client().await;
     let held = unread(&slow, "Pour", 10).await;
     until(|| instance.calls() == 10).await;
     // Some fit, all others end.

@@ -83,7 +83,8 @@ async fn a_consumer_settles_events_and_gets_as_many_more() {
     assert_eq!(first["event"]["data"], "a");
     let ack = json!({"type": "ack", "tokens": [first["token"]]});
     socket.send(Message::text(ack.to_string())).await.expect("it is sent");
-    let (one, other) = (hear(&mut socket).await, hear(&mut socket).await);
+    let one = hear(&mut socket).await;
+    let other = hear(&mut socket).await;
     let (acked, second) = if one["type"] == "acked" { (one, other) } else { (other, one) };
     assert_eq!(acked, json!({"type": "acked", "ack": 1, "refused": []}));
     assert_eq!(second["event"]["data"], "b");

@@ -28,7 +28,8 @@ impl Held {
 
     /// An event goes to the client.
     pub(super) fn give(&self, place: DeliveryPosition) {
-        let (mut events, until) = (self.events.lock(), Instant::now() + self.ack_deadline);
+        let mut events = self.events.lock();
+        let until = Instant::now() + self.ack_deadline;
         if events.until.insert(place, until).is_some() {
             events.again += 1;
         }
@@ -42,7 +43,8 @@ impl Held {
 
     /// Their ack deadline begins anew.
     pub(super) fn extend(&self, places: &[DeliveryPosition]) {
-        let (mut events, anew) = (self.events.lock(), Instant::now() + self.ack_deadline);
+        let mut events = self.events.lock();
+        let anew = Instant::now() + self.ack_deadline;
         for place in places {
             if let Some(until) = events.until.get_mut(place) {
                 *until = anew;
@@ -52,7 +54,8 @@ impl Held {
 
     /// Forgets those whose deadline has passed; returns how many that were since the last time.
     pub(super) fn expire(&self) -> u64 {
-        let (mut events, now) = (self.events.lock(), Instant::now());
+        let mut events = self.events.lock();
+        let now = Instant::now();
         let before = events.until.len();
         events.until.retain(|_, until| *until > now);
         (before - events.until.len()) as u64 + std::mem::take(&mut events.again)
