@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
-use weft_batch::shown_url;
+use weft_common::address::shown_url;
 
 use crate::create::is_id;
 use crate::error::Error;

@@ -5,7 +5,7 @@
 
 use std::fmt::{Display, Write};
 
-use weft_batch::text::escape;
+use weft_common::text::escape;
 
 macro_rules! println {
     () => { std::println!() };

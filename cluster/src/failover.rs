@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use weft_batch::Backoff;
+use weft_common::Backoff;
 
 use crate::election::{Survivor, candidate};
 use crate::ids::{Generation, NodeId, RaftGroup};

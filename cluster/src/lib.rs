@@ -46,8 +46,6 @@ pub mod shared_limits;
 pub mod stalls;
 pub mod view;
 
-pub use weft_batch::{Backoff, rng};
-
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -14,14 +14,13 @@ use weft_sdk::{Client, Producer};
 
 use self::memory::Counters;
 use self::syscalls::Counting;
-use crate::calls;
 use crate::events::{Events, settled_cluster, topic};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for};
 use crate::process::Threads;
 use crate::race::{Asks, race};
-use crate::table;
 use crate::time::Time;
+use crate::{calls, table};
 
 /// Measures of processor time in microseconds begin so; a thread's name follows.
 const CPU_OF: &str = "cpu_us of ";

@@ -13,14 +13,12 @@ use anyhow::Result;
 
 use self::load::Load;
 use self::ways::{DIRECT, HAPROXY, ONE_HOP, TWO_ENVOYS, TWO_HOPS, Way, Ways};
-use crate::aims;
 use crate::figure::Figure;
-use crate::http1;
 use crate::parts::{Parts, in_time, waits_for};
 use crate::process::Cpu;
 use crate::rounds::Rounds;
-use crate::table;
 use crate::time::Time;
+use crate::{aims, http1, table};
 
 pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};

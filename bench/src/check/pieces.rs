@@ -125,7 +125,7 @@ fn route_choose() -> Result<Turn> {
     let candidate = |place: u32| Candidate { open: place != 3, in_flight: place % 5, ..idle };
     let all: Vec<Candidate> = (0..16).map(candidate).collect();
     Ok(Box::new(move |turn| {
-        let random = weft_cluster::rng::mix(turn);
+        let random = weft_common::rng::mix(turn);
         choose(Balance::LeastRequest, None, all.len(), |place| all[place], turn, random).map(drop).context("a choice")
     }))
 }

@@ -2,8 +2,8 @@
 
 use std::io::Read;
 
-use weft_batch::rng::SeededRng;
 use weft_cluster::registry::State;
+use weft_common::rng::SeededRng;
 use weft_node::declarative::{Value, rehearse, render_document, to_json};
 use weft_proto::internal::v1::ConfigureService;
 use weft_proto::internal::v1::registry_command::Command;

@@ -1,6 +1,6 @@
 //! What nobody else may read is left out of what is given away.
 
-use weft_batch::{LEFT_OUT, shown_url};
+use weft_common::address::{LEFT_OUT, shown_url};
 
 /// Words in the names of keys whose values are secret. Files are named, not read.
 const SECRET_KEYS: [&str; 5] = ["secret", "password", "passphrase", "token", "credential"];

@@ -40,7 +40,7 @@ impl Contexts {
     /// Reads `file`.
     pub(super) fn read(file: PathBuf) -> Result<Contexts, Failure> {
         let text = match fs::read(&file) {
-            Ok(bytes) => weft_batch::text::decode(&bytes).map_err(|error| wrong(&file, error))?,
+            Ok(bytes) => weft_common::text::decode(&bytes).map_err(|error| wrong(&file, error))?,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => String::new(),
             Err(error) => return Err(wrong(&file, error)),
         };

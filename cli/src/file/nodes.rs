@@ -9,7 +9,7 @@ use serde_json::Value;
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt;
-use weft_batch::Backoff;
+use weft_common::Backoff;
 use weft_sdk::{Channel, Tls, Token};
 
 use crate::failure::Failure;

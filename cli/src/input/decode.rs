@@ -13,7 +13,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     let unreadable = |error: &dyn std::error::Error| Failure::invalid(format!("{}: {error}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
-    weft_batch::text::decode(&bytes).map_err(|error| unreadable(&error))
+    weft_common::text::decode(&bytes).map_err(|error| unreadable(&error))
 }
 
 /// Returns a reader of `input` as UTF-8, without its BOM. A BOM overrides `encoding`.

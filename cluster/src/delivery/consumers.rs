@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_common::rng::SeededRng;
+
 use super::{CREDIT_MAX, ConsumerId, Delivery, Effect};
-use crate::rng::SeededRng;
 
 /// The consumers of a group here: what they may still get, and what they get now.
 ///

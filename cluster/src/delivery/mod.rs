@@ -39,9 +39,9 @@ use std::time::{Duration, Instant};
 pub use dispatcher::Dispatcher;
 use weft_proto::v1::{GroupOrder, GroupSettings};
 
-use crate::Backoff;
 use crate::ids::Epoch;
 use crate::shard::Cursor;
+use weft_common::Backoff;
 
 /// Events of a partition that are looked at past the first whose ack is not committed, and that is not aside.
 pub const LOOKAHEAD_EVENTS_MAX: usize = 10_000;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-use crate::rng::SeededRng;
+use weft_common::rng::SeededRng;
 
 /// An event: (partition, offset).
 pub(super) type Place = (u32, u64);

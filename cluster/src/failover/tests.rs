@@ -103,7 +103,7 @@ fn due(history: &[(u64, Step)]) -> Option<(f64, f64)> {
 fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
     /// From a request for votes to the last of them.
     const ELECTION_MS: u64 = 10;
-    let mut rng = crate::rng::SeededRng::new(seed);
+    let mut rng = weft_common::rng::SeededRng::new(seed);
     let start = origin();
     let group = RaftGroup(1);
     let survivors: Vec<Survivor> = (1..=alive)
@@ -130,7 +130,7 @@ fn elect(seed: u64, voters: u64, alive: u64) -> Option<u64> {
                 continue;
             }
             // Only those who know that the leader is dead have none, and a tenth of all answers are lost.
-            let answers = |rng: &mut crate::rng::SeededRng, other: usize| {
+            let answers = |rng: &mut weft_common::rng::SeededRng, other: usize| {
                 other == index || learns[other] <= now_ms && rng.below(10) > 0
             };
             let heard =

@@ -3,10 +3,11 @@
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
+use weft_common::rng::SeededRng;
+
 use super::*;
 use crate::delivery::{ConsumerId, ProposedRange};
 use crate::origin;
-use crate::rng::SeededRng;
 
 fn near(have: f64, want: f64, tolerance: f64) -> bool {
     (have - want).abs() <= tolerance * want.abs().max(1e-9)

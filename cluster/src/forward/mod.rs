@@ -18,10 +18,10 @@ use weft_proto::v1::{Ack, Error, Receipt};
 
 pub use window::Window;
 
-use crate::Backoff;
 use crate::ids::NodeId;
 use crate::shard::PRODUCER_BATCHES_KEPT;
 use crate::view::Owner;
+use weft_common::Backoff;
 
 /// Batches from the first without an answer to the last that is sent, those answered in between included. Shards remember
 /// as many per producer, so one that is sent again is known.

@@ -20,8 +20,8 @@ use leases::Leases;
 pub(crate) use rehoming::rendezvous_score;
 pub use rehoming::{Homes, home_anywhere, home_of, rehome};
 
-use crate::Backoff;
 use crate::ids::{InstanceId, Millis};
+use weft_common::Backoff;
 
 /// Flips of one command of the registry.
 pub const FLIPS_MAX: usize = 1_000;

@@ -307,7 +307,7 @@ fn check_grantee(to: &str, check: PrincipalCheck) -> Result<(), Error> {
 pub fn check_principal(name: &str) -> Result<(), Error> {
     let is_legible = (1..=PRINCIPAL_CHARS_MAX).contains(&name.chars().count())
         && name.trim() == name
-        && !name.contains(weft_batch::text::is_control);
+        && !name.contains(weft_common::text::is_control);
     if is_legible && !is_reserved(name) {
         return Ok(());
     }

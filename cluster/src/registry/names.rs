@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-pub use weft_batch::host_and_port;
+pub use weft_common::address::host_and_port;
 
 use super::limits::{
     DEDUP_WINDOW_MS_MAX, EVENT_BYTES_MAX, NAME_CHARS_MAX, NAMESPACE_DEFAULT, PARTITIONS_MAX, SERVICE_CHARS_MAX,

@@ -13,9 +13,8 @@ use super::apply::{Answer, DONE, full, invalid};
 use super::limits::{PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
 use super::{State, names};
 use crate::errors::error;
-use crate::hashing;
 use crate::ids::{GroupId, PartitionId, TopicId};
-use crate::retention;
+use crate::{hashing, retention};
 
 /// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
 const RESTORED_ID_MAX: u32 = u32::MAX / 2;

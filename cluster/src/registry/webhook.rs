@@ -1,6 +1,6 @@
 //! The URLs of webhooks, which groups may have in place of a service.
 
-use weft_batch::shown_url;
+use weft_common::address::shown_url;
 
 use super::limits::WEBHOOK_BYTES_MAX;
 use super::names::{host_and_port, shown};

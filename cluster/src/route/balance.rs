@@ -1,9 +1,8 @@
 //! The choice of an instance.
 
+use weft_common::rng;
 use weft_proto::v1::Balance;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::rng;
 
 /// Of two idle instances, the better one is chosen for sure if its cost is less than the other's by this factor.
 const IDLE_MARGIN: u128 = 2;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use weft_common::rng;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Balance, Error, ErrorCode, Policy, SplitTarget, Subset, ZonePreference};
 
@@ -12,7 +13,6 @@ use super::share::{Sequence, scaled};
 use super::subset::{in_subset, subset_name, subsets};
 use crate::errors::error;
 use crate::registry::Service;
-use crate::rng;
 use crate::view::ClusterView;
 
 /// The default of `ZonePreference::available_percent_min`.

@@ -99,7 +99,7 @@ fn decode_token(kind: &str, token: &str) -> Option<(String, String)> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use weft_cluster::rng::SeededRng;
+    use weft_common::rng::SeededRng;
 
     use super::*;
 

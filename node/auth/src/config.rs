@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
-use weft_batch::shown_url;
+use weft_common::address::shown_url;
 
 /// The most that clocks may differ by.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);

@@ -59,7 +59,7 @@ pub(super) fn read(set: &[u8]) -> Result<Vec<Key>, String> {
     let wrong = |error: serde_json::Error| {
         format!("not a JSON Web Key Set: error at line {}, column {}", error.line(), error.column())
     };
-    let text = weft_batch::text::decode(set).map_err(|error| error.to_string())?;
+    let text = weft_common::text::decode(set).map_err(|error| error.to_string())?;
     let set: Set = serde_json::from_str(&text).map_err(wrong)?;
     // A set may also contain keys for other purposes, and of unknown types.
     Ok(set.keys.into_iter().flatten().filter_map(|key| Key::read(serde_json::from_value(key).ok()?)).collect())

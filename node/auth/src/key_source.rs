@@ -62,7 +62,7 @@ pub(super) fn authorization(disk: &dyn Disk, file: &Path) -> Result<Option<Heade
     }
     let unusable = |reason: String| format!("access.jwt.jwks_token_file: {}: {reason}", file.display());
     let bytes = file_text(disk, file, TOKEN_BYTES_MAX).map_err(unusable)?;
-    let text = weft_batch::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+    let text = weft_common::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
     let token = Some(text.trim()).filter(|token| !token.is_empty());
     let header = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
     let mut header = header.ok_or_else(|| unusable("the file must contain one token on one line".into()))?;

@@ -96,7 +96,7 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
     }
     let wrong = |why: String| format!("access.admin_token_file: {}: {why}", file.display());
     let text = key_source::file_text(disk, file, FILE_BYTES_MAX).map_err(wrong)?;
-    let text = weft_batch::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
+    let text = weft_common::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
     let token = Token::read(text.trim());
     let none = || wrong("the file does not contain a token; create one with `weft token generate`".into());
     Ok(Some(token.ok_or_else(none)?.record(ADMIN.to_owned(), Vec::new())))

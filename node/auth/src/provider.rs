@@ -14,9 +14,9 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use weft_api::error;
-use weft_batch::shown_url;
 use weft_cluster::caller::{Caller, Proof};
 use weft_cluster::ids::Millis;
+use weft_common::address::shown_url;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_proto::v1::{Error, ErrorCode};
 

@@ -3,7 +3,7 @@
 
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
-use weft_batch::{is_local, name_of};
+use weft_common::address::{is_local, name_of};
 
 use crate::Refusal;
 

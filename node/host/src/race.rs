@@ -12,7 +12,7 @@ impl dyn Host {
         if found.is_empty() {
             return Err(format!("{name} has no address"));
         }
-        let connecting = weft_batch::connect_first(found, |at| self.connect(at), tokio::time::sleep);
+        let connecting = weft_common::address::connect_first(found, |at| self.connect(at), tokio::time::sleep);
         connecting.await.map_err(|error| error.to_string())
     }
 }

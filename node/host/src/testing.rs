@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use weft_cluster::ids::Millis;
 
-use weft_cluster::rng::SeededRng;
+use weft_common::rng::SeededRng;
 
 use super::blocking::refuse_outside;
 use super::descriptors::out_of_descriptors;

@@ -9,8 +9,8 @@ use prost::Message;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_cluster::Backoff;
 use weft_cluster::ids::NodeId;
+use weft_common::Backoff;
 use weft_proto::internal::v1::Hello;
 
 use super::frame::FrameReader;

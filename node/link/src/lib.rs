@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::ids::{Generation, NodeId, Start};
 use weft_cluster::lineage::Lineage;
-use weft_cluster::rng::SeededRng;
+use weft_common::rng::SeededRng;
 
 use weft_host::{BoxFuture, Host, Tasks, Workers};
 use weft_tls::{Certificate, Credentials};

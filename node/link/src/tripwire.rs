@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
-use weft_cluster::Backoff;
 use weft_cluster::ids::NodeId;
+use weft_common::Backoff;
 
 use super::Inner;
 use super::peers::Link;

@@ -1,8 +1,8 @@
 //! Selects the instance for an attempt, among those that traffic policies allow.
 
 use weft_cluster::ids::InstanceId;
-use weft_cluster::rng;
 use weft_cluster::route::{self, Availability};
+use weft_common::rng;
 use weft_proto::v1::{Balance, Error};
 
 use super::balancer::{Member, Rotation};

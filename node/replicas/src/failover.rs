@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use weft_cluster::election::Survivor;
 use weft_cluster::failover::{Change, Deaths, Elections, Input};
 use weft_cluster::ids::{Generation, LogPosition, NodeId, RaftGroup};
-use weft_cluster::rng::SeededRng;
+use weft_common::rng::SeededRng;
 use weft_link::{Verdict, Verdicts};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;

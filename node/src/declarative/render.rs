@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use weft_batch::text::{escape, is_control};
+use weft_common::text::{escape, is_control};
 
 use super::{Entries, Setting, Value};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use weft_batch::rng::SeededRng;
+use weft_common::rng::SeededRng;
 use weft_proto::v1::{Policy, SplitTarget, Subset};
 
 use super::syntax::{Milliseconds, Size, Syntax, Table, Text};

@@ -3,7 +3,7 @@
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Endpoint;
-use weft_batch::shown_url;
+use weft_common::address::shown_url;
 
 /// The `[log]` section: logging to stderr.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
-use weft_batch::Backoff;
+use weft_common::Backoff;
 use weft_host::{Host, Tasks};
 use weft_proto::opentelemetry::proto::collector::trace::v1::trace_service_client::TraceServiceClient;
 use weft_proto::opentelemetry::proto::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};

@@ -136,7 +136,7 @@ mod tests {
             tracing::warn!(reason = %text, "rejected {text}");
         });
         let line = String::from_utf8(captured.0.lock().clone()).expect("text");
-        assert!(!line.trim_end().contains(weft_batch::text::is_control), "{line:?}");
+        assert!(!line.trim_end().contains(weft_common::text::is_control), "{line:?}");
         assert_eq!(line.matches(r"\r\nb\u202e").count(), 3, "{line}");
     }
 }

@@ -13,6 +13,6 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&weft_batch::text::escape(&text, &[]))
+        writer.write_str(&weft_common::text::escape(&text, &[]))
     }
 }

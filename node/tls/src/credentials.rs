@@ -297,7 +297,7 @@ pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<Strin
         return Err(wrong(path, format!("has {bytes} bytes; the limit for a PEM file is {PEM_BYTES_MAX}")));
     }
     let bytes = file.read_exact_at(bytes as usize, 0).map_err(unreadable)?;
-    weft_batch::text::decode(&bytes).map_err(|_| wrong(path, "is not text; PEM is expected".into()))
+    weft_common::text::decode(&bytes).map_err(|_| wrong(path, "is not text; PEM is expected".into()))
 }
 
 pub(crate) fn wrong(file: &Path, reason: String) -> PkiError {

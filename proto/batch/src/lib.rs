@@ -9,8 +9,6 @@
 //! clients and nodes share: retry delays ([`Backoff`]), random numbers ([`rng`]), error codes ([`codes`]), addresses, handler names,
 //! [`text`] decoding and escaping, and the headers of replies and [`parked`] events.
 
-mod address;
-mod backoff;
 mod bare;
 mod batch;
 pub mod codes;
@@ -25,11 +23,7 @@ mod packer;
 pub mod parked;
 mod record;
 mod reply;
-pub mod rng;
-pub mod text;
 
-pub use address::{LEFT_OUT, connect_first, host_and_port, is_local, name_of, shown_url};
-pub use backoff::Backoff;
 pub use bare::BareEvent;
 pub use batch::{Batch, Envelopes, Records, check};
 pub use compression::COMPRESSIONS;

@@ -79,7 +79,7 @@ impl Connector {
 
 /// Connects to whichever address of a node answers first.
 async fn connect(found: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let stream = weft_batch::connect_first(found, TcpStream::connect, tokio::time::sleep).await?;
+    let stream = weft_common::address::connect_first(found, TcpStream::connect, tokio::time::sleep).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -113,12 +113,12 @@ pub fn server_address(text: &str) -> Result<String, Error> {
     let wrong = |why: &str| Error::invalid(format!("`{text}` {why}: write host:port, for example 127.0.0.1:7400"));
     let server = text.trim().trim_end_matches('/');
     let (_, address) = split_scheme(server);
-    if weft_batch::host_and_port(address).is_some() {
+    if weft_common::address::host_and_port(address).is_some() {
         return Ok(server.to_owned());
     }
     // With a good host in its place, the port alone is looked at.
     let Some((_, port)) = address.rsplit_once(':') else { return Err(wrong("has no port")) };
-    match weft_batch::host_and_port(&format!("host:{port}")) {
+    match weft_common::address::host_and_port(&format!("host:{port}")) {
         Some(_) => Err(wrong("is not host:port")),
         None => Err(wrong("has no port from 1 to 65535")),
     }

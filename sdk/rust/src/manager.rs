@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::Streaming;
-use weft_batch::Backoff;
-use weft_batch::rng::SeededRng;
+use weft_common::Backoff;
+use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
 

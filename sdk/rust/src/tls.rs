@@ -95,7 +95,7 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 fn read_pem(file: &Path) -> Result<String, Error> {
     let bytes = std::fs::read(file).map_err(|error| unusable(file, error))?;
     // Text outside the PEM sections may be in any encoding.
-    Ok(weft_batch::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(weft_common::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {

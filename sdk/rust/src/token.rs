@@ -67,7 +67,7 @@ impl Token {
         let file = file.as_ref();
         let unusable = |why: String| Error::invalid(format!("{}: {why}", file.display()));
         let bytes = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
-        let text = weft_batch::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+        let text = weft_common::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
         Token::new(&text).map_err(|error| unusable(error.to_string()))
     }
 

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_common::rng::SeededRng;
+
 use super::*;
 use crate::ownership::{Admission, CallEnd, CallId, GateEffect, SlotGate};
-use crate::rng::SeededRng;
 
 const KEYS: u64 = 3;
 

@@ -1,9 +1,9 @@
 //! Tests of ejection, probes and slow start.
 
 use proptest::prelude::*;
+use weft_common::rng;
 
 use super::*;
-use crate::rng;
 
 const FIRST: InstanceId = InstanceId(0);
 

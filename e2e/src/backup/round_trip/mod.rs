@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
-use weft_batch::rng::SeededRng;
+use weft_common::rng::SeededRng;
 use weft_e2e::cluster::{Cluster, binary};
 use weft_sdk::{Ack, Client, Event, StartAt};
 

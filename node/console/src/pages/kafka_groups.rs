@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
-use weft_batch::text::escape;
+use weft_common::text::escape;
 use weft_proto::v1::{ErrorCode, KafkaGroup, KafkaGroupMember, KafkaGroupOffset, KafkaGroupState, KafkaGroupSummary};
 
 use super::{Page, facts, matches, nothing, plain, problem_note, to};

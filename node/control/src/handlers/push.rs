@@ -16,13 +16,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_batch::{handler_name, is_webhook, shown_url};
-use weft_cluster::Backoff;
+use weft_batch::{handler_name, is_webhook};
 use weft_cluster::delivery::Config;
 use weft_cluster::ids::InstanceId;
 use weft_cluster::registry::{HANDLE, Service};
 use weft_cluster::route;
 use weft_cluster::view::ClusterView;
+use weft_common::Backoff;
+use weft_common::address::shown_url;
 use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, deliver_response};
 use weft_proto::v1::{
     AckAnswer, Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
-use weft_cluster::Backoff;
+use weft_common::Backoff;
 
 use super::WebhookValidator;
 

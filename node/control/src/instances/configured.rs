@@ -53,5 +53,5 @@ fn pem(disk: &dyn Disk, path: &std::path::Path) -> std::io::Result<String> {
         return Err(std::io::Error::other(format!("the file has {bytes} bytes; the limit is {CA_BYTES_MAX}")));
     }
     let pem = file.read_exact_at(usize::try_from(bytes).unwrap_or(0), 0)?;
-    weft_batch::text::decode(&pem).map_err(|_| std::io::Error::other("it is not a PEM file"))
+    weft_common::text::decode(&pem).map_err(|_| std::io::Error::other("it is not a PEM file"))
 }

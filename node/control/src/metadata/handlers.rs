@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use weft_api::records::{fixed_handler_method, handler_method};
 use weft_api::{checks, error};
-use weft_batch::shown_url;
 use weft_cluster::access::{self, On};
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::{GroupId, TopicId};
 use weft_cluster::registry::{HANDLE, HANDLE_BATCH, State, check_handler, names};
 use weft_cluster::view::ClusterView;
+use weft_common::address::shown_url;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{

@@ -14,8 +14,8 @@ use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 use weft_api::Problem;
-use weft_batch::{is_local, name_of};
 use weft_cluster::registry::names::shown;
+use weft_common::address::{is_local, name_of};
 
 use super::events::LAST_EVENT_ID;
 use super::files;

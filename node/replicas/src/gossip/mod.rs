@@ -11,8 +11,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::{mpsc, oneshot, watch};
 use weft_cluster::ids::NodeId;
-use weft_cluster::rng::SeededRng;
 use weft_cluster::view::Member;
+use weft_common::rng::SeededRng;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use rand::TryRng;
-use weft_cluster::rng::SeededRng;
+use weft_common::rng::SeededRng;
 
 /// For whom to ping and to tell.
 pub(super) struct Random(pub(super) SeededRng);

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use weft_common::rng::SeededRng;
+
 use super::*;
-use weft_cluster::rng::SeededRng;
 
 /// A group as it should be after each operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

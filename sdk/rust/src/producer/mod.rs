@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use weft_batch::Batch;
-use weft_batch::rng::SeededRng;
+use weft_common::rng::SeededRng;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, Receipt, Topic};
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_batch::rng::SeededRng;
-use weft_batch::{Backoff, BatchError, Limits, hashing};
+use weft_batch::{BatchError, Limits, hashing};
+use weft_common::Backoff;
+use weft_common::rng::SeededRng;
 use weft_proto::v1::publish_answer::Result as Answered;
 use weft_proto::v1::{Ack, Event, PublishAnswer, PublishBatch, Receipt, Topic};
 

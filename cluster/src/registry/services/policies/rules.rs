@@ -190,7 +190,7 @@ impl PolicyRules<'_> {
         for (index, limit) in limits.iter().enumerate() {
             self.within("rate_limits.calls_per_second", limit.calls_per_second, 1..=100_000_000)?;
             let caller = &limit.caller;
-            let is_legible = caller.trim() == caller && !caller.contains(weft_batch::text::is_control);
+            let is_legible = caller.trim() == caller && !caller.contains(weft_common::text::is_control);
             if !is_legible || caller.chars().count() > PRINCIPAL_CHARS_MAX {
                 let problem = format!("{} is not a principal: use its name, {ANONYMOUS}, or * for each", shown(caller));
                 return self.reject("rate_limits.caller", problem);

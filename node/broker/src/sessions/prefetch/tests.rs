@@ -1,6 +1,6 @@
 //! Tests of the prefetch window.
 
-use weft_cluster::rng::SeededRng;
+use weft_common::rng::SeededRng;
 
 use super::*;
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
 use http::response::Parts;
 use http::{Response, StatusCode};
-use weft_batch::shown_url;
 use weft_cluster::registry::limits::BACKOFF_MS_MAX;
 use weft_cluster::registry::names::shown;
+use weft_common::address::shown_url;
 use weft_formats::cloudevents;
 use weft_proto::v1::{Event, HandleResponse, Verdict};
 

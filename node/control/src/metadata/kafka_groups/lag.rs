@@ -7,10 +7,10 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_batch::text::escape;
 use weft_broker::forward::Forwarder;
 use weft_cluster::caller::Caller;
 use weft_cluster::ids::TopicId;
+use weft_common::text::escape;
 use weft_telemetry::{LabelLimiter, OTHER};
 
 use super::admin::{end_offsets, lag, partition_of};

@@ -1,0 +1,15 @@
+//! Logic that clients and nodes share, and that depends on no wire format.
+//!
+//! - [`address`] parses addresses and URLs, and connects to the first reachable address of a host.
+//! - [`Backoff`] computes retry delays.
+//! - [`rng`] is a seeded random number generator, so that simulated runs repeat.
+//! - [`text`] decodes text files, and escapes text for terminals.
+//!
+//! The crate starts no threads or tasks. Callers pass in time, randomness and sockets.
+
+pub mod address;
+mod backoff;
+pub mod rng;
+pub mod text;
+
+pub use backoff::Backoff;
