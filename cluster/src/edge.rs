@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use weft_proto::internal::v1::{EdgesLost, NodeNews, NodeRecord, Owned, WatchNews};
 
-use crate::home::rendezvous_score;
+use crate::hashing::rendezvous_score;
 use crate::ids::{Epoch, Generation, NodeId, ShardId};
 use crate::registry::{State, gossips, is_present};
 use crate::view::{ClusterView, Member, MemberState, Owner};

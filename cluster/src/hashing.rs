@@ -21,11 +21,20 @@ pub fn shard_of(partition: PartitionId, shards: u32) -> ShardId {
 }
 
 /// Returns the shard that the leading bits of a hash select.
-pub(crate) fn shard_of_hash(hash: u64, shards: u32) -> ShardId {
+pub fn shard_of_hash(hash: u64, shards: u32) -> ShardId {
     assert!(shards.is_power_of_two(), "shards are a power of two, checked at bootstrap");
     let bits = shards.trailing_zeros();
     let shard = hash.checked_shr(64 - bits).unwrap_or(0);
     ShardId(u32::try_from(shard).expect("at most 31 bits are kept"))
+}
+
+/// The rendezvous score of a node for an instance, or for an edge node; the highest wins. Nodes that come or go disturb no other
+/// choice.
+pub fn rendezvous_score(instance: u64, node: u64) -> u64 {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&instance.to_le_bytes());
+    bytes[8..].copy_from_slice(&node.to_le_bytes());
+    xxh3_64(&bytes)
 }
 
 #[cfg(test)]

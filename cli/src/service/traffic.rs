@@ -98,7 +98,7 @@ fn changed_routes(
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster::route::parse_subset;
+    use weft_cluster::policy::parse_subset;
 
     use super::*;
 

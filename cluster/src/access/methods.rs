@@ -5,8 +5,8 @@ use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 use super::{On, allows, decide, groups, roles, unknown, way_in};
 use crate::caller::{Caller, Proof};
 use crate::errors::error;
+use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::names::shown;
-use crate::route::{CallTarget, MethodPattern};
 use crate::view::ClusterView;
 
 /// Checks that a caller may make a call to the service registered as `service`.

@@ -4,6 +4,7 @@
 //! asks the others along a [`QueryPlan`], [`merge`]s their responses and builds the [`report`]. Every node uses the same
 //! latency buckets, so percentiles are those of all calls, not averages of percentiles.
 
+mod check_traffic;
 mod histogram;
 mod merge;
 mod plan;
@@ -14,6 +15,7 @@ mod tests;
 mod text;
 mod window;
 
+pub use check_traffic::check_traffic;
 pub use histogram::{BUCKETS, bucket_bounds, bucket_of};
 pub use merge::{RESPONSE_BYTES_MAX, merge, truncate};
 pub use plan::{QueryPlan, missing_node};

@@ -10,8 +10,8 @@ use weft_proto::v1::{InstanceTraffic, ServiceTraffic, SubsetTraffic, TrafficRepo
 use super::histogram::{mean_us, percentile_us};
 use super::merge::add_counts;
 use crate::ids::InstanceId;
+use crate::policy;
 use crate::registry::{Service, State};
-use crate::route;
 
 /// A service or instance is failing if it has this many failures, and they are this percentage of its calls.
 const FAILING_CALLS_MIN: u64 = 5;
@@ -73,10 +73,10 @@ pub fn subset_of(service: &Service, instance: &InstanceRecord) -> String {
 }
 
 fn subset_names(service: &Service, key: &str, instance: &InstanceRecord) -> Vec<String> {
-    let configured = route::subsets(&service.record().policies);
+    let configured = policy::subsets(&service.record().policies);
     if key.is_empty() && !configured.is_empty() {
-        let containing = configured.into_iter().filter(|subset| route::in_subset(subset, instance));
-        return containing.map(route::subset_name).collect();
+        let containing = configured.into_iter().filter(|subset| policy::in_subset(subset, instance));
+        return containing.map(policy::subset_name).collect();
     }
     let key = if key.is_empty() { DEFAULT_SUBSET_KEY } else { key };
     instance.metadata.get(key).map(|value| format!("{key}={value}")).into_iter().collect()
@@ -91,8 +91,8 @@ fn subset_traffic(
     let mut subsets: BTreeMap<String, (u32, CallCounts)> = BTreeMap::new();
     if key.is_empty() {
         // A subset that has lost all its instances is listed too.
-        for subset in route::subsets(&service.record().policies) {
-            subsets.entry(route::subset_name(subset)).or_default();
+        for subset in policy::subsets(&service.record().policies) {
+            subsets.entry(policy::subset_name(subset)).or_default();
         }
     }
     for instance in registry.instances_of(service) {

@@ -16,7 +16,6 @@ use super::histogram::percentile_us;
 use super::*;
 use crate::ids::{Generation, NodeId};
 use crate::operate::check::Verdict;
-use crate::operate::check_traffic;
 use crate::registry::State;
 use crate::view::{ClusterView, Member, MemberState};
 

@@ -17,7 +17,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use doors::door_at;
 use leases::Leases;
-pub(crate) use rehoming::rendezvous_score;
 pub use rehoming::{Homes, home_anywhere, home_of, rehome};
 
 use crate::ids::{InstanceId, Millis};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use weft_proto::internal::v1::{InstanceRecord, NodeRecord, Rehomed};
-use xxhash_rust::xxh3::xxh3_64;
 
+use crate::hashing::rendezvous_score;
 use crate::ids::{InstanceId, NodeId};
 use crate::view::{ClusterView, MemberState};
 
@@ -94,15 +94,6 @@ fn elsewhere(view: &ClusterView, not_at: NodeId, instance: &InstanceRecord) -> N
     // It has no id yet, and a new one each time would have it move each time.
     let named = InstanceRecord { id: xxh3_64(instance.address.as_bytes()), ..instance.clone() };
     rehome(view, not_at, [&named].into_iter()).first().map_or(view.me, |rehomed| NodeId(rehomed.home))
-}
-
-/// The rendezvous score of a node for an instance, or for an edge node; the highest wins. Nodes that come or go disturb no other
-/// choice.
-pub(crate) fn rendezvous_score(instance: u64, node: u64) -> u64 {
-    let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&instance.to_le_bytes());
-    bytes[8..].copy_from_slice(&node.to_le_bytes());
-    xxh3_64(&bytes)
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! What operators are told of the cluster, and what they may have done to it.
 
 pub mod check;
-mod check_traffic;
 mod nodes;
 mod status;
 
-pub use check_traffic::check_traffic;
 pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, spread};
 pub use status::{Leader, absence, live, members, shard, summary};

@@ -23,10 +23,6 @@ pub use gate::{Admission, CallEnd, CallId, GateEffect, SlotGate};
 pub use planner::{PlannedChange, SlotPlanner};
 pub use report::{OwnerSummary, SlotSummary, describe, slots_of, summarize, update};
 
-/// The number of slots of a service that sets none.
-pub const SLOTS_DEFAULT: u32 = 256;
-/// The maximum number of slots of one service.
-pub const SLOTS_MAX: u32 = 4_096;
 /// The maximum number of calls that wait behind the running call of one key.
 pub const KEY_QUEUE_MAX: usize = 1_024;
 

@@ -15,7 +15,7 @@ use crate::access::{self, GROUP, On};
 use crate::caller::{ANONYMOUS, HANDLER, NODE};
 use crate::errors::error;
 use crate::ids::Millis;
-use crate::route::MethodPattern;
+use crate::policy::MethodPattern;
 
 /// The role that is always there: it allows everything.
 pub const ADMIN: &str = "admin";

@@ -16,9 +16,9 @@ use super::limits::{
     GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX, TOPIC_NAME_CHARS_MAX,
 };
 use super::{State, migrate_group, names, stored_group_settings};
-use crate::delivery::Config;
 use crate::errors::error;
 use crate::filter::Filter;
+use crate::group_config::Config;
 use crate::ids::{GroupId, TopicId};
 
 impl State {

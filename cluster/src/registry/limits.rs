@@ -6,6 +6,12 @@ pub const FEATURE_LEVEL: u32 = 3;
 pub const ANSWERED_MS_MAX: i64 = 60_000;
 /// Bytes of what it knows of such commands: 4 MiB. The oldest go first.
 pub const ANSWERED_BYTES_MAX: usize = 4 << 20;
+/// The number of slots of a service that sets none.
+pub const SLOTS_DEFAULT: u32 = 256;
+/// The maximum number of slots of one service.
+pub const SLOTS_MAX: u32 = 4_096;
+/// Missed ticks that are caught up with at most.
+pub const CATCH_UP_MAX: u32 = 1_000;
 /// Topics of a cluster, over all namespaces.
 pub const TOPICS_MAX: usize = 100_000;
 /// Partitions of one topic.

@@ -11,8 +11,8 @@ use weft_proto::internal::v1::{GroupRecord, NodeRecord};
 use weft_proto::v1::{Error, ErrorCode, GroupSettings};
 
 use super::State;
-use crate::delivery::Config;
 use crate::errors::error;
+use crate::group_config::Config;
 use crate::ids::NodeId;
 
 /// The smallest and the largest number of registry seats that release 1 keeps filled.

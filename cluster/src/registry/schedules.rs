@@ -14,7 +14,7 @@ use super::{State, names};
 use crate::errors::error;
 use crate::hashing::key_partition;
 use crate::ids::{PartitionId, ScheduleId, TopicId};
-use crate::schedule::CATCH_UP_MAX;
+use crate::registry::limits::CATCH_UP_MAX;
 
 impl State {
     /// A schedule by name. An empty namespace stands for "default".

@@ -10,7 +10,7 @@ use super::apply::{Answer, DONE, full};
 use super::limits::SLOTS_TOTAL_MAX;
 use super::{Service, State, StateError, names};
 use crate::ids::{InstanceId, NodeId};
-use crate::ownership::{SLOTS_DEFAULT, SLOTS_MAX};
+use crate::registry::limits::{SLOTS_DEFAULT, SLOTS_MAX};
 
 /// The settings that a slot table is made for. Changing them replaces the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

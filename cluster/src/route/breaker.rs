@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_proto::v1::CircuitBreaker;
 
-use super::Outcome;
+use crate::policy::Outcome;
 
 const FAILURE_PERCENT_DEFAULT: u32 = 50;
 const CALLS_MIN_DEFAULT: u32 = 20;

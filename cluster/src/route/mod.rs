@@ -10,14 +10,10 @@ mod kafka;
 mod latency;
 mod outlier;
 mod owner;
-mod pattern;
-mod policy;
 mod policy_text;
 mod rate_limits;
 mod retry;
 mod share;
-mod status;
-mod subset;
 mod traffic;
 
 use std::sync::Arc;
@@ -35,15 +31,10 @@ pub use outlier::{
     EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits,
 };
 pub use owner::{KeyOwner, NoKeyOwner, key_owner, missing_key};
-pub use pattern::{CallTarget, MethodPattern, PatternError};
-pub use policy::{CallPolicy, POLICIES_MAX};
 pub use policy_text::describe_policy;
 pub use rate_limits::{policy_subject, take_rate_limits};
 pub use retry::{Failed, RetryPlan, may_retry};
 pub use share::Fault;
-pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
-pub(crate) use subset::selects;
-pub use subset::{in_subset, parse_subset, subset_name, subsets};
 pub use traffic::{Availability, RoutedCall, Subsets};
 
 use crate::errors::error;

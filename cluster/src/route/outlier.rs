@@ -8,8 +8,8 @@ use std::fmt;
 
 use weft_proto::v1::OutlierDetection;
 
-use super::status::Outcome;
 use crate::ids::InstanceId;
+use crate::policy::Outcome;
 
 const SECOND_US: u64 = 1_000_000;
 /// Minimum time between two comparisons of failure rates.

@@ -4,9 +4,9 @@ use weft_proto::v1::{
     CircuitBreaker, FaultInjection, HeaderRoute, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset,
 };
 
-use super::subset::subset_name;
 use super::traffic::ZONE_AVAILABLE_PERCENT_DEFAULT;
-use crate::ownership::SLOTS_DEFAULT;
+use crate::policy::subset_name;
+use crate::registry::limits::SLOTS_DEFAULT;
 
 /// Returns a label and a text for each section that a policy sets. `now_ms` is the current Unix time in milliseconds.
 pub fn describe_policy(policy: &Policy, now_ms: i64) -> Vec<(&'static str, String)> {
@@ -130,7 +130,7 @@ fn fault(fault: &FaultInjection, now_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::parse_subset;
+    use crate::policy::parse_subset;
 
     #[test]
     fn describes_only_the_sections_that_are_set() {

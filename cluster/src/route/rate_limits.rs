@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{Error, ErrorCode, Policy, RateLimit};
 
-use super::CallPolicy;
 use crate::errors::{over, with_retry_after};
+use crate::policy::CallPolicy;
 use crate::registry::names::shown;
 use crate::shared_limits::{LimitId, SharedLimit, SharedLimits};
 use crate::view::ClusterView;
@@ -81,7 +81,7 @@ fn exceeded(service: &ServiceRecord, policy: &Policy, limit: &RateLimit, princip
 mod tests {
     use super::*;
     use crate::ids::NodeId;
-    use crate::route::CallTarget;
+    use crate::policy::CallTarget;
     use crate::tests::origin;
 
     fn policy(method: &str, limits: &[(&str, u32)]) -> Policy {

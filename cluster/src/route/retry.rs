@@ -2,7 +2,7 @@
 
 use weft_proto::v1::RetryPolicy;
 
-use super::status::RetryStatuses;
+use crate::policy::RetryStatuses;
 
 const BACKOFF_MS_DEFAULT: u32 = 25;
 /// The backoff grows to at most this multiple of its initial value.

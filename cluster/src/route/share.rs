@@ -5,8 +5,8 @@
 
 use weft_proto::v1::FaultInjection;
 
-use super::policy::CallPolicy;
 use crate::ids::Millis;
+use crate::policy::CallPolicy;
 
 /// The purposes of a selection. Each has its own irrational step, so that they select independently of each other.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ mod tests {
     use weft_proto::v1::Policy;
 
     use super::*;
-    use crate::route::CallTarget;
+    use crate::policy::CallTarget;
 
     #[test]
     fn faults_hit_their_shares_independently_until_they_expire() {

@@ -8,10 +8,9 @@ use weft_common::rng;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Balance, Error, ErrorCode, Policy, SplitTarget, Subset, ZonePreference};
 
-use super::policy::CallPolicy;
 use super::share::{Sequence, scaled};
-use super::subset::{in_subset, subset_name, subsets};
 use crate::errors::error;
+use crate::policy::{CallPolicy, in_subset, subset_name, subsets};
 use crate::registry::Service;
 use crate::view::ClusterView;
 

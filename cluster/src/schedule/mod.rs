@@ -14,8 +14,6 @@ use crate::ids::Millis;
 
 /// A tick that could not be published for so long was missed: `CatchUp` decides. Longer than any failover.
 pub const MISSED_AFTER_MS: i64 = 10_000;
-/// Missed ticks that are caught up with at most.
-pub const CATCH_UP_MAX: u32 = 1_000;
 /// The same, of a schedule that names no number.
 pub const CATCH_UP_DEFAULT: u32 = 100;
 

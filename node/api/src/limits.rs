@@ -5,7 +5,8 @@ use weft_batch::{
     KEY_BYTES_MAX,
 };
 use weft_cluster::delivery::ASIDE_EVENTS_MAX;
-use weft_cluster::ownership::{KEY_QUEUE_MAX, SLOTS_MAX};
+use weft_cluster::ownership::KEY_QUEUE_MAX;
+use weft_cluster::registry::limits::SLOTS_MAX;
 use weft_cluster::registry::limits::{self as registry, DESCRIPTORS_BYTES_MAX, GROUPS_PER_TOPIC_MAX, SCHEMA_BYTES_MAX};
 use weft_cluster::shard::{AWAITED_MAX, DELAYED_EVENTS_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX};
 
@@ -56,7 +57,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ),
     ("schema_bytes_max", SCHEMA_BYTES_MAX as u64, "A topic's schema"),
     ("descriptors_bytes_max", DESCRIPTORS_BYTES_MAX as u64, "The descriptors registered for a gRPC service"),
-    ("policies_max", weft_cluster::route::POLICIES_MAX as u64, "Policies of a service: one per method or path"),
+    ("policies_max", weft_cluster::policy::POLICIES_MAX as u64, "Policies of a service: one per method or path"),
     ("policies_bytes_max", weft_cluster::registry::POLICIES_BYTES_MAX as u64, "All policies of a service"),
     ("subsets_max", weft_cluster::registry::SUBSETS_MAX as u64, "Distinct subsets in the policies of a service"),
     (

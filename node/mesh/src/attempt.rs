@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_cluster::ids::InstanceId;
-use weft_cluster::route::{self, Outcome, RetryPlan};
+use weft_cluster::policy::Outcome;
+use weft_cluster::route::{self, RetryPlan};
 
 use super::balancer::{Member, Rotation};
 use super::body::{BodySource, CallClient, ReplayableRequest};

@@ -1,8 +1,9 @@
 //! Checks a call against its caller's roles.
 
 use weft_cluster::access::{self, On};
+use weft_cluster::policy::CallTarget;
 use weft_cluster::registry::names;
-use weft_cluster::route::{self, CallTarget};
+use weft_cluster::route;
 use weft_cluster::view::ClusterView;
 use weft_proto::v1::{Error, Permission};
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use weft_cluster::ids::InstanceId;
+use weft_cluster::policy::Outcome;
 use weft_cluster::registry::Service;
-use weft_cluster::route::{self, EjectionChange, InstanceFailure, Outcome, OutlierDetector, OutlierSettings};
+use weft_cluster::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
 use weft_cluster::view::ClusterView;
 
 use super::balancer::{Member, Rotation};

@@ -62,6 +62,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use weft_auth::AuditLog;
 use weft_cluster::ids::{InstanceId, NodeId};
+use weft_cluster::policy::CallTarget;
 use weft_cluster::registry::names;
 use weft_cluster::route;
 use weft_cluster::shared_limits::SharedLimits;
@@ -323,7 +324,7 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     /// Returns the deadline of a call that starts now without one of its own, if its method or service has a timeout.
-    pub fn default_deadline(&self, namespace: &str, target: &route::CallTarget<'_>) -> Option<Instant> {
+    pub fn default_deadline(&self, namespace: &str, target: &CallTarget<'_>) -> Option<Instant> {
         let view = self.router.view.borrow();
         let service = route::service(&view, namespace, target.service).ok()?;
         let timeout_ms = service.call_policy(target).timeout_ms().unwrap_or(service.record().timeout_ms);

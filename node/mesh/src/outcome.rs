@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use weft_cluster::errors::reason;
 use weft_cluster::ids::InstanceId;
+use weft_cluster::policy::{Outcome, ResponseStatus};
 use weft_cluster::registry::names;
-use weft_cluster::route::{Outcome, ResponseStatus};
 use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
 

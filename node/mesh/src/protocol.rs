@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_cluster::caller::Trace;
-use weft_cluster::route::ResponseStatus;
+use weft_cluster::policy::ResponseStatus;
 use weft_proto::internal::v1::{CallHeader, CallProtocol, InstanceRecord};
 
 use super::PoolContext;

@@ -7,8 +7,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::ErrorCode;
 
 use super::*;
-use crate::ownership::SLOTS_MAX;
-use crate::registry::limits::SLOTS_TOTAL_MAX;
+use crate::registry::limits::{SLOTS_MAX, SLOTS_TOTAL_MAX};
 
 fn move_slot(epoch: u64, successor: u64, revoke: bool) -> Command {
     let moves = vec![SlotMove { slot: 0, epoch, successor, revoke }];

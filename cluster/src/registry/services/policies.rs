@@ -12,9 +12,10 @@ pub use subsets::check_subsets;
 
 use crate::errors::over;
 use crate::ids::Millis;
+use crate::policy;
+use crate::policy::{MethodPattern, POLICIES_MAX};
 use crate::registry::apply::invalid;
 use crate::registry::names::{self, shown};
-use crate::route::{self, MethodPattern, POLICIES_MAX};
 
 /// Maximum encoded size of the policies of one service.
 pub const POLICIES_BYTES_MAX: usize = 32 << 10;
@@ -94,5 +95,5 @@ fn check_sizes(policies: &[Policy]) -> Result<(), Error> {
     let bytes = policies.iter().map(Message::encoded_len).sum();
     check("policies_max", "policies", policies.len(), POLICIES_MAX)?;
     check("policies_bytes_max", "bytes of policies", bytes, POLICIES_BYTES_MAX)?;
-    check("subsets_max", "subsets", route::subsets(policies).len(), SUBSETS_MAX)
+    check("subsets_max", "subsets", policy::subsets(policies).len(), SUBSETS_MAX)
 }

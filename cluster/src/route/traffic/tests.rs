@@ -6,8 +6,9 @@ use weft_proto::v1::{HeaderRoute, Mirror};
 
 use super::*;
 use crate::ids::NodeId;
+use crate::policy::{CallTarget, parse_subset};
 use crate::registry::State;
-use crate::route::{CallTarget, key_hash, parse_subset};
+use crate::route::key_hash;
 
 /// A service as a node in zone `a` sees it.
 struct Fixture {

@@ -335,7 +335,7 @@ impl Served<'_> {
             let message = "the call's arguments are not exactly one struct: send one call per frame";
             return Err(error(ErrorCode::InvalidArgument, message).into());
         }
-        let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
+        let target = weft_cluster::policy::CallTarget { service: call.service, method: call.method, path: "" };
         let default = || self.frontend.calls.default_deadline(call.namespace, &target);
         call.deadline = asked.named_deadline().or_else(default).or(call.deadline);
         call.key = call.key.or_else(|| self.key(&call, asked.request.protocol, &arguments));

@@ -3,7 +3,8 @@
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use weft_cluster::caller::Trace;
-use weft_cluster::route::{self, ResponseStatus};
+use weft_cluster::policy::ResponseStatus;
+use weft_cluster::route;
 use weft_proto::internal::v1::CallHeader;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_cluster::policy::Outcome;
 use weft_cluster::registry::Service;
-use weft_cluster::route::{self, Outcome};
+use weft_cluster::route;
 use weft_proto::v1::{Error, Policy};
 
 use super::CallRouter;

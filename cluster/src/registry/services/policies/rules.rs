@@ -10,12 +10,11 @@ use weft_proto::v1::{
 
 use crate::caller::ANONYMOUS;
 use crate::ids::Millis;
-use crate::ownership::SLOTS_MAX;
+use crate::policy::{MethodPattern, RetryStatuses, subset_name};
 use crate::registry::apply::invalid;
-use crate::registry::limits::PRINCIPAL_CHARS_MAX;
+use crate::registry::limits::{PRINCIPAL_CHARS_MAX, SLOTS_MAX};
 use crate::registry::names::{self, shown};
 use crate::registry::services::is_idempotent;
-use crate::route::{MethodPattern, RetryStatuses, subset_name};
 
 const HOUR_MS: u32 = 3_600_000;
 /// How far ahead a fault injection can expire.

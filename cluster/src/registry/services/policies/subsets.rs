@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::v1::{Error, Policy, Subset};
 
 use super::rules::field_name;
+use crate::policy::{selects, subset_name};
 use crate::registry::apply::not_now;
 use crate::registry::names::shown;
-use crate::route::{selects, subset_name};
 
 /// Maximum number of metadata entries that an error lists.
 const SUGGESTIONS_MAX: usize = 5;

@@ -8,7 +8,7 @@ use weft_proto::v1::{
 };
 
 use super::*;
-use crate::route::parse_subset;
+use crate::policy::parse_subset;
 
 const CART: &str = "shop.Cart";
 

@@ -65,7 +65,7 @@ impl GrpcProxy {
     ) -> Result<(), CallError> {
         let ended = match read::call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
-                let target = weft_cluster::route::CallTarget { service: call.service, method: call.method, path: "" };
+                let target = weft_cluster::policy::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));
                 until(call.deadline, pin!(self.calls.carry(&call, head, source, client))).await
             }

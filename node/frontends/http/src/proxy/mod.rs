@@ -76,7 +76,7 @@ impl Proxy {
         let body = body.map_err(move |error| *noted.lock() = Some(broken_body(&error)));
         let calls = self.calls.clone();
         let method = head.0.method().as_str();
-        let target = weft_cluster::route::CallTarget { service: &found.service, method, path: head.0.uri().path() };
+        let target = weft_cluster::policy::CallTarget { service: &found.service, method, path: head.0.uri().path() };
         // A WebSocket is meant to stay.
         let default = || wanted.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
         let deadline = asked.deadline.or_else(default);

@@ -2,8 +2,8 @@
 
 use weft_proto::v1::TrafficReport;
 
-use super::check::{Finding, Verdict};
-use crate::call_stats::{format_missing, problems};
+use super::{format_missing, problems};
+use crate::operate::check::{Finding, Verdict};
 
 /// The most services that get a finding of their own. The others are counted.
 const SERVICES_LISTED_MAX: usize = 20;

@@ -1,8 +1,16 @@
 //! Resolves which of a service's policies apply to a call.
 
+mod pattern;
+mod status;
+mod subset;
+
 use weft_proto::v1::{CircuitBreaker, KeyOwnership, OutlierDetection, Policy, RetryPolicy};
 
-use super::pattern::{CallTarget, MethodPattern};
+pub use pattern::{CallTarget, MethodPattern, PatternError};
+pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
+pub(crate) use subset::selects;
+pub use subset::{in_subset, parse_subset, subset_name, subsets};
+
 use crate::registry::Service;
 
 /// Maximum number of policies of one service. [`CallPolicy`] has one bit for each.
